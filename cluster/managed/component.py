@@ -69,10 +69,6 @@ class ManagedCluster(ClusterMode):
             ("cluster_catalog_definition_bytes", catalog.definitions.size),
             ("cluster_catalog_sharing", self.sharing.scope),
             ("cluster_catalog_pending", int(self.sharing.is_pending)),
-            (
-                "cluster_catalog_lost",
-                int(catalog.follower is not None and catalog.follower.is_lost),
-            ),
         ]
 
     def settle(self) -> None:

@@ -5,7 +5,7 @@ The state machine is :mod:`sentrio.cluster.managed.protocol.shard_slots`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -15,6 +15,7 @@ from sentrio.cluster.managed.protocol.driver import DataContinuity, Membership
 from sentrio.cluster.managed.protocol.shard import OwnShard
 from sentrio.cluster.managed.protocol.slot_table import apply_entry
 from sentrio.cluster.member.tasks import TaskComponent
+from sentrio.node.engine.information import Fields, Section
 from sentrio.node.replication.sync.availability import SyncState
 from sentrio.node.replication.sync.component import CONNECTION_DIRECTIVES
 from sentrio.node.replication.sync.confirmation import await_commit
@@ -60,6 +61,13 @@ class ShardLog(TaskComponent):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._sentinels.run)
             await super().run()
+
+    def sections(self) -> Sequence[Section]:
+        return (Section("Replication", self._collect),)
+
+    def _collect(self) -> Fields:
+        follower = self._cluster.machine.catalog.follower
+        return [("sync_catalog_lost", int(follower is not None and follower.is_lost))]
 
     # Saving and loading the slot table.
 

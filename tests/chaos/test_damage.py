@@ -126,10 +126,10 @@ def test_all_tools_name_the_remedy_if_most_sentinel_files_are_damaged(tmp_path: 
             code, output = sentrio(*words)
             assert code != 0, output
             assert "All keys are served" not in output
-            assert re.search(r"lost their state.* -p \d+ FAILOVER ACCEPT-LOSS", output), output
-        named = int(re.findall(r"(\d+) FAILOVER ACCEPT-LOSS", output)[0])
-        with Client(("127.0.0.1", named)) as client:
-            assert client("FAILOVER", "ACCEPT-LOSS") == OK
+            assert re.search(r"lost their state.*sentrio cluster recover", output), output
+        code, output = sentrio("cluster", "recover", "--dir", folder, "--yes")
+        assert code == 0, output
+        with Client(("127.0.0.1", port)) as client:
             wait_until(lambda: client("GET", "kept") == b"1", "the shard's service")
             wait_until(lambda: info(client, "replication")["sync_sentinels_ok"] == "3", "voters")
     finally:

@@ -224,8 +224,7 @@ def test_sentinels_that_have_lost_their_state(shell: Shell) -> None:
     for file in shell.folder.glob("sentinel-*/sentinel.conf"):
         file.write_text(file.read_text().replace("sync-voter ", "sync-voter 0"))
     shell.run("up", "--start", "all")
-    for master in shell.nodes[:2]:
-        shell.follow(f"{master} FAILOVER ACCEPT-LOSS")
+    shell.follow("cluster recover")
     shell.expect("Healthy")
     shell.kill(shell.nodes[0])
     shell.expect_service()

@@ -13,7 +13,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from sentrio.catalog.messages import NodeReport
+from sentrio.catalog.messages import CatalogRequest, NodeReport
 from sentrio.catalog.topology import TopologyDraft, format_node
 from sentrio.cluster.managed.protocol.client import IDLE_POLL_MS
 from sentrio.cluster.protocol.state import ClusterNode
@@ -21,6 +21,8 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.login import Credentials
+from sentrio.node.client.topology import parse_view
+from sentrio.node.consensus.codec import encode
 from sentrio.node.protocol.slots import SLOTS
 from tests.simulation.test_exactly_once import Scene
 from tests.simulation.two_shards import (
@@ -31,8 +33,9 @@ from tests.simulation.two_shards import (
     is_recorded,
     run_scenario,
 )
-from tests.workload.deployment import extend_config
+from tests.workload.deployment import NotYet, extend_config
 from tests.workload.platform import CONFIG_FILE, Process
+from tests.workload.resharding import recover_quorum
 
 SPARSE: Final = "cluster-mesh-limit 2"
 OTHER_KEY: Final = b"a"  # of the second shard
@@ -173,25 +176,91 @@ def test_an_old_request_to_join_does_not_bring_a_forgotten_node_back() -> None:
     run_scenario(scenario)
 
 
-def test_a_lost_catalog_is_founded_again_from_the_shards_logs() -> None:
+# Creation and recovery.
+
+
+@pytest.mark.parametrize("kind", ["plain", "managed"])
+def test_a_node_of_another_cluster_is_never_admitted(kind: str) -> None:
     async def scenario(cluster: TwoShards) -> None:
-        await cluster.move(cluster.second, key_by_key=False)
+        member = cluster.first[0]
+        sentinels = f"sync-sentinels {cluster.sentinel.host}:{cluster.platform.port}"
+        lines = ["cluster-enabled yes", "cluster-node-timeout 1000"]
+        other = cluster.create("x", "node", [*lines, sentinels if kind == "managed" else ""])
+        other.start()
+        await cluster.assign_slots({other: (0, SLOTS - 1)})
+        await cluster.meet(member, other)
+        await cluster.meet(other, member)
+        await trio.sleep(3)
+        for node, count in ((member, len(cluster.nodes)), (other, 1)):
+            assert len(parse_view(await cluster.call(node, "CLUSTER", "NODES")).members()) == count
+        await cluster.verify()
+
+    run_scenario(scenario)
+
+
+def test_a_catalog_that_has_its_majority_is_not_rewritten() -> None:
+    async def scenario(cluster: TwoShards) -> None:
         await await_catalog(cluster)
-        old = get_machine(cluster.first[0]).state.catalog
-        sentinel = cluster.sentinel
-        sentinel.crash(power=False)
-        files, folder = sentinel.open_disk()
-        files.remove(f"{folder}/{CONFIG_FILE}")
-        entry = f"{cluster.first[0].host} {cluster.platform.port}"
-        extend_config(sentinel, [f"sentinel monitor-cluster shop {entry} 1"])
-        sentinel.start()
+        myself = get_machine(cluster.second[0]).myself
+        words = ("CLUSTER", "BOOTSTRAP", myself.name, myself.shard, f"0-{SLOTS - 1}")
+        with pytest.raises(NotYet, match="already has a catalog"):
+            await cluster.call(cluster.second[0], *words)
+        await cluster.verify()
+
+    run_scenario(scenario)
+
+
+def wipe_sentinel(cluster: TwoShards) -> None:
+    sentinel = cluster.sentinel
+    sentinel.crash(power=False)
+    files, folder = sentinel.open_disk()
+    files.remove(f"{folder}/{CONFIG_FILE}")
+    entry = f"{cluster.first[0].host} {cluster.platform.port}"
+    extend_config(sentinel, [f"sentinel monitor-cluster shop {entry} 1"])
+    sentinel.start()
+
+
+@pytest.mark.parametrize("copy", ["current", "outdated", "lost"])
+def test_a_lost_catalog_is_recovered_from_the_shards_logs(copy: str) -> None:
+    """``copy`` is what the nodes have of the catalog. An outdated one lacks a slot's move."""
+
+    async def scenario(cluster: TwoShards) -> None:
+        await await_catalog(cluster)
+        follower = get_machine(cluster.first[0]).catalog.follower
+        assert follower is not None
+        outdated = encode(CatalogRequest(follower.id, "", follower.catalog.describe(0)))
+        await cluster.move(cluster.second, key_by_key=False)
+        await cluster.settle()
+        restarted = [] if copy == "current" else cluster.nodes
+        for node in restarted:
+            node.crash(power=False)
+        wipe_sentinel(cluster)
+        if copy == "outdated":
+            await cluster.order(cluster.sentinel, "SENTINEL", "SYNC-CATALOG", outdated)
+        for node in restarted:
+            node.start()
         await trio.sleep(6)
-        for master, _ in cluster.shards:
-            await cluster.order(master, "FAILOVER", "ACCEPT-LOSS")
-        await cluster.wait_until(lambda: get_machine(cluster.first[0]).state.catalog != old)
+        assert await recover_quorum(cluster) == ""
         await await_catalog(cluster)
         await cluster.verify()
         assert cluster.find_home() is cluster.second
+        await cluster.move(cluster.first, key_by_key=False)
+
+    run_scenario(scenario)
+
+
+def test_recovery_goes_on_without_a_node_only_on_request() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        master, replica = cluster.second
+        await cluster.call(master, "SET", OTHER_KEY, 1)
+        master.crash(power=False)
+        wipe_sentinel(cluster)
+        await trio.sleep(6)
+        assert "--accept-loss" in await recover_quorum(cluster)
+        assert await recover_quorum(cluster, accepts_loss=True) == ""
+        assert await cluster.call(replica, "GET", OTHER_KEY) == b"1"
+        master.start()
+        await cluster.verify()
 
     run_scenario(scenario)
 
@@ -290,18 +359,5 @@ def test_a_fully_linked_node_keeps_redialing_a_crashed_node_without_backoff() ->
                 attempts.add(seen.dialed_at)
                 await trio.sleep(0.1)
             assert len(attempts) > 4
-
-    run_scenario(scenario, SPARSE)
-
-
-def test_a_node_without_sentinels_and_links_learns_of_a_failover_elsewhere() -> None:
-    async def scenario(cluster: TwoShards) -> None:
-        (master, replica), viewer = cluster.first, cluster.second[1]
-        await await_catalog(cluster)
-        await drop_links(cluster)
-        cluster.platform.isolate(viewer.host, [cluster.sentinel.host], from_clients=False)
-        master.crash(power=False)
-        owners = get_machine(viewer).state.owners
-        await cluster.wait_until(lambda: owners[SLOT] is find(viewer, replica))
 
     run_scenario(scenario, SPARSE)

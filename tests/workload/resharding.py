@@ -1,4 +1,4 @@
-"""`sentrio cluster reshard`, as an operator runs it: again and again, until it has succeeded."""
+"""`sentrio cluster`, as an operator runs it: again and again, until it has succeeded."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from contextlib import closing
 
 from rich.console import Console
 
+from sentrio.cluster.operator.admin.recovery import recover
 from sentrio.cluster.operator.cli.display import PLAIN_WIDTH, Display
 from sentrio.cluster.operator.deployment.errors import EXPECTED_ERRORS, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
@@ -19,6 +20,7 @@ from sentrio.cluster.operator.resharding.reshaping import ReshardRequest, reshar
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply
 from tests.workload.deployment import Cluster, NotYet, Shard
+from tests.workload.platform import Platform
 
 
 class _Lines(io.StringIO):
@@ -46,6 +48,13 @@ class _KeyByKeyPool(NodePool):
         return dialect.parse(await self.call(member.address, *dialect.listing)) if dialect else []
 
 
+def _make_display(platform: Platform) -> Display:
+    display = Display(yes=True)
+    display.terminal = False
+    display.console = Console(file=_Lines(platform.note), width=PLAIN_WIDTH, color_system=None)
+    return display
+
+
 async def _try(command: Awaitable[object], display: Display) -> str:
     """Run a command of the tool. Return the error that it reports, or "" if it has succeeded."""
     try:
@@ -62,9 +71,7 @@ async def _try(command: Awaitable[object], display: Display) -> str:
 async def move_slot(cluster: Cluster, slot: int, target: Shard, *, key_by_key: bool) -> None:
     """Move a slot to a shard. Repair the cluster if the tool asks for that. Raises Broken."""
     platform = cluster.platform
-    display = Display(yes=True)
-    display.terminal = False
-    display.console = Console(file=_Lines(platform.note), width=PLAIN_WIDTH, color_system=None)
+    display = _make_display(platform)
     options = MoveOptions(max_keys=4, stall_timeout=5 * platform.timeout)
     timeout = 2 * platform.timeout
     make_pool = _KeyByKeyPool if key_by_key else NodePool
@@ -81,3 +88,12 @@ async def move_slot(cluster: Cluster, slot: int, target: Shard, *, key_by_key: b
             raise NotYet(f"reshard: {problem}")
 
     await cluster.insist(attempt)
+
+
+async def recover_quorum(cluster: Cluster, *, accepts_loss: bool = False) -> str:
+    """Run `sentrio cluster recover` once. Return its error, or "" if it has succeeded."""
+    platform = cluster.platform
+    display = _make_display(platform)
+    entry = Address(cluster.voter.host, platform.port)
+    with closing(NodePool(platform.connector, entry, cluster.credentials, 10)) as pool:
+        return await _try(recover(pool, (), accepts_loss, display), display)

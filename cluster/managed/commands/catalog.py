@@ -26,7 +26,10 @@ NOT_WRITTEN: Final = (
 
 
 class CatalogCommands(ManagedFamily):
-    """CLUSTER BOOTSTRAP, SLOT-TABLE and CATALOG."""
+    """CLUSTER BOOTSTRAP, SLOT-TABLE and CATALOG.
+
+    They have the flag `loading`, because a node that waits for its catalog refuses all others.
+    """
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -34,7 +37,7 @@ class CatalogCommands(ManagedFamily):
     @GROUP.command(
         "cluster|bootstrap",
         -5,
-        "admin stale noscript no_multi",
+        "admin loading stale noscript no_multi",
         since="8.8.0",
         complexity="O(N) where N is the size of the catalog",
         summary="Writes a new or lost catalog. Used by `sentrio cluster create` and `recover`.",
@@ -73,7 +76,7 @@ class CatalogCommands(ManagedFamily):
     @GROUP.command(
         "cluster|slot-table",
         2,
-        "admin stale noscript",
+        "admin loading stale noscript",
         since="8.8.0",
         complexity="O(1)",
         summary="Returns the slots in this node's log. Used by `sentrio cluster recover`.",
@@ -85,6 +88,8 @@ class CatalogCommands(ManagedFamily):
         Each of the three is a list of ranges, as in ``0-5,7-7``.
         """
         machine = self._mode.machine
+        if machine.slot_moves.driver.is_loading():
+            raise ReplyError(b"LOADING Redis is loading the dataset in memory")
         table = machine.shard.table or SlotTable("")
         imported = machine.slot_moves.imported | sum(1 << int(slot) for slot in table.importing)
         return [format_slots(slots).encode() for slots in (table.owned, table.offered, imported)]

@@ -52,7 +52,7 @@ class CatalogClient:
         self._wanted: Batch | None = None  # the catalog changes that `_plan` last produced
         self._poll_interval = ALERT_POLL_MS
         self._urgent_until = 0
-        self._layout_deadline = 0
+        self._layout_at = 0
         self._changed_at = 0  # when this node's copy of the catalog last changed
 
     @property
@@ -85,7 +85,7 @@ class CatalogClient:
         self._state.catalog = self._state.catalog or random_name(self._machine.random)
         self._machine.save()
         self.layout = shards
-        self._layout_deadline = self._machine.now + DECISION_TIMEOUT_MS
+        self._layout_at = self._machine.now
 
     def leave(self) -> None:
         """Forget the catalog, because this node leaves the cluster."""
@@ -196,7 +196,8 @@ class CatalogClient:
         planner = self.planner
         catalog = follower.catalog
         if self.layout is not None:
-            if not self.has_quorum and machine.now <= self._layout_deadline:
+            is_overdue = machine.now - self._layout_at > DECISION_TIMEOUT_MS
+            if not (follower.has_quorum(self._layout_at) or is_overdue):
                 return follower.draft_bootstrap(self.layout, len(self._state.nodes) == 1)
             self.layout = None
         if not catalog.epoch or (self.view.is_removed and not planner.is_invited):

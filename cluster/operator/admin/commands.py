@@ -202,6 +202,47 @@ def form(
 @cluster.command(
     exit_codes=EXIT_CODES,
     examples={
+        "sentrio cluster recover 7000": "Go on with sentinels that have lost their files.",
+        "sentrio cluster recover 7000 --sentinel 26379 --accept-loss": (
+            "Go on with the one sentinel and the nodes that are left."
+        ),
+    },
+)
+@click.argument("entry", type=ADDRESS)
+@click.option(
+    "--sentinel",
+    "sentinels",
+    type=ADDRESS,
+    multiple=True,
+    metavar="HOST:PORT",
+    help="Make these the cluster's sentinels, in place of those in sync-sentinels. Repeat it for "
+    "each. The others must never run again.",
+)
+@click.option(
+    "--accept-loss",
+    is_flag=True,
+    help="Go on without the nodes that do not answer, and lose any writes that only they have.",
+)
+@confirmation_options
+@common_options
+def recover(
+    entry: Address | None, sentinels: tuple[Address, ...], accept_loss: bool, **options: Any
+) -> None:
+    """Recover a cluster that has lost most of its sentinels.
+
+    This rewrites the sentinels' catalog from the shards' logs, and makes the node with the newest
+    data the master of each shard. Nothing is lost if the masters still serve.
+    """
+    from sentrio.cluster.operator.admin import recovery
+
+    runner = start_run(options, entry)
+    voters = [runner.place(sentinel) for sentinel in sentinels]
+    runner(lambda: recovery.recover(runner.pool, voters, accept_loss, runner.display))
+
+
+@cluster.command(
+    exit_codes=EXIT_CODES,
+    examples={
         "sentrio cluster check 7000": "Check the cluster of the node on port 7000.",
         "sentrio cluster check 7000 --sentinel 27000": "Also check how a sentinel sees it.",
     },

@@ -36,7 +36,7 @@ async def check_majority_without(pool: NodePool, topology: Topology, host: str) 
     for master in topology.masters():
         if not (master.me.slots and master.sync.takes_part):
             continue
-        sentinels = await _read_sentinels(pool, master)
+        sentinels = await read_sentinels(pool, master)
         others = {sentinel for sentinel in sentinels if sentinel.host != host}
         for sentinel in others - silent.keys():
             silent[sentinel] = not await is_listening(pool, sentinel)
@@ -57,7 +57,8 @@ async def is_listening(pool: NodePool, server: Address) -> bool:
     return True
 
 
-async def _read_sentinels(pool: NodePool, member: Member) -> set[Address]:
+async def read_sentinels(pool: NodePool, member: Member) -> set[Address]:
+    """Return a node's `sync-sentinels`. Raises ErrorReply, Unreachable."""
     reply = await pool.call(member.address, "CONFIG", "GET", DIRECTIVE)
     return set(map(parse_address, parse_pairs(reply)[DIRECTIVE].split()))
 
@@ -76,7 +77,7 @@ async def find_outdated_nodes(
         )
     outdated = []
     for member in sorted(topology.members.values(), key=lambda member: member.is_master):
-        present = await _read_sentinels(pool, member)
+        present = await read_sentinels(pool, member)
         if present == set(sentinels):
             continue
         # A majority of the current sentinels must remain, because they vote on the change, and a
@@ -95,13 +96,10 @@ async def find_outdated_nodes(
     return outdated
 
 
-async def replace_voters(
+async def set_sentinels(
     pool: NodePool, outdated: Sequence[Member], sentinels: Sequence[Address], display: Display
 ) -> None:
-    """Set `sync-sentinels` on the nodes, and wait until every shard uses all of ``sentinels``.
-
-    Raises ErrorReply, Failed, Unreachable.
-    """
+    """Set and save `sync-sentinels` on the nodes. Raises ErrorReply, Failed, Unreachable."""
     for sentinel in sentinels:
         await pool.call(sentinel, "PING")
     for member in outdated:
@@ -116,6 +114,16 @@ async def replace_voters(
             raise Failed(f"{member.name}: CONFIG SET {DIRECTIVE}: {changed.text}")
         if isinstance(saved, ErrorReply):
             display.warn(f"Change {DIRECTIVE} of {member.name} before its restart: {saved.text}")
+
+
+async def replace_voters(
+    pool: NodePool, outdated: Sequence[Member], sentinels: Sequence[Address], display: Display
+) -> None:
+    """Set `sync-sentinels` on the nodes, and wait until every shard uses all of ``sentinels``.
+
+    Raises ErrorReply, Failed, Unreachable.
+    """
+    await set_sentinels(pool, outdated, sentinels, display)
     await pool.wait_for(
         lambda now: all(
             master.sync.voters == master.sync.voters_ok == len(sentinels)

@@ -55,6 +55,7 @@ class SyncReport:
     voters: int = 0
     voters_ok: int = 0
     has_lost_voters: bool = False
+    has_catalog: bool = False
     async_replicas: int = 0
     waiting_for: tuple[str, ...] = ()
     last_loss: str = ""
@@ -121,7 +122,8 @@ def read_sync_report(info: Mapping[str, str]) -> SyncReport:
         is_eligible=info.get("sync_eligible") == "1",
         voters=int(info.get("sync_sentinels", 0)),
         voters_ok=int(info.get("sync_sentinels_ok", 0)),
-        has_lost_voters=info.get("sync_sentinels_lost") == "1",
+        has_lost_voters="1" in (info.get("sync_sentinels_lost"), info.get("sync_catalog_lost")),
+        has_catalog="sync_catalog_lost" in info,
         async_replicas=int(info.get("sync_async_replicas", 0)),
         waiting_for=_split(info.get("sync_waiting_for", "")),
         last_loss=info.get("sync_last_loss", ""),
@@ -199,7 +201,7 @@ def _explain_damage(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem
 
 def _explain_waiting(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem:
     shard = _select_shard(name, reports)
-    best = _find_newest(shard)
+    best = find_newest(shard)
     text = f"The shard of {name} has no master"
     if not shard[best].has_majority:
         text += ", and gets none until most sentinels answer its nodes. Start the sentinels."
@@ -217,13 +219,13 @@ def _explain_waiting(name: str, reports: Mapping[str, SyncReport]) -> SyncProble
 
 def _explain_lost_voters(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem:
     shard = _select_shard(name, reports)
-    best = _find_newest(shard)
+    best = find_newest(shard)
     text = (
         f"The shard of {name} has stopped, because most sentinels have lost their state, and "
         f"cannot tell which node has all acknowledged writes. Of the nodes that answer, {best} has "
         f"the newest data, up to offset {shard[best].offset}. Any later writes would be lost, so "
         "start all nodes and sentinels first. To go on with those data: "
-        f"{_format_acceptance(best)}"
+        f"{_format_recovery(best, shard[best])}"
     )
     return SyncProblem(LOST_VOTERS, name, text)
 
@@ -232,17 +234,17 @@ def _select_shard(name: str, reports: Mapping[str, SyncReport]) -> dict[str, Syn
     return {node: each for node, each in reports.items() if each.shard == reports[name].shard}
 
 
-def _find_newest(shard: Mapping[str, SyncReport]) -> str:
+def find_newest(shard: Mapping[str, SyncReport]) -> str:
     """Return the node with the newest data.
 
     Epochs and the in-sync set count before offsets, because a replaced master may have a greater
     offset from writes that were never acknowledged.
     """
 
-    def rank(node: str) -> tuple[int, bool, int]:
+    def rank(node: str) -> tuple[int, bool, bool, int]:
         report = shard[node]
         is_listed = _strip_id(node) in report.members and not report.damage
-        return report.master_epoch, is_listed, report.offset
+        return report.master_epoch, report.state in ACTING_STATES, is_listed, report.offset
 
     return max(shard, key=rank)
 
@@ -255,6 +257,13 @@ def _strip_id(name: str) -> str:
 def _format_acceptance(name: str) -> str:
     """Return the command that makes a node the master even if writes are lost."""
     return format_request(_strip_id(name), "FAILOVER ACCEPT-LOSS")
+
+
+def _format_recovery(name: str, report: SyncReport) -> str:
+    """Return the command that makes a node's sentinels voters again."""
+    if report.has_catalog:
+        return f"`sentrio cluster recover {_strip_id(name)}`"
+    return _format_acceptance(name)
 
 
 def _examine(name: str, report: SyncReport) -> dict[str, str]:
@@ -272,7 +281,9 @@ def _examine(name: str, report: SyncReport) -> dict[str, str]:
             f"{name} is the only member of its in-sync set. It syncs its disk for each write, and "
             "cannot be replaced if it fails. Start or add a replica."
         )
-    if report.state in ACTING_STATES and report.voters_ok < report.voters:
+    if report.state in ACTING_STATES and (
+        report.has_lost_voters or report.voters_ok < report.voters
+    ):
         found[VOTERS] = _explain_voters(name, report)
     if report.state in ACTING_STATES and report.async_replicas:
         found[MIXED] = (
@@ -301,9 +312,9 @@ def _explain_voters(name: str, report: SyncReport) -> str:
     """Return the consequence and the remedy if some of a master's sentinels do not answer it."""
     if report.has_lost_voters:
         return (
-            f"Most sentinels have lost the in-sync set of {name}, so no failed node can be "
+            f"Most sentinels of {name} have lost their state, so no failed node can be "
             "replaced. Start all sentinels, and make them voters again, which loses nothing while "
-            f"this master serves: {_format_acceptance(name)}"
+            f"this master serves: {_format_recovery(name, report)}"
         )
     text = (
         f"Only {report.voters_ok} of the {report.voters} sentinels that store the in-sync set of "
@@ -314,7 +325,7 @@ def _explain_voters(name: str, report: SyncReport) -> str:
         return f"{text} That is still a majority. {remedy}"
     return (
         f"{text} That is no majority, so no failed node can be replaced. {remedy} If they have "
-        "lost their config files, send this master FAILOVER ACCEPT-LOSS."
+        f"lost their config files: {_format_recovery(name, report)}"
     )
 
 

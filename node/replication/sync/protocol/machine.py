@@ -677,7 +677,8 @@ class SyncMachine:
         if self.has_lost_voters:
             return (
                 f"most sentinels have lost the in-sync set of {self.shard}. Start all sentinels "
-                "and nodes, and send FAILOVER ACCEPT-LOSS to the node with the best data."
+                "and nodes. Then run `sentrio cluster recover`, or outside a cluster, send "
+                "FAILOVER ACCEPT-LOSS to the node with the best data."
             )
         record = self.record
         voters = len(self.settings.sentinels if record is None else record.voters)
@@ -819,11 +820,13 @@ class SyncMachine:
 
     def _plan_change(self, in_sync: InSyncSet) -> Record | None:
         record = in_sync.record
-        members = in_sync.list_wanted()
+        # The first master of a cluster learns its own address only after its promotion.
+        members = (self.member, *in_sync.list_wanted()[1:])
         voters = self._plan_voters()
         loss = "" if record.loss == self._dismissed_loss else record.loss
         if (members, voters, loss) == (record.members, record.voters, record.loss):
-            return None
+            if record.members[0].name == self.member.name:
+                return None
         return replace(record, epoch=record.epoch + 1, members=members, voters=voters, loss=loss)
 
     def _plan_voters(self) -> tuple[str, ...]:

@@ -143,17 +143,14 @@ def test_concurrent_changes_each_take_effect_once(seed: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("first", "answering", "is_lost"),
+    ("answering", "is_lost"),
     [
-        pytest.param(VOTERS, ("s1", "new2", "new3"), True, id="two have lost their state"),
-        pytest.param(VOTERS, ("s1",), True, id="an operator has given up on two"),
-        pytest.param(("s1",), ("s1",), False, id="two were added elsewhere"),
-        pytest.param(("s1", "s4", "s5"), ("s1", "s4", "s5"), False, id="two were replaced"),
+        pytest.param(("s1", "new2", "new3"), True, id="two have lost their state"),
+        pytest.param(("s1",), True, id="an operator has given up on two"),
+        pytest.param(("s1", "s2", "new3"), False, id="one has lost its state"),
     ],
 )
-def test_a_catalog_is_lost_only_with_its_voters(
-    first: tuple[str, ...], answering: tuple[str, ...], is_lost: bool
-) -> None:
+def test_a_catalog_is_lost_only_with_its_voters(answering: tuple[str, ...], is_lost: bool) -> None:
     follower = CatalogFollower("id", "node", lambda *_: None, Random(1))
     source = Catalog()
 
@@ -164,8 +161,7 @@ def test_a_catalog_is_lost_only_with_its_voters(
             vote = Vote(source.describe(follower.catalog.epoch))
             follower.receive(name, CatalogResponse("id", name, vote), now)
 
-    source.apply(source.draft({}, first))
-    answer(first, 1_000)
     source.apply(source.draft({}, VOTERS))
+    answer(VOTERS, 1_000)
     answer(answering, 10_000)
-    assert follower.is_lost(10_000) == is_lost
+    assert follower.is_lost == is_lost

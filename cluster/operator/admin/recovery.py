@@ -1,0 +1,146 @@
+"""`recover`: gives a managed cluster a quorum again after most of its sentinels are lost.
+
+What remains of the catalog may be outdated, so the shards' own logs say which slots they have. The
+catalog is rewritten first, and then the record of each shard. An interrupted run can be repeated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from sentrio.cluster.operator.admin import quorum
+from sentrio.cluster.operator.admin.bootstrap import write_catalog
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.deployment.guarantees import ACTING_STATES, find_newest
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.remedies import explain_lost_shard
+from sentrio.cluster.operator.deployment.topology import Member
+from sentrio.node.client.address import Address
+from sentrio.node.client.info import parse_info
+from sentrio.node.protocol.slots import format_slots, parse_slots
+
+
+async def recover(
+    pool: NodePool, sentinels: Sequence[Address], accepts_loss: bool, display: Display
+) -> dict[str, Any]:
+    """Make the running sentinels the voters of the catalog and of all shards.
+
+    ``sentinels`` replace the nodes' `sync-sentinels` unless they are empty. ``accepts_loss`` allows
+    going on without the nodes that do not answer. Return the result for `--json`. Raises Declined,
+    ErrorReply, Failed, Refused, Unreachable.
+    """
+    topology = await pool.survey()
+    members = list(topology.in_order())
+    if not all(member.sync.has_catalog for member in members):
+        raise Refused("A plain cluster has no sentinels. To repair it, use `sentrio cluster fix`.")
+    if all(_has_quorum(member) for member in members):
+        display.good("The cluster has a majority of its sentinels. Nothing to do.")
+        return {"masters": [], "changed": False}
+    await _check_sentinels(pool, members, sentinels)
+    if topology.absent and not accepts_loss:
+        raise Refused(
+            f"No answer from {', '.join(map(topology.name, topology.absent))}, which may have "
+            "newer data. Start all nodes. If some are gone for good, add --accept-loss."
+        )
+    masters = await _choose_masters(pool, members)
+    shards = await _read_slots(pool, masters)
+    rows: list[list[object]] = [[each.name, format_slots(slots)] for each, slots in shards]
+    display.table(["master", "slots"], rows, "The new catalog")
+    infos = {m.id: parse_info(await pool.call(m.address, "CLUSTER", "INFO")) for m in members}
+    writer = max(members, key=lambda member: int(infos[member.id]["cluster_catalog_epoch"]))
+    if infos[writer.id]["cluster_catalog_epoch"] == "0":
+        display.warn(
+            "No copy of the catalog is left. Afterwards, set the users and settings again that "
+            "were changed through a router."
+        )
+    document = {"masters": [master.id for master in masters], "changed": not display.dry_run}
+    if display.dry_run:
+        return document
+    display.confirm("Recover the cluster?")
+    if sentinels:
+        await quorum.set_sentinels(pool, members, sentinels, display)
+    await write_catalog(pool, writer, shards)
+    for master in masters:
+        if not _has_quorum(await pool.inspect(master.address)):
+            await pool.call_when_loaded(master.address, "FAILOVER", "ACCEPT-LOSS")
+    await pool.wait_for(
+        lambda now: now.agreed() and all(map(_is_recovered, now.members.values())),
+        "Not all nodes reached the sentinels, and agreed on the slots",
+        quorum.TIMEOUT_SECONDS,
+    )
+    if sentinels:
+        await quorum.dismiss_others(pool, sentinels, display)
+    if lost := (await pool.survey()).uncovered():
+        raise Failed(
+            f"The sentinels have a majority again, but no node that answers has {len(lost)} of the "
+            f"slots. {explain_lost_shard(writer.address)}"
+        )
+    display.good(f"The sentinels have a majority again, and all {len(shards)} shards serve")
+    return document
+
+
+def _has_quorum(member: Member) -> bool:
+    report = member.sync
+    return not report.has_lost_voters and (report.has_majority or not report.epoch)
+
+
+def _is_recovered(member: Member) -> bool:
+    return _has_quorum(member) and (member.sync.state in ACTING_STATES or not member.me.slots)
+
+
+async def _check_sentinels(
+    pool: NodePool, members: Sequence[Member], wanted: Sequence[Address]
+) -> None:
+    """Raise Refused unless all future sentinels run, and the present ones have no majority."""
+    configured = {frozenset(await quorum.read_sentinels(pool, member)) for member in members}
+    if len(configured) > 1 and not wanted:
+        raise Refused("The nodes have different sync-sentinels. Name each with --sentinel.")
+    for sentinel in wanted or next(iter(configured)):
+        if not await quorum.is_listening(pool, sentinel):
+            raise Refused(
+                f"The sentinel {sentinel} does not answer. Start it, with a new config file if "
+                "necessary. Or name all sentinels that the cluster should have with --sentinel."
+            )
+    if any(member.sync.has_lost_voters for member in members):
+        return
+    for present in configured:
+        if 2 * sum([await quorum.is_listening(pool, each) for each in present]) > len(present):
+            raise Refused(
+                "Most sentinels run, and no node reports that they have lost their state. If they "
+                "have just started, try again. Otherwise check that the nodes can log in to them."
+            )
+
+
+async def _choose_masters(pool: NodePool, members: Sequence[Member]) -> list[Member]:
+    """Return the node with the newest data of each shard. Of equals, a master is preferred."""
+    shards: dict[bytes, dict[str, Member]] = {}
+    for member in sorted(members, key=lambda member: not member.is_master):
+        shard = await pool.call(member.address, "CLUSTER", "MYSHARDID")
+        shards.setdefault(shard, {})[member.name] = member
+    return [
+        nodes[find_newest({name: node.sync for name, node in nodes.items()})]
+        for nodes in shards.values()
+    ]
+
+
+async def _read_slots(pool: NodePool, masters: Sequence[Member]) -> list[tuple[Member, int]]:
+    """Return the masters that have slots, each with a mask of them.
+
+    A slot goes to the shard that serves it according to its log, or to the later owner if two do. A
+    slot in an undecided move stays with the source, unless that has already given up the keys. The
+    view of the cluster counts last, for shards that have lost their log.
+    """
+    masters = sorted(masters, key=lambda master: -master.me.epoch)
+    claims = []
+    for master in masters:
+        table = await pool.call_when_loaded(master.address, "CLUSTER", "SLOT-TABLE")
+        served, offered, imported = (parse_slots(ranges.decode()) for ranges in table)
+        head = master.view.lines.get(master.me.master, master.me)
+        claims.append((served, offered, imported, head.slots))
+    shares = [0] * len(masters)
+    for level in zip(*claims, strict=True):
+        for index, slots in enumerate(level):
+            shares[index] |= slots & ~sum(shares)
+    return [(master, slots) for master, slots in zip(masters, shares, strict=True) if slots]
