@@ -129,7 +129,7 @@ def test_the_kind_of_a_cluster_is_fixed() -> None:
 @pytest.mark.parametrize("program", ["valkey", long("redis")])
 def test_other_servers_follow_a_node_by_psync(program: str) -> None:
     real = require_valkey() if program == "valkey" else require_newest()
-    with make_managed_cluster(2) as cluster, ServerProcess([real]) as follower:
+    with make_managed_cluster(2) as cluster, ServerProcess(real) as follower:
         source, target = cluster.form(2).nodes
         follower.call("REPLICAOF", target.ip, target.port)
         follower.wait_until_synchronized()
