@@ -207,6 +207,11 @@ class CatalogFollower:
         """Return whether a majority of the voting sentinels has answered since time ``since``."""
         return 2 * len(self._list_voters(since)) > len(self.catalog.voters)
 
+    def reaches(self, voters: tuple[str, ...]) -> bool:
+        """Return whether the configured sentinels last answered as a majority of ``voters``."""
+        found = {self._responses[name][0].voter for name in self._responses.keys() & self.sentinels}
+        return 2 * len(found.intersection(voters)) > len(voters)
+
     def list_down(self, now: int) -> set[str] | None:
         """Return the nodes that most voting sentinels consider down, or None if too few answer."""
         responses = self._list_voters(now - RESPONSE_VALIDITY_MS).values()

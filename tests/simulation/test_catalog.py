@@ -249,6 +249,18 @@ def test_a_lost_catalog_is_recovered_from_the_shards_logs(copy: str) -> None:
     run_scenario(scenario)
 
 
+def test_a_rewritten_catalog_does_not_take_the_lost_voters_of_a_record() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        first, second = cluster.first[0], cluster.second[0]
+        await await_catalog(cluster)
+        wipe_sentinel(cluster)
+        await cluster.assign_slots({first: (0, SLOTS // 2 - 1), second: (SLOTS // 2, SLOTS - 1)})
+        await trio.sleep(3)
+        assert b"sync_catalog_lost:0" in await cluster.call(first, "INFO", "replication")
+
+    run_scenario(scenario)
+
+
 def test_recovery_goes_on_without_a_node_only_on_request() -> None:
     async def scenario(cluster: TwoShards) -> None:
         master, replica = cluster.second

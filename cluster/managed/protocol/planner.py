@@ -70,7 +70,8 @@ class CatalogPlanner:
             if each.slots and each.master not in topology.failed
         ]
         is_first = shard.is_registered and shard.driver.shard_id() == min(alive, default="")
-        if is_first:
+        # During a recovery, the record may still name the sentinels that were lost.
+        if is_first and follower.reaches(shard.driver.voters()):
             return shard.driver.voters()
         return follower.catalog.voters
 
