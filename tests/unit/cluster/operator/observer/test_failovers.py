@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from sentrio.cluster.operator.observer.failovers import (
-    REQUEST_TIMEOUT_SECONDS,
+    FAILOVER_TIMEOUT_SECONDS,
     DetectedFailover,
     FailoverDetector,
     Milestone,
@@ -146,7 +146,7 @@ def test_first_observation_is_not_a_failover() -> None:
 
 def test_request_without_a_failover_is_forgotten(detector: FailoverDetector) -> None:
     detector.expect(OLD, 10.0)
-    detector.observe(see(), 10.0 + REQUEST_TIMEOUT_SECONDS)
+    detector.observe(see(), 10.0 + FAILOVER_TIMEOUT_SECONDS)
     assert detector.expected == set()
 
 
