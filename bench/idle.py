@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import os
 import pty
+import shlex
 import statistics
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 
 import psutil
 
 from bench.benchmark import (
+    SizeOption,
     benchmark,
     count_option,
     report_progress,
@@ -43,8 +45,14 @@ MAX_MEMORY_MB: Final = 28.0
 @benchmark(
     seconds_option(60, "How long each setup is observed. It first rests for a third of that."),
     count_option("--nodes", 30, 4, "Masters in the large cluster."),
+    count_option(
+        "--shards", 32, 3, "Shards of the large cluster that is compared with --baseline."
+    ),
+    SizeOption("--baseline", "", "", "The `sentrio` command of commit 6fe3e72c, to compare with."),
 )
-def run(servers: Servers, seconds: float, nodes: int) -> Iterator[Table]:
+def run(
+    servers: Servers, seconds: float, nodes: int, shards: int, baseline: str
+) -> Iterator[Table]:
     """The processor time, memory and start of servers without clients.
 
     `sentrio up` runs three masters with a replica each, append-only files, three sentinels, a
@@ -81,6 +89,20 @@ def run(servers: Servers, seconds: float, nodes: int) -> Iterator[Table]:
         ours, theirs = (_measure_gossip(command, size, seconds) for command in servers.pair)
         rows.append(Measurement(f"one of {size} nodes", UNIT, ours, theirs))
     yield Table("Gossip", rows)
+    if baseline:
+        rows = []
+        for size in dict.fromkeys((3, shards)):
+            report_progress(f"{size} shards")
+            builds = (SENTRIO, shlex.split(baseline))
+            ours, theirs = (_measure_build(build, size, seconds) for build in builds)
+            rows.append(Measurement(f"{size} shards", UNIT, ours, theirs, max_ratio(0.6)))
+        yield Table("All processes of `sentrio up`", rows, theirs="Baseline")
+
+
+def _measure_build(sentrio: Sequence[str], shards: int, seconds: float) -> float:
+    with run_up([*sentrio, "node"], "--shards", str(shards)) as document:
+        supervisor = psutil.Process(document["process_id"])
+        return measure_share([[supervisor, *supervisor.children(recursive=True)]], seconds)[0]
 
 
 def _measure_gossip(command: list[str], size: int, seconds: float) -> float:

@@ -24,6 +24,7 @@ from sentrio.node.protocol.resp import Error, Reply, encode_request
 from sentrio.node.system.network import (
     CONNECT_TIMEOUT_SECONDS,
     describe_failure,
+    find_writer,
     receive_when_ready,
     socket_of,
 )
@@ -47,7 +48,8 @@ class LinkConnection:
     """The command connection or the pub/sub connection of an :class:`InstanceLink`.
 
     ``queue`` holds the encoded requests that have yet to be sent. ``pending`` holds the requests
-    that await a reply, in order. ``local_ip`` is "" until the connection is open.
+    that await a reply, in order. ``local_ip`` is "" until the connection is open. ``write`` writes
+    directly to the socket, and is None while the writer task has data to send.
     """
 
     def __init__(self, link: InstanceLink, connection_type: ConnectionType) -> None:
@@ -58,6 +60,7 @@ class LinkConnection:
         self.wake = trio.Event()
         self.scope = trio.CancelScope()
         self.local_ip = ""
+        self.write: Callable[[bytes], int] | None = None
 
 
 class OutboundConnections:
@@ -198,6 +201,7 @@ class OutboundConnections:
                 nursery.cancel_scope.cancel()
             return reason
         finally:
+            connection.write = None
             await trio.aclose_forcefully(stream)
 
     async def _read(self, connection: LinkConnection, stream: trio.abc.Stream) -> str:
@@ -246,6 +250,7 @@ class OutboundConnections:
         return ""
 
     async def _write(self, connection: LinkConnection, stream: trio.abc.Stream) -> None:
+        write = None if socket_of(stream) is None else find_writer(stream)
         while True:
             await connection.wake.wait()
             connection.wake = trio.Event()
@@ -256,6 +261,7 @@ class OutboundConnections:
                     await stream.send_all(data)
                 except (trio.BrokenResourceError, trio.ClosedResourceError):
                     return  # the reader task will close the connection
+            connection.write = write
 
 
 def _convert(reply: Reply) -> Reply:
@@ -273,5 +279,13 @@ def _enqueue_request(sent: tuple[LinkConnection, InstanceRequest]) -> None:
 
 
 def _queue(connection: LinkConnection, argv: Sequence[bytes]) -> None:
-    connection.queue.append(encode_request(list(argv)))
-    connection.wake.set()
+    data = encode_request(list(argv))
+    # Waking the writer task costs more than a PING. Other requests often come in groups, which the
+    # task sends in one write. It also handles any error.
+    if connection.write is not None and argv[0] == b"PING":
+        with contextlib.suppress(OSError):
+            data = data[connection.write(data) :]
+    if data:
+        connection.write = None
+        connection.queue.append(data)
+        connection.wake.set()

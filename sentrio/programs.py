@@ -8,6 +8,7 @@ from __future__ import annotations
 import gc
 import os
 import sys
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -36,7 +37,12 @@ from sentrio.node.server.title import NAME, Title
 from sentrio.node.services.memory.page_release import PageRelease
 from sentrio.node.system.cgroup import find_memory_limit
 from sentrio.node.system.clock import Clock, choose_clock
-from sentrio.node.system.collector import FULL_PASS_INTERVAL_SECONDS, tune_collector
+from sentrio.node.system.collector import (
+    FULL_PASS_INTERVAL_SECONDS,
+    MAX_IDLE_INTERVALS,
+    MIN_WORK_SECONDS,
+    tune_collector,
+)
 from sentrio.node.system.compilation import BUILD
 from sentrio.node.system.files import Files, choose_files
 from sentrio.node.system.heap import install_allocator
@@ -398,7 +404,11 @@ async def run_server(
 async def collect_garbage() -> None:
     """Run a full garbage collection periodically. :func:`tune_collector` keeps each one short."""
     while True:
-        await trio.sleep(FULL_PASS_INTERVAL_SECONDS)
+        began = time.process_time()
+        for _ in range(MAX_IDLE_INTERVALS):
+            await trio.sleep(FULL_PASS_INTERVAL_SECONDS - time.time() % 1)  # wake with the server
+            if time.process_time() - began >= MIN_WORK_SECONDS:
+                break
         gc.collect()
 
 

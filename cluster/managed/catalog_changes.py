@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.managed.protocol.timing import DECISION_TIMEOUT_MS
 from sentrio.cluster.member.authority import postpone
 from sentrio.cluster.protocol.state import slot_bits
-from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.component import DORMANT_SECONDS, Component
 from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
@@ -70,7 +70,7 @@ class CatalogChanges(Component):
         self._waits: dict[Wait, Callable[[], Reply]] = {}
 
     def idle_time(self) -> float:
-        return 0.0 if self._obstacles else MAX_IDLE_SECONDS
+        return 0.0 if self._obstacles else DORMANT_SECONDS
 
     def prepare(self, session: Session, *, gains_slots: bool = False) -> bool:
         """Return whether a change of the cluster may begin. If not, the caller postpones it.

@@ -7,12 +7,13 @@ from sentrio.cluster.managed.held_messages import HeldMessages
 from sentrio.cluster.managed.protocol.machine import ManagedMachine
 from sentrio.cluster.managed.shard_log import ShardLog
 from sentrio.cluster.managed.sharing.component import Sharing
-from sentrio.cluster.member.component import ClusterMode
+from sentrio.cluster.member.component import TICKS_PER_SECOND, ClusterMode
 from sentrio.cluster.protocol.driver import Settings
 from sentrio.cluster.protocol.state import State
 from sentrio.cluster.transactions.shard.component import ShardTransactions
 from sentrio.node.client.address import Address
 from sentrio.node.composition import NodeComponents
+from sentrio.node.engine.proxies import HELLO_CHANNEL
 from sentrio.node.server.server import Server
 
 
@@ -56,7 +57,9 @@ class ManagedCluster(ClusterMode):
         return False
 
     def publish(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
-        self.messages.publish(channel, text, is_sharded)
+        # The sentinels subscribe at every master, so their hellos need not cross the bus.
+        if channel != HELLO_CHANNEL:
+            self.messages.publish(channel, text, is_sharded)
 
     def describe(self) -> list[tuple[str, object]]:
         catalog = self.machine.catalog
@@ -70,6 +73,12 @@ class ManagedCluster(ClusterMode):
             ("cluster_catalog_sharing", self.sharing.scope),
             ("cluster_catalog_pending", int(self.sharing.is_pending)),
         ]
+
+    def tick(self, now_ns: int) -> None:
+        # A tick visits all nodes, so an idle node of a large cluster skips those that are not due.
+        may_skip = self._server.is_undisturbed and self.machine.is_calm
+        if not may_skip or self.idle_time() < 1 / TICKS_PER_SECOND:
+            super().tick(now_ns)
 
     def settle(self) -> None:
         super().settle()

@@ -221,12 +221,15 @@ class Machine(MachineCore):
             self.recheck_state()
         self.slot_moves.advance()
 
+    def _find_ping_interval(self) -> int:
+        return self.settings.ping_interval
+
     def _send_pings(self) -> None:
         now = self.now
         ahead = 0
         if now + PING_TOLERANCE_MS >= self._ping_due:
             # Align to whole intervals, so that the nodes on one host wake up together.
-            interval = self.settings.ping_interval
+            interval = self._find_ping_interval()
             self._ping_due = (
                 now + PING_TOLERANCE_MS - (now + PING_TOLERANCE_MS) % interval + interval
             )

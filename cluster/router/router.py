@@ -41,7 +41,7 @@ from sentrio.cluster.router.upstream.slow_reads import Claims
 from sentrio.cluster.router.upstream.watchdog import Watchdog
 from sentrio.node.client.login import Credentials
 from sentrio.node.config.logins import CONTROL_DIRECTIVES, find_control_secret
-from sentrio.node.engine.component import Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.protocol.replies import ERROR
 
@@ -198,6 +198,22 @@ class Router(Component):
         self._link_memory = sum(link.memory for link in links)
         if len(self.dispatcher.shared) > self._pool_limit:
             self._close_unused()
+
+    def idle_time(self) -> float:
+        dispatcher = self.dispatcher
+        is_busy = (
+            self.coordination.batches
+            or self.coordination.masters.has_work
+            or self.blocking.table.queues
+            or self._claims.running
+            or not self.rights.is_settled
+            or any(pool.is_busy or pool.on_push is not None for pool in dispatcher.pools)
+            or any(
+                target.silent_since_ns or target.has_missed_probe
+                for target in dispatcher.targets.values()
+            )
+        )
+        return 0.0 if is_busy or self.coordination.count_jobs() else MAX_IDLE_SECONDS
 
     def _close_unused(self) -> None:
         """Close the shared pools whose login, protocol and database no client uses any more."""

@@ -42,24 +42,32 @@ def decode(kind: type[T], text: bytes | str) -> T:
 
 
 def _convert(kind: Any, value: object, name: str) -> Any:
-    origin = get_origin(kind) or kind
-    if origin in (UnionType, Union):  # the only unions in use are X | None
-        return None if value is None else _convert(get_args(kind)[0], value, name)
-    if origin is tuple and isinstance(value, list):
-        return tuple(_convert(get_args(kind)[0], item, name) for item in value)
-    if isinstance(origin, type) and is_dataclass(origin) and isinstance(value, dict):
-        given = [(key, hint) for key, hint in _list_fields(kind) if key in value]
-        try:
-            return origin(**{key: _convert(hint, value[key], key) for key, hint in given})
-        except TypeError:
-            raise ValueError(f"'{name}' lacks a field") from None
     # Strings must be printable, because names end up in INFO and in log lines.
-    if type(value) is not kind or (isinstance(value, str) and not value.isprintable()):
+    if type(value) is kind and (not isinstance(value, str) or value.isprintable()):
+        return value
+    origin, inner, hints = _inspect(kind)
+    if origin is UnionType or origin is Union:  # the only unions in use are X | None
+        return None if value is None else _convert(inner, value, name)
+    if origin is tuple and isinstance(value, list):
+        return tuple([_convert(inner, item, name) for item in value])
+    if not hints or not isinstance(value, dict):
         raise ValueError(f"'{name}' has an invalid value")
-    return value
+    try:
+        return origin(
+            **{key: _convert(hint, value[key], key) for key, hint in hints if key in value}
+        )
+    except TypeError:
+        raise ValueError(f"'{name}' lacks a field") from None
 
 
 @cache
+def _inspect(kind: Any) -> tuple[Any, Any, list[tuple[str, Any]]]:
+    """Return a type's origin, its first parameter or None, and its fields if it is a dataclass."""
+    origin, parameters = get_origin(kind) or kind, get_args(kind)
+    hints = _list_fields(kind) if is_dataclass(origin) else []
+    return origin, parameters[0] if parameters else None, hints
+
+
 def _list_fields(kind: Any) -> list[tuple[str, Any]]:
     """Return the names and types of a dataclass's fields.
 

@@ -22,9 +22,12 @@ if TYPE_CHECKING:
 
 C = TypeVar("C", bound="Component")
 
-# The maximum result of `Component.idle_time`. A component returns it if its periodic work has a
-# resolution of seconds, or has nothing to do until a request arrives.
+# The longest sleep of an idle server. `Component.idle_time` returns it if the periodic work has a
+# resolution of seconds.
 MAX_IDLE_SECONDS: Final = 1.0
+# What `Component.idle_time` returns if only a request can make the periodic work urgent. A server
+# that gets nothing but heartbeats ticks such a component only this often.
+DORMANT_SECONDS: Final = 5 * MAX_IDLE_SECONDS
 
 
 class Component:
@@ -95,7 +98,8 @@ class Component:
 
         0 means that it must be called ``hz`` times a second. Wake-ups account for most of an idle
         server's CPU time, so the server sleeps for the minimum over all components that have a
-        :meth:`tick`. An idle server calls this method after each tick and each batch of requests.
+        :meth:`tick`. An idle server calls this method after each tick, and after each batch of
+        requests other than heartbeats.
         """
         return 0.0
 

@@ -17,6 +17,7 @@ from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.stream import KEEPALIVE
 from sentrio.node.replication.sync.frames import DISK_FAULT, LEASE, NO_LEASE
+from sentrio.node.replication.sync.protocol.timing import HEARTBEAT_MS, TICK_MS
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 
 # The interval between acknowledgements. It is just under a second, because the periodic tick that
 # checks it may come slightly early.
-ACK_INTERVAL_NS: Final = 950_000_000
+ACK_INTERVAL_NS: Final = (HEARTBEAT_MS - TICK_MS // 2) * 1_000_000
 
 
 class AckSender:
@@ -88,10 +89,14 @@ class AckSender:
             argv += [LEASE, b"%d" % lease]
         return encode_request(argv)
 
-    def tick(self, now_ns: int) -> None:
-        """Wake the background task once a second to send the periodic acknowledgement."""
-        if now_ns >= self._due_ns:
-            self._due_ns = now_ns + ACK_INTERVAL_NS
+    def tick(self, now_ns: int, sock: socket.socket | None) -> None:
+        """Send the periodic acknowledgement once a second. ``sock`` carries the stream, if any."""
+        if now_ns < self._due_ns:
+            return
+        self._due_ns = now_ns + ACK_INTERVAL_NS
+        if sock is not None and self._aof.state != OFF:
+            self.send_now(sock, True)  # waking the task would cost more than the write
+        else:
             self._due = True
             self._wanted.set()
 

@@ -326,7 +326,7 @@ class MasterLink:
         if self.state == CONNECT:
             self._wake.set()
         elif self.state != NONE:
-            self._ack_sender.tick(now_ns)
+            self._ack_sender.tick(now_ns, None if self._reader is None else self._reader.sock)
 
     def _handle_loss(self) -> None:
         """Reconnect at once, since a working link has broken."""

@@ -24,7 +24,7 @@ from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.persistence.aof import ON
 from sentrio.node.persistence.aof_writer import SECOND_NS
 from sentrio.node.persistence.misconf import reject_writes
-from sentrio.node.replication.sync.availability import MAX_POSTPONEMENT_MS
+from sentrio.node.replication.sync.protocol.timing import MAX_POSTPONEMENT_MS
 
 if TYPE_CHECKING:
     from sentrio.node.engine.session import Session

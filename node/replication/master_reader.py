@@ -58,7 +58,7 @@ class MasterReader:
         "_hub",
         "_engine",
         "_executor",
-        "_sock",
+        "sock",
         "_receive",
         "_on_receive",
         "_feed",
@@ -95,7 +95,7 @@ class MasterReader:
         self._hub = hub
         self._engine = hub.engine
         self._executor = executor
-        self._sock = sock
+        self.sock = sock
         # The bound method is cached, because it is called for each chunk.
         self._receive: Callable[[int], bytes] = _receive_nothing if sock is None else sock.recv
         self._on_receive = on_receive
@@ -130,11 +130,11 @@ class MasterReader:
 
     def begin(self) -> None:
         """Let the hub read the socket, until reading halts or :meth:`end` is called."""
-        assert self._sock is not None
+        assert self.sock is not None
         assert not self._listening
         assert not self._ended
         self._listening = True
-        self._hub.read_handlers.add(self._sock.fileno(), self.on_readable)
+        self._hub.read_handlers.add(self.sock.fileno(), self.on_readable)
 
     def end(self) -> None:
         """Stop reading, and execute nothing more, not even data that has already arrived."""
@@ -143,9 +143,9 @@ class MasterReader:
 
     def _stop(self) -> None:
         if self._listening:
-            assert self._sock is not None
+            assert self.sock is not None
             self._listening = False
-            self._hub.read_handlers.remove(self._sock.fileno())
+            self._hub.read_handlers.remove(self.sock.fileno())
 
     def on_readable(self) -> bool:
         """Read and execute a chunk. Return whether the event loop should delay the next read."""
@@ -220,7 +220,7 @@ class MasterReader:
             is_requested = self.ack_requested
             self.ack_requested = False
             self._getack_ns = self._engine.ended_ns
-            self._on_getack(self._sock, is_requested)
+            self._on_getack(self.sock, is_requested)
 
 
 def _receive_nothing(size: int) -> bytes:

@@ -131,7 +131,7 @@ class Synchronizer:
             for replica in self._feed.replicas.values()
             if replica.state == WAIT_BGSAVE_START
         ]
-        expiring = has_expiring_fields(self._engine.keyspace)
+        expiring = bool(waiting) and has_expiring_fields(self._engine.keyspace)
         return [
             replica
             for replica in waiting

@@ -9,6 +9,7 @@ import signal
 import socket
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
+from functools import cached_property
 from types import FrameType
 from typing import Final, Protocol
 
@@ -16,7 +17,12 @@ import trio
 
 from sentrio.node.config import Config, ConfigError
 from sentrio.node.engine.command import Command
-from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component, has_periodic_work
+from sentrio.node.engine.component import (
+    DORMANT_SECONDS,
+    MAX_IDLE_SECONDS,
+    Component,
+    has_periodic_work,
+)
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_SHUTDOWN
 from sentrio.node.engine.session import Session
@@ -35,6 +41,8 @@ from sentrio.node.system.network import Network, is_address_unavailable, is_fami
 
 MAX_IDLE_BATCHES: Final = 10
 """A server with no more batches of requests than this between two ticks counts as idle."""
+HEARTBEAT_COMMANDS: Final = (b"ping", b"replconf", b"info")
+"""What sentinels and replicas send to an idle server. These commands cause no periodic work."""
 MIN_IDLE_WAIT_SECONDS: Final = 0.02
 SHUTDOWN_FAILED: Final = b"ERR Errors trying to SHUTDOWN. Check logs."
 
@@ -186,6 +194,9 @@ class Server:
         # Periodic work.
         self._tick_scope = trio.CancelScope()  # its deadline is the time of the next tick
         self._ticked_cycles = 0  # ``hub.statistics.cycles`` at the last tick
+        self._counts = (0, 0)  # heartbeats and other commands at the last `reconsider_idling`
+        self.is_undisturbed = False  # idle since the last tick, with no requests but heartbeats
+        self._wakeful_components: tuple[Component, ...] = ()  # those that are not dormant
         self.quiet = False  # there were few requests between the last two ticks
 
         # Callbacks for DEBUG CRASH-AND-RECOVER, called with a delay in seconds. A callback
@@ -500,11 +511,15 @@ class Server:
         self.engine.guards.add(STAGE_SHUTDOWN, _drop_request)
         self.stop()
 
+    @cached_property
+    def _periodic_components(self) -> tuple[Component, ...]:
+        return tuple(filter(has_periodic_work, self.engine.components))
+
     async def _run_ticks(self) -> None:
         """Do the periodic work of all components ``hz`` times a second, or less often if idle."""
-        components = tuple(filter(has_periodic_work, self.engine.components))
         hub = self.hub
         wait = 0.0
+        dormant_until = 0.0
         while True:
             with trio.move_on_after(wait or 1.0 / self.config.integer("hz")) as self._tick_scope:
                 await trio.sleep_forever()
@@ -513,39 +528,58 @@ class Server:
             wait = 0.0
             if self.engine.cron_paused:
                 continue
+            # Timers and other tasks execute commands too.
+            self.is_undisturbed &= self.engine.statistics.executed == sum(self._counts)
+            components = self._wakeful_components
+            if not self.is_undisturbed or trio.current_time() >= dormant_until:
+                components = self._periodic_components
+                dormant_until = trio.current_time() + DORMANT_SECONDS - MAX_IDLE_SECONDS / 2
             self._tick(components)
             if self.quiet:
-                idle = self.idle_time()
+                idle = self._ask_idle_time(components)
                 hub.idling = idle > 1.0 / self.config.integer("hz")
                 # Wake on a whole second, so that all idle servers on the host wake together.
                 # Running on a CPU that is already awake is much cheaper.
                 wait = min(idle, until_whole_second(self.clock.wall())) if hub.idling else 0.0
+            self.is_undisturbed = hub.idling
 
     def reconsider_idling(self) -> None:
         """Leave idle mode if there were many requests, or a component now has periodic work."""
         many = self.hub.statistics.cycles - self._ticked_cycles > MAX_IDLE_BATCHES
+        # Asking all components costs several times as much as answering a heartbeat.
+        if not many and self._has_served_only_heartbeats():
+            return
+        self.is_undisturbed = False
         if many or self.idle_time() * self.config.integer("hz") <= 1.0:
             self.end_idling()
 
+    def _has_served_only_heartbeats(self) -> bool:
+        """Return whether commands have run since the last call, and all were heartbeats."""
+        commands = self.engine.table.commands
+        heartbeats = sum([commands[name].calls for name in HEARTBEAT_COMMANDS if name in commands])
+        others = self.engine.statistics.executed - heartbeats
+        before, self._counts = self._counts, (heartbeats, others)
+        return heartbeats > before[0] and others == before[1]
+
     def idle_time(self) -> float:
         """Return for how many seconds the periodic work may be skipped if no request arrives."""
+        return self._ask_idle_time(self._periodic_components)
+
+    def _ask_idle_time(self, components: tuple[Component, ...]) -> float:
         if self.loading or self.async_loading or self.shutdown_postponed:
             return 0.0
         if self._handshakes is not None and not self._handshakes.idle:
             return 0.0
-        seconds = MAX_IDLE_SECONDS
-        for component in self.engine.components:
-            if has_periodic_work(component):
-                seconds = min(seconds, component.idle_time())
-                if not seconds:
-                    break
-        return seconds
+        times = {each: each.idle_time() for each in components}
+        self._wakeful_components = tuple([each for each in times if times[each] < DORMANT_SECONDS])
+        return min([MAX_IDLE_SECONDS, *times.values()])
 
     def end_idling(self) -> None:
         """Return to periodic work ``hz`` times a second, because a component has work to do."""
         if self.hub.idling:
-            self.hub.idling = False
-            self._tick_scope.deadline = trio.current_time() + 1.0 / self.config.integer("hz")
+            self.hub.idling = self.is_undisturbed = False
+            due = trio.current_time() + 1.0 / self.config.integer("hz")
+            self._tick_scope.deadline = min(self._tick_scope.deadline, due)
 
     def _tick(self, components: tuple[Component, ...]) -> None:
         engine = self.engine

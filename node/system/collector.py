@@ -31,6 +31,10 @@ MAX_PASS_NS: Final = 2_000_000
 # Full passes also run on a timer, because a few reference cycles can hold large buffers without
 # ever reaching an allocation threshold.
 FULL_PASS_INTERVAL_SECONDS: Final = 10.0
+# An idle server makes hardly any garbage. Its next pass waits until it has used this much processor
+# time, but for no more than this many intervals.
+MIN_WORK_SECONDS: Final = 0.2
+MAX_IDLE_INTERVALS: Final = 6
 CLI_THRESHOLD: Final = 100_000  # more objects than the imports of a CLI command create
 OLDEST_GENERATION: Final = 2
 

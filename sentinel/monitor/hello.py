@@ -6,9 +6,9 @@ then the master's name, IP, port and config epoch. A sentinel publishes hellos t
 also sends them to the other sentinels directly, by PUBLISH.
 
 In a cluster, a hello only announces that its sender monitors the cluster, so one hello covers all
-shards. It is sent directly to the other sentinels, and published at one master, which forwards it
-to the other nodes. The masters take turns. The nodes of a large cluster do not forward hellos, so
-there a sentinel publishes at a node only while it cannot reach all other sentinels directly.
+shards. It is sent directly to the other sentinels, and published at one master, which does not
+forward it. The masters take turns. While all sentinels reach each other, only one of them publishes
+at a master, and in a large cluster none does.
 """
 
 # Compiled by mypyc.
@@ -156,8 +156,8 @@ class Hellos:
             cluster.hellos_sent = now
             self.publish(peer)
         acceptor = self._state.catalogs.get(cluster.catalog)
-        if acceptor and len(acceptor.topology.nodes) > MAX_MESHED_NODES:
-            if len(peers) + 1 >= len(acceptor.catalog.voters):
+        if acceptor and len(peers) + 1 >= len(acceptor.catalog.voters):
+            if len(acceptor.topology.nodes) > MAX_MESHED_NODES or self._is_covered(masters):
                 return
         nodes = [
             node
@@ -168,6 +168,18 @@ class Hellos:
             node = min(nodes, key=lambda node: node.last_hello_sent)
             cluster.hellos_sent = node.last_hello_sent = now
             self.publish(node)
+
+    def _is_covered(self, masters: list[Master]) -> bool:
+        """Return whether publishing at the nodes can be left to a sentinel with a smaller ID.
+
+        Once the sentinels know each other, only tools listen there, and one sentinel leads them to
+        the others.
+        """
+        silence = self._machine.now - max([master.link.last_message for master in masters])
+        return silence < self._machine.timings.publish_period * 3 // 2 and any(
+            run_id < self._state.my_id and peer.link.commands_open and not peer.has(S_DOWN)
+            for run_id, peer in masters[0].peers.items()
+        )
 
     def publish(self, instance: Instance) -> None:
         """Publish a hello to an instance, unless the previous hello is still awaiting a reply.

@@ -98,7 +98,7 @@ class MasterSwitch:
         master.promoted = None
         master.run_id = ""
         master.handover_state = ""
-        master.info_refreshed = 0
+        master.info_refreshed = master.settled_at = 0
         master.info_pending = False
         master.role_reported = "master"
         master.role_reported_since = now

@@ -10,7 +10,8 @@ The periods are Redis's (``sentinelSendPeriodicCommands``):
 INFO is sent at once, or more often, where a decision depends on it: to learn the replicas' offsets
 when their master goes down, the role of the promoted replica, and which master the replicas follow.
 A master with an in-sync set gets INFO once per ``down-after-milliseconds`` (but every one to ten
-seconds), since only INFO shows that the master has stalled.
+seconds), since only INFO shows that the master has stalled. In a cluster, that is unnecessary while
+the master's own polls say that its shard is settled: a stall takes seconds to begin.
 """
 
 # Compiled by mypyc.
@@ -20,6 +21,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.protocol.resp import Error, Reply, Status
+from sentrio.node.replication.sync.protocol.timing import HEARTBEAT_MS, MASTER_POLL_MS
 from sentrio.sentinel.monitor.in_sync import is_outdated
 from sentrio.sentinel.monitor.info import parse_instance_info
 from sentrio.sentinel.monitor.state import (
@@ -39,6 +41,7 @@ from sentrio.sentinel.monitor.state import (
     Peer,
     ReplicaInstance,
 )
+from sentrio.sentinel.monitor.sync_status import SERVING
 from sentrio.sentinel.monitor.timing import PERIOD_MS, TICK_MS
 
 if TYPE_CHECKING:
@@ -101,6 +104,10 @@ class Monitoring:
     def _default_info_period(self, instance: Instance) -> int:
         period = self._timings.info_period
         if isinstance(instance, Master) and instance.sync is not None:
+            age = self._machine.now - instance.settled_at
+            is_settled = instance.settled_at != 0 and age < MASTER_POLL_MS + HEARTBEAT_MS
+            if is_settled and instance.cluster is not None and instance.sync.state == SERVING:
+                return period
             return min(period, max(FAST_INFO_PERIOD_MS, instance.options.down_after))
         return period
 
@@ -203,7 +210,9 @@ class Monitoring:
                 self._kill_script(instance)
         link.last_pong = now
         self._machine.end_checks()
-        self._machine.advance_masters(link)
+        # A routine reply changes nothing, and a peer's link is shared by all masters.
+        if not self._machine.steady or link.ping_sent or any(user.flags for user in link.users):
+            self._machine.advance_masters(link)
 
     def _kill_script(self, instance: Instance) -> None:
         """Send SCRIPT KILL to an instance that is down because a script blocks it."""

@@ -31,6 +31,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.replication.sync.protocol.timing import MAX_ROUND_TRIP_MS
 from sentrio.sentinel.monitor import election
 from sentrio.sentinel.monitor.in_sync import (
     find_status,
@@ -59,7 +60,7 @@ REWRITE_DELAY_MS: Final = 500  # the delay between a role change and CONFIG REWR
 SUCCESSOR_TIMEOUT_MS: Final = PROMOTION_MS
 # A master's requests to change its in-sync set (ballots) are ignored once it has left a PING
 # unanswered for this long.
-PROBE_TIMEOUT_MS: Final = 250
+PROBE_TIMEOUT_MS: Final = MAX_ROUND_TRIP_MS
 # How long after a master's SDOWN its requests to change the in-sync set are still ignored, so that
 # a failover has time to complete.
 REPLACEMENT_TIMEOUT_MS: Final = 10_000
@@ -87,6 +88,9 @@ class RecordFollower:
         machine = self._machine
         master = self._find_sender(request)
         if master is None:
+            return True
+        master.settled_at = machine.now if request.is_settled else 0
+        if request.is_settled and request.ballot is None and master.cluster is not None:
             return True
         link = master.link
         has_candidate = may_have_candidate(master, machine.timings, machine.now)

@@ -371,6 +371,7 @@ class Master(Instance):
         # proposes to be the only member of the in-sync set.
         self.probed_epoch = 0
         self.probed_at = 0
+        self.settled_at = 0  # when the master last polled, if its shard was settled then
         self.executing_at = 0  # when the master last reported being busy with a long request
         # The last request in which the master reported being stuck (SYNC-STALL RUNAWAY).
         self.runaway: Runaway | None = None
@@ -666,6 +667,7 @@ _TIMES: Final[dict[type[Instance], tuple[str, ...]]] = {
         "rewrite_at",
         "probed_at",
         "executing_at",
+        "settled_at",
     ),
 }
 

@@ -12,8 +12,9 @@ from sentrio.node.client.info import parse_integer
 # Values of ``sync_state``.
 DEPOSED: Final = "deposed"
 LOADING: Final = "loading"
+SERVING: Final = "serving"
 STALLED: Final = "stalled"
-RECORDED_STATES: Final = ("serving", "handing-over", "read-only", STALLED)
+RECORDED_STATES: Final = (SERVING, "handing-over", "read-only", STALLED)
 
 
 @dataclass(frozen=True, slots=True)

@@ -154,6 +154,8 @@ class CatalogFollower:
         elif is_behind and self._must_fetch:
             self._fetch(now)
             due = min(due, now + retry)
+        if not (is_behind or is_proposing or is_verifying):
+            due += interval // 10  # a routine poll can share the wake-up of a later tick
         self.deadline = min(due, proposer.retry_at) if proposer.retry_at > now else due
 
     def _poll(self, now: int) -> None:

@@ -71,6 +71,11 @@ class CatalogClient:
         """Whether any sentinel allows reading and changing the catalog without a password."""
         return self.follower is not None and self.follower.is_open
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether the sentinels answer, and no change of the catalog is expected."""
+        return self._poll_interval == IDLE_POLL_MS
+
     def expedite(self) -> None:
         """Poll the sentinels more often for a while, because a client is waiting."""
         self._urgent_until = self._machine.now + URGENT_MS
@@ -157,9 +162,9 @@ class CatalogClient:
             interval = FAST_POLL_MS if is_answered else ALERT_POLL_MS
         for node in self._state.others():
             if (
-                node.name in topology.nodes
+                node.ping_sent
+                and node.name in topology.nodes
                 and not node.failed
-                and node.ping_sent
                 and (node.suspect or not (node.link and node.link.open))
             ):
                 nodes = 0 if node.shard == myself.shard else len(topology.nodes)

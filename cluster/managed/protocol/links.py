@@ -33,7 +33,7 @@ from sentrio.cluster.protocol.manual_failover import ManualFailover
 from sentrio.cluster.protocol.message import Packet, Publication
 from sentrio.cluster.protocol.peers import CONNECT_TIMEOUT_MS, SYN_RETRANSMIT_MS, BusPeers
 from sentrio.cluster.protocol.slot_moves import SlotMoves
-from sentrio.cluster.protocol.state import ADDRESSES, PFAIL, ClusterLink, ClusterNode
+from sentrio.cluster.protocol.state import ADDRESSES, HANDSHAKE, PFAIL, ClusterLink, ClusterNode
 
 # How long a node keeps its links to all other nodes after it last needed them.
 FULLY_LINKED_TIMEOUT_MS: Final = 60_000
@@ -191,7 +191,8 @@ class ManagedPeers(BusPeers):
     # Sending pings.
 
     def list_watched(self) -> list[ClusterNode]:
-        return [node for node in self._state.others() if not self._is_remote(node)]
+        shard = self._state.myself.shard
+        return [n for n in self._state.others() if n.shard == shard or n.flags & HANDSHAKE]
 
     def ping_random_node(self) -> None:
         if self._machine.now - self._sampled_at >= RANDOM_PING_INTERVAL_MS:

@@ -102,6 +102,16 @@ class ManagedMachine(Machine):
         if self.myself.is_replica and self.roles.may_migrate:
             self.replica_migration.migrate_if_needed()
 
+    @property
+    def is_calm(self) -> bool:
+        """Whether the cluster is large, and this node expects no change and needs no new links."""
+        catalog = self.catalog
+        return catalog.view.is_sparse and catalog.is_idle and not self.announcer.has_subscribers
+
+    def _find_ping_interval(self) -> int:
+        # This only spaces out the scans. The shard's nodes are still pinged when they are due.
+        return self.settings.ping_interval * (2 if self.is_calm else 1)
+
     def _find_next_scan(self) -> int:
         if self.slots.is_waiting or self.shard.next_master is not None:
             return 0

@@ -103,15 +103,29 @@ class SentinelTracker:
 
         Never returns. ``nodes`` returns the addresses of the nodes that answer.
         """
-        while True:
-            addresses = [] if self._is_any_known() else list(nodes())
-            for address in addresses:
-                with contextlib.suppress(Unreachable):
-                    if len(addresses) > MAX_MESHED_NODES and await self._ask(address, nursery):
-                        break
+        listening: set[Address] = set()
+
+        async def listen(address: Address, is_large: bool, search: trio.CancelScope) -> None:
+            with contextlib.suppress(Unreachable):
+                if not (is_large and await self._ask(address, nursery)):
                     connection = self._pool.open(address, self._pool.timeout)
                     self.add(*await find_sentinel(connection), nursery)
-                    break
+                search.cancel()
+            listening.remove(address)
+
+        while True:
+            # Listen on all nodes, because those of a managed cluster do not forward hellos.
+            async with trio.open_nursery() as search:
+                while not self._is_any_known():
+                    addresses = list(nodes())
+                    is_large = len(addresses) > MAX_MESHED_NODES
+                    for address in addresses:
+                        if address not in listening:
+                            listening.add(address)
+                            search.start_soon(listen, address, is_large, search.cancel_scope)
+                    await trio.sleep(RETRY_INTERVAL_SECONDS)
+                search.cancel_scope.cancel()
+            listening.clear()
             await trio.sleep(
                 PROBE_INTERVAL_SECONDS if self._is_any_known() else RETRY_INTERVAL_SECONDS
             )

@@ -83,7 +83,8 @@ class Peers:
         await self._discovery.known.wait()
         while True:
             await self.find_routers()
-            await trio.sleep(ANNOUNCE_INTERVAL_SECONDS)
+            # Idle nodes are awake on whole seconds anyway.
+            await trio.sleep(ANNOUNCE_INTERVAL_SECONDS - self._dispatcher.engine.clock.wall() % 1)
 
     def leave_address(self) -> None:
         """Stop announcing this router, because a new router process has taken over its address."""
@@ -138,8 +139,7 @@ class Peers:
 
         async def announce(node: UpstreamNode) -> None:
             with contextlib.suppress(Unreachable):
-                await self._discovery.identify(node)
-                reply = await self._discovery.find_probe(node).call(self._make_announcement())
+                reply = await self._discovery.call_verified(node, self._make_announcement)
                 if isinstance(reply, ErrorReply):
                     self._warn_refused(reply)
                     return

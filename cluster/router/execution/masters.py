@@ -107,6 +107,11 @@ class Masters(CoordinatorDriver):
         assert isinstance(node, UpstreamNode)
         self._forgotten.setdefault(node, [])
 
+    @property
+    def has_work(self) -> bool:
+        """Whether :meth:`tick` has anything to do."""
+        return bool(self._waits or self._forgotten)
+
     def tick(self, now_ns: int) -> None:
         """End waits for locks that take too long, and send heartbeats."""
         for txid, wait in list(self._waits.items()):

@@ -229,6 +229,12 @@ class Rights:
             rules = self._rules[name] = UserRules()
         return rules
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether the default user's rules are known, and no rules are being refreshed."""
+        rules = self._rules
+        return DEFAULT in rules and all(each.refresh_ns is None for each in rules.values())
+
     def tick(self, now_ns: int) -> None:
         """Let waiting requests go on with the cached ACL rules if a refresh takes too long."""
         if DEFAULT not in self._rules and self._dispatcher.owners[0] is not None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
@@ -136,6 +136,15 @@ class Discovery:
         except Unreachable as error:
             self._log_error(target, error)
             raise
+
+    async def call_verified(
+        self, target: UpstreamNode, make_request: Callable[[], Sequence[str]]
+    ) -> Reply:
+        """Send a repeatable request to a node of this cluster. Raises as :meth:`identify` does."""
+        if replies := await self.find_probe(target).call_if_identified(make_request()):
+            return replies[0]
+        await self.identify(target)
+        return await self.find_probe(target).call(make_request())
 
     def _is_ours(self, catalog_id: str) -> bool:
         return self._catalog_id in ("", catalog_id)

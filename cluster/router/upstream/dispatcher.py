@@ -135,6 +135,7 @@ class Dispatcher(PoolDriver):
         "_refreshed_ns",
         "refresh_waiters",
         "_layout",
+        "_first_slots",
     )
 
     def __init__(
@@ -151,6 +152,7 @@ class Dispatcher(PoolDriver):
         super().__init__(engine, hub)
         self.timeout_ns = 0  # the value of `router-timeout`
         self.owners: list[UpstreamNode | None] = [None] * SLOTS
+        self._first_slots: dict[UpstreamNode, int] = {}  # a cache for `masters`
         self.has_one_shard = False  # one node owns all slots
         self.slotless_nodes: list[UpstreamNode] = []  # replicas, and masters without slots
         self.sharing = NOTHING  # which kinds of settings the nodes share through the sentinels
@@ -678,6 +680,7 @@ class Dispatcher(PoolDriver):
             if old is not None:
                 old.is_importing = False
                 lost.setdefault(old, set()).add(slot)
+        self._first_slots = {}
         first = self.owners[0]
         self.has_one_shard = first is self.owners[-1] and self.owners.count(first) == SLOTS
         for old, slots in lost.items():
@@ -731,10 +734,11 @@ class Dispatcher(PoolDriver):
 
     def masters(self) -> list[tuple[int, UpstreamNode]]:
         """Return the owners of slots in order, each with its first slot."""
-        found: dict[UpstreamNode, int] = {}
-        for slot, target in enumerate(self.owners):
-            if target is not None and target not in found:
-                found[target] = slot
+        found = self._first_slots
+        if not found:
+            for slot, target in enumerate(self.owners):
+                if target is not None and target not in found:
+                    found[target] = slot
         return [(slot, target) for target, slot in found.items()]
 
     def list_nodes(self) -> list[UpstreamNode]:
@@ -770,7 +774,7 @@ class Dispatcher(PoolDriver):
 
     def close_stale(self) -> None:
         """Close connections to nodes that no longer own slots, if they are idle or silent."""
-        owners = {*self.owners, *self.list_importers()}
+        owners = {*[master for _, master in self.masters()], *self.list_importers()}
         now = self.engine.ended_ns
         for pool in list(self.pools):
             for upstream in list(pool.upstreams.values()):

@@ -95,6 +95,16 @@ class UpstreamProbe:
         async with self._lock:
             return (await self._ask([request]))[0]
 
+    async def call_if_identified(self, request: Sequence[str]) -> list[Reply]:
+        """Return a list of the reply, or [] if no connection to an identified server has lasted.
+
+        Raises Unreachable.
+        """
+        async with self._lock:
+            if self._process is UNKNOWN:
+                return []
+            return await self._ask([request], may_reconnect=False)
+
     async def call_and_close(self, request: Sequence[str]) -> None:
         """Send a request, and then close the connection. Raises Unreachable."""
         async with self._lock:
@@ -164,8 +174,13 @@ class UpstreamProbe:
             self._process = ServerInstance(fields.get("run_id", own.id))
         return self._process
 
-    async def _ask(self, requests: Sequence[Sequence[str]]) -> list[Reply]:
-        """Send requests and return the replies. Reconnect if the old connection has broken."""
+    async def _ask(
+        self, requests: Sequence[Sequence[str]], *, may_reconnect: bool = True
+    ) -> list[Reply]:
+        """Send requests and return the replies.
+
+        If the old connection has broken, reconnect, or return [] without ``may_reconnect``.
+        """
         while True:
             was_open = self.is_open
             began_ns = self._clock.monotonic_ns()
@@ -184,6 +199,8 @@ class UpstreamProbe:
                     raise LoginDenied(str(error)) from None
                 if is_silent or not was_open:
                     raise
+                if not may_reconnect:
+                    return []
             else:
                 self.is_open = True
                 self.target.has_missed_probe = False

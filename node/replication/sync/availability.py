@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
     from sentrio.node.replication.role import Role
 
-MAX_POSTPONEMENT_MS: Final = 3_000  # shorter than the timeout after which redis-py retries
 DEMOTED: Final = "it has become a replica. Ask the sentinels for the master."
 DAMAGED: Final = Error(
     b"LOADING This replica's files were damaged, and it waits for its master's data."
@@ -124,6 +123,8 @@ class Availability:
         if state == SyncState.DEPOSED and command.name == b"ping" and not self.is_postponing:
             # This error makes any sentinel consider this master down, even a Redis Sentinel.
             return Error(b"BEHIND This server cannot act as the master: %b" % self.reason.encode())
+        if not (command.access or command.flags & WRITE or command.name == b"exec"):
+            return None
         commands = [command]
         if command.name == b"exec" and session.transaction is not None:
             commands = [queued.command for queued in session.transaction.queue]

@@ -23,12 +23,17 @@ from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.persistence.damage import DamagedFile
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
-from sentrio.node.replication.sync.availability import MAX_POSTPONEMENT_MS, Availability, SyncState
+from sentrio.node.replication.sync.availability import Availability, SyncState
 from sentrio.node.replication.sync.handover import DiskHandover
 from sentrio.node.replication.sync.info import describe
 from sentrio.node.replication.sync.protocol.machine import SyncMachine, SyncSettings
 from sentrio.node.replication.sync.protocol.messages import VoteRequest, VoteResponse
 from sentrio.node.replication.sync.protocol.state import SavedState, generate_id
+from sentrio.node.replication.sync.protocol.timing import (
+    DECISION_TIMEOUT_MS,
+    MAX_POSTPONEMENT_MS,
+    TICK_MS,
+)
 from sentrio.node.replication.sync.replies import ReplyQueue
 from sentrio.node.replication.sync.sentinels import SentinelConnections
 from sentrio.node.replication.sync.stalls import StallReports
@@ -49,16 +54,16 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
     from sentrio.node.services.clients.pause import Pause
 
-REMOVAL_TIMEOUT_MS: Final = 2_000
+REMOVAL_TIMEOUT_MS: Final = DECISION_TIMEOUT_MS
 """How long replies wait for the replicas beyond ``sync-replica-timeout``, before they fail.
 
 This gives the sentinels time to record the removal of a silent replica from the in-sync set.
 """
-MAX_REVIEW_INTERVAL_SECONDS: Final = 0.2
+MAX_REVIEW_INTERVAL_SECONDS: Final = 2 * TICK_MS / 1000
 """The maximum interval between ticks of the state machine while replies wait for replicas,
 regardless of ``hz``. The state machine would interpret a long gap as a stall of the process.
 """
-LONG_WRITE_MS: Final = 250
+LONG_WRITE_MS: Final = 5 * TICK_MS // 2
 """The time spent in commands between two ticks that indicates a long write. Short requests alone
 cannot add up to this much.
 """

@@ -6,10 +6,12 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from sentrio.node.replication.sync.protocol.timing import TICK_MS
+
 if TYPE_CHECKING:
     from sentrio.node.replication.sync.component import SyncReplication
 
-PROBE_INTERVAL_SECONDS: Final = 0.1
+PROBE_INTERVAL_SECONDS: Final = TICK_MS / 1000
 
 
 async def await_commit(sync: SyncReplication) -> bool:

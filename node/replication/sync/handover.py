@@ -15,6 +15,11 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.replication.replica import ONLINE
 from sentrio.node.replication.sync.frames import TAKEOVER, encode_frame
+from sentrio.node.replication.sync.protocol.timing import (
+    MAX_POSTPONEMENT_MS,
+    MAX_ROUND_TRIP_MS,
+    TICK_MS,
+)
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
@@ -29,10 +34,11 @@ MIN_STALL_MS: Final = 1_500
 # A replica keeps reporting a disk fault for this long after a slow fsync. Nodes that share one slow
 # disk would otherwise pass the master role back and forth.
 STALL_MEMORY_MS: Final = 10_000
-DRAIN_TIMEOUT_MS: Final = 500  # how long the master waits for its pending replies
-HANDOVER_TIMEOUT_MS: Final = 2_500  # less than MAX_POSTPONEMENT_MS, so no request is refused
+DRAIN_TIMEOUT_MS: Final = 2 * MAX_ROUND_TRIP_MS  # how long the master waits for pending replies
+# A failed handover ends before any postponed request is refused.
+HANDOVER_TIMEOUT_MS: Final = MAX_POSTPONEMENT_MS - 5 * TICK_MS
 # The time from the start of a failed handover of the master role to the next attempt.
-RETRY_MS: Final = 10_000
+RETRY_MS: Final = STALL_MEMORY_MS
 
 
 class DiskHandover:

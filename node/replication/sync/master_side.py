@@ -9,6 +9,7 @@ from sentrio.node.protocol.resp import Reply, ReplyError, Status
 from sentrio.node.replication.replica import ONLINE, Replica
 from sentrio.node.replication.sync.frames import LEASE, RECORD, encode_frame
 from sentrio.node.replication.sync.introduction import ASYNC, NOT_MASTER, STILL_MEMBER, Introduction
+from sentrio.node.replication.sync.protocol.timing import TICK_MS
 
 if TYPE_CHECKING:
     from sentrio.node.replication.role import Role
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
     from sentrio.node.replication.sync.protocol.in_sync_set import InSyncSet
 
 # The minimum interval between reviews of the in-sync set that acknowledgements trigger.
-MIN_REVIEW_INTERVAL_MS: Final = 20
+MIN_REVIEW_INTERVAL_MS: Final = TICK_MS // 5
 
 
 class SyncMasterSide:

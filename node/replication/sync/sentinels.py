@@ -17,14 +17,15 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.config.logins import find_login
 from sentrio.node.consensus.codec import decode, encode
+from sentrio.node.replication.sync.protocol.timing import RESPONSE_TIMEOUT_MS
 from sentrio.node.system.network import MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
-TIMEOUT_SECONDS: Final = 1.0
+TIMEOUT_SECONDS: Final = RESPONSE_TIMEOUT_MS / 1000
 # The limit of the extra timeout that follows a slow or missing answer.
-MAX_EXTRA_TIMEOUT_SECONDS: Final = 8.0
+MAX_EXTRA_TIMEOUT_SECONDS: Final = 8 * TIMEOUT_SECONDS
 NOT_SENTRIO: Final = "Only Sentrio's sentinels can store an in-sync set."
 
 R = TypeVar("R")
@@ -34,7 +35,7 @@ class _Mailbox:
     """The next request for one sentinel."""
 
     def __init__(self) -> None:
-        self.request: object = None
+        self.request = b""
         self.is_filled = trio.Event()
         self.scope = trio.CancelScope()
         self.error = ""  # the last request's error, kept so that a repeated error is logged once
@@ -58,6 +59,9 @@ class SentinelConnections(Generic[R]):
         self._response_type = response_type
         self._on_response = on_response
         self._mailboxes: dict[str, _Mailbox] = {}  # by address
+        # The last request, which is encoded only once for all sentinels.
+        self._request: object = None
+        self._encoded = b""
         self._nursery: trio.Nursery | None = None
 
     async def run(self) -> None:
@@ -77,7 +81,9 @@ class SentinelConnections(Generic[R]):
             mailbox = self._mailboxes[sentinel] = _Mailbox()
             if self._nursery is not None:
                 self._nursery.start_soon(self._serve, sentinel, mailbox)
-        mailbox.request = request
+        if request is not self._request:
+            self._request, self._encoded = request, encode(request)
+        mailbox.request = self._encoded
         mailbox.is_filled.set()
 
     def close(self) -> None:
@@ -104,7 +110,7 @@ class SentinelConnections(Generic[R]):
                     reply = await connection.call(
                         "SENTINEL",
                         self._subcommand,
-                        encode(mailbox.request),
+                        mailbox.request,
                         extra_timeout=max(extra, slack),
                     )
                     response = decode(

@@ -9,9 +9,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from sentrio.node.replication.sync.protocol.in_sync_set import InSyncSet
-from sentrio.node.replication.sync.protocol.machine import TICK_MS, SyncMachine, SyncSettings
+from sentrio.node.replication.sync.protocol.machine import SyncMachine, SyncSettings
 from sentrio.node.replication.sync.protocol.messages import VoteRequest, VoteResponse
 from sentrio.node.replication.sync.protocol.state import SavedState
+from sentrio.node.replication.sync.protocol.timing import TICK_MS
 from tests.simulation.in_sync.checker import Request
 from tests.simulation.in_sync.link import Link
 from tests.simulation.in_sync.storage import ALWAYS, NO_AOF, Disk, Snapshot, Write

@@ -6,14 +6,10 @@ that follows the newest one it knows, and discards that vote when it learns the 
 
 from __future__ import annotations
 
-from typing import Final
-
 from sentrio.node.consensus.votes import Vote, cast_vote
 from sentrio.node.replication.sync.protocol.messages import Report, VoteRequest, VoteResponse
 from sentrio.node.replication.sync.protocol.record import Record
-
-REPORT_VALIDITY_MS: Final = 5_000
-"""How long a node counts as running after its last request, unless its connection closes."""
+from sentrio.node.replication.sync.protocol.timing import REPORT_VALIDITY_MS
 
 
 class Acceptor:

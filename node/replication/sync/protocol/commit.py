@@ -12,11 +12,11 @@ from sentrio.node.replication.sync.protocol.record import InSyncMember
 
 LEASE_MS: Final = 100
 """How long a lease lasts on the master's clock, counted from when the master asked for it."""
-GRANT_MS: Final = 112
+GRANT_MS: Final = LEASE_MS + LEASE_MS // 10 + 2
 """How long a lease lasts on the replica's clock. This exceeds LEASE_MS by a tenth for clock drift,
 and by 2 ms for rounding.
 """
-RENEWAL_INTERVAL_MS: Final = 50
+RENEWAL_INTERVAL_MS: Final = LEASE_MS // 2
 UNLIMITED: Final = 1 << 60
 
 

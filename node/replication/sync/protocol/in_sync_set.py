@@ -7,18 +7,19 @@ from typing import Final
 from sentrio.node.replication.sync.protocol.commit import CommitPoint, Progress
 from sentrio.node.replication.sync.protocol.probation import Probation
 from sentrio.node.replication.sync.protocol.record import InSyncMember, Record
+from sentrio.node.replication.sync.protocol.timing import HEARTBEAT_MS, MAX_ROUND_TRIP_MS, TICK_MS
 
-RECONNECT_TIMEOUT_MS: Final = 100
+RECONNECT_TIMEOUT_MS: Final = TICK_MS
 """How long a member of the in-sync set may take to reconnect after its connection closes. A running
 replica reconnects immediately.
 """
-MAX_SILENCE_MS: Final = 2_500
+MAX_SILENCE_MS: Final = 5 * HEARTBEAT_MS // 2
 """How long a replica may be silent while it has nothing to acknowledge. Replicas report once a
 second.
 """
-MAX_JOIN_LAG_MS: Final = 250
+MAX_JOIN_LAG_MS: Final = MAX_ROUND_TRIP_MS
 """How far behind a replica may be when it begins to join the in-sync set, and delays replies."""
-MAX_USUAL_DELAY_MS: Final = 200
+MAX_USUAL_DELAY_MS: Final = 2 * TICK_MS
 """How long an in-sync replica may take to acknowledge before the master polls more often.
 
 The polls make the sentinels check whether the master is reachable, before the master asks them to

@@ -36,17 +36,21 @@ from sentrio.node.replication.sync.protocol.state import (
     SavedState,
     generate_id,
 )
+from sentrio.node.replication.sync.protocol.timing import (
+    DECISION_TIMEOUT_MS,
+    FAST_POLL_MS,
+    HEARTBEAT_MS,
+    MASTER_POLL_MS,
+    MAX_POLL_DELAY_MS,
+    REPLICA_POLL_MS,
+    TICK_MS,
+)
 
-TICK_MS: Final = 100  # the interval between ticks while the shard's state is unsettled
-# The intervals between requests to the sentinels. The first applies while the shard's state is
-# unsettled, and the other two apply otherwise.
-FAST_POLL_MS: Final = 200
-MASTER_POLL_MS: Final = 2_000
-REPLICA_POLL_MS: Final = 10_000
-CLAIM_DELAY_MS: Final = 3_000
-PROMOTION_TIMEOUT_MS: Final = 5_000  # the time allowed until a requested promotion is proposed
+CLAIM_DELAY_MS: Final = HEARTBEAT_MS + DECISION_TIMEOUT_MS  # time for another node to be promoted
+# The time allowed until a requested promotion is proposed.
+PROMOTION_TIMEOUT_MS: Final = CLAIM_DELAY_MS + DECISION_TIMEOUT_MS
 MAX_DUPLICATES: Final = 4  # the maximum length of `Report.duplicates`
-STALL_MS: Final = 500  # a longer gap between two events may mean that the process was stalled
+STALL_MS: Final = 5 * TICK_MS  # a longer gap between events may mean that the process was stalled
 ACCEPTED: Final = "an operator has accepted their loss"
 
 
@@ -163,7 +167,7 @@ class SyncMachine:
         self._granted_until = now + GRANT_MS
         self._stepped_down_at = now - CLAIM_DELAY_MS
         self._master_changed_at = now
-        self._learned_at = now - MASTER_POLL_MS
+        self._learned_at = now - DECISION_TIMEOUT_MS
         self._polled_at = now - REPLICA_POLL_MS
         self._proposer = self._make_proposer()
         if settings.is_cache:
@@ -288,12 +292,14 @@ class SyncMachine:
 
     def count_voters(self, now: int) -> int:
         """Return how many of the sentinels that store the in-sync set have answered recently."""
-        return self._proposer.count_voters(now - 2 * self._poll_interval() - STALL_MS)
+        interval = self._poll_interval()
+        delay = min(interval + STALL_MS, MAX_POLL_DELAY_MS)
+        return self._proposer.count_voters(now - interval - delay)
 
     def has_quorum(self, now: int) -> bool:
         """Return whether most voting sentinels have recently answered, or decided on a change."""
         voters = 0 if self.record is None else len(self.record.voters)
-        return 2 * self.count_voters(now) > voters or now - self._learned_at < MASTER_POLL_MS
+        return 2 * self.count_voters(now) > voters or now - self._learned_at < DECISION_TIMEOUT_MS
 
     def _has_voters(self) -> bool:
         return self.record is not None and 2 * self.count_voters(self._now) > len(
@@ -655,6 +661,9 @@ class SyncMachine:
                 proposer.proposal,
                 proposer.claims.unverified,
                 proposer.claims.refuted,
+                is_settled=in_sync is not None
+                and in_sync.is_settled
+                and in_sync.commit.offset >= self._driver.written(),
             )
             for sentinel in self.settings.sentinels:
                 self._driver.send(sentinel, request)

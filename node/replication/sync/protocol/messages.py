@@ -48,7 +48,8 @@ class VoteRequest:
 
     With a ``ballot``, the request asks for a promise (phase 1 of Paxos). With a ``proposal`` as
     well, it asks the sentinel to accept the proposal as the next record (phase 2). For
-    ``unverified`` and ``refuted``, see :mod:`.corroboration`.
+    ``unverified`` and ``refuted``, see :mod:`.corroboration`. ``is_settled`` is set by a master
+    that has committed all its writes, and hears from all members.
     """
 
     shard: str
@@ -58,6 +59,7 @@ class VoteRequest:
     proposal: Record | None = None
     unverified: int = 0
     refuted: str = ""
+    is_settled: bool = False
 
 
 @dataclass(frozen=True, slots=True)

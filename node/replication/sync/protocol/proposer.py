@@ -7,9 +7,10 @@ from typing import Final
 from sentrio.node.consensus.proposer import Proposer
 from sentrio.node.replication.sync.protocol.messages import Report, VoteResponse
 from sentrio.node.replication.sync.protocol.record import Record
+from sentrio.node.replication.sync.protocol.timing import FAST_POLL_MS
 
 # How long the nodes' reports (`Report`) in a sentinel's response stay valid.
-RESPONSE_VALIDITY_MS: Final = 1_000
+RESPONSE_VALIDITY_MS: Final = 5 * FAST_POLL_MS
 
 
 class RecordProposer(Proposer[Record, VoteResponse]):

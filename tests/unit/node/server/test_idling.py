@@ -99,6 +99,19 @@ async def test_idle_server_ticks_slowly_and_wakes_immediately(
         nursery.cancel_scope.cancel()
 
 
+def test_heartbeats_do_not_hide_a_request_that_leaves_work(server: LocalServer) -> None:
+    node, client = server.server, server.connect()
+    node.is_undisturbed = True
+    client("PING")
+    client("INFO")
+    node.reconsider_idling()
+    assert node.is_undisturbed
+    client("SET", "key", "value", "EX", 1000)
+    client("PING")
+    node.reconsider_idling()
+    assert not node.is_undisturbed
+
+
 class Counter(Component):
     """Counts the turns of the periodic work."""
 

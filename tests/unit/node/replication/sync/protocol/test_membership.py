@@ -145,7 +145,7 @@ def test_sentinels_are_replaced_one_at_a_time() -> None:
     shard = Scenario.start_in_sync("ab")
     for voter in shard.voters.values():
         voter.lose_disk()
-        assert shard.run(3.5) == ["record a,b"]
+        assert shard.run(5) == ["record a,b"]
     assert set(shard.checker.records[-1].voters) == {each.id for each in shard.voters.values()}
     assert "The sentinels that store the set have changed" in shard["a"].log_lines[-1]
 

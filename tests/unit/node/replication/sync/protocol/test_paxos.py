@@ -6,10 +6,11 @@ from dataclasses import replace
 from random import Random
 
 from sentrio.node.consensus.votes import Ballot, Vote
-from sentrio.node.replication.sync.protocol.acceptor import REPORT_VALIDITY_MS, Acceptor
+from sentrio.node.replication.sync.protocol.acceptor import Acceptor
 from sentrio.node.replication.sync.protocol.messages import Report, VoteRequest
 from sentrio.node.replication.sync.protocol.proposer import RecordProposer
 from sentrio.node.replication.sync.protocol.record import InSyncMember, Record
+from sentrio.node.replication.sync.protocol.timing import REPORT_VALIDITY_MS
 
 ADDRESSES = ("1", "2", "3")
 REPORT = Report("node", "run", 1, True, 1, 0)
