@@ -7,8 +7,9 @@ from sentrio.cluster.managed.held_messages import HeldMessages
 from sentrio.cluster.managed.protocol.machine import ManagedMachine
 from sentrio.cluster.managed.shard_log import ShardLog
 from sentrio.cluster.managed.sharing.component import Sharing
-from sentrio.cluster.member.component import TICKS_PER_SECOND, ClusterMode
+from sentrio.cluster.member.component import ClusterMode
 from sentrio.cluster.protocol.driver import Settings
+from sentrio.cluster.protocol.machine import TICKS_PER_SECOND
 from sentrio.cluster.protocol.state import State
 from sentrio.cluster.transactions.shard.component import ShardTransactions
 from sentrio.node.client.address import Address

@@ -6,6 +6,11 @@ from typing import Final
 
 import pytest
 
+from sentrio.cluster.operator.deployment.guarantees import (
+    LOSS,
+    find_sync_problems,
+    read_sync_report,
+)
 from sentrio.node.client.info import parse_info
 from tests.plugins.suites import long
 from tests.simulation.two_shards import TwoShards, get_record, run_scenario
@@ -35,7 +40,9 @@ def test_a_cache_comes_back_empty_with_its_slots(is_alone: bool) -> None:
         await cluster.settle()
         master = cluster.list_roles(cluster.first)[0]
         assert await cluster.order(master, "INCR", "{b}x") == 1
-        assert get_record(master).loss
+        report = read_sync_report(parse_info(await cluster.call(master, "INFO", "replication")))
+        assert report.last_loss
+        assert LOSS not in [problem.kind for problem in find_sync_problems({"a": report}, {})]
 
     run_scenario(scenario, *CACHE)
 

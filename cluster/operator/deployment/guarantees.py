@@ -63,6 +63,7 @@ class SyncReport:
     damage: str = ""
     lacks_good_copy: bool = False
     offset: int = 0
+    is_cache: bool = False
 
     @property
     def takes_part(self) -> bool:
@@ -130,6 +131,7 @@ def read_sync_report(info: Mapping[str, str]) -> SyncReport:
         last_rollback=info.get("sync_last_rollback", ""),
         damage=info.get("sync_damage", ""),
         lacks_good_copy=info.get("sync_lacks_good_copy") == "1",
+        is_cache=info.get("sync_cache") == "1",
         offset=int(info.get("master_repl_offset", 0)),
     )
 
@@ -292,7 +294,7 @@ def _examine(name: str, report: SyncReport) -> dict[str, str]:
             "sentinel, promotes one. Give them `sync-replication yes`, or else `replica-priority "
             "0`."
         )
-    if report.last_loss:
+    if report.last_loss and not report.is_cache:
         rollback = report.last_rollback[:1].upper() + report.last_rollback[1:]
         found[LOSS] = (
             f"The shard of {name} has recovered, but {report.last_loss}. "

@@ -26,6 +26,8 @@ def describe(machine: SyncMachine, state: SyncState, now: int) -> Fields:
         ("sync_sentinels", len(machine.settings.sentinels if record is None else record.voters)),
         ("sync_sentinels_ok", machine.count_voters(now)),
     ]
+    if machine.settings.is_cache:
+        fields.append(("sync_cache", 1))
     if machine.has_lost_voters:
         fields.append(("sync_sentinels_lost", 1))
     if awaited := machine.list_awaited():
