@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree as ET
@@ -16,7 +16,6 @@ import pytest
 
 from sentrio.cluster.operator.chaos.processes import CHAIN, FILL_NAME, LOSS
 from sentrio.cluster.operator.chaos.schedule import CLOCK, FULL, KILL, PARTITION, SLOW, STOP
-from sentrio.cluster.operator.up.processes import LOG_NAME
 from sentrio.node.system.clock import SHIFT_VARIABLE
 from sentrio.testing import SENTRIO, free_port_range, scale_timeout
 from tests.support.operator.local_clusters import up
@@ -86,7 +85,6 @@ class Run:
     output: str = ""
     rules: str = ""
     leftovers: str = ""
-    logs: dict[str, str] = field(default_factory=dict)
 
     def faults(self, kind: str) -> list[Any]:
         """Return the faults of a kind."""
@@ -130,7 +128,6 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
             run.rules = read([*inside, "iptables", "-w", "-S"])
         found = ("find", str(folder), "-name", FILL_NAME, "-o", "-name", "clock")
         run.leftovers = read([*inside, *found])
-        run.logs = {home.name: read([*inside, "cat", str(home / LOG_NAME)]) for home in homes}
         assert cluster.end() == 0
         run.output = cluster.output
     yield run
@@ -192,10 +189,11 @@ def test_a_master_whose_disk_is_full_hands_its_role_over(run: Run) -> None:
     if run.obstacle:
         pytest.skip(run.obstacle)
     (full,) = run.faults(FULL)
-    port = full["who"][0].rpartition(":")[2]
-    # The log line reports a short write or an error.
-    assert "writing to the AOF file" in run.logs[port]
-    assert "This master hands its role over" in run.logs[port]
+    # The node's log is no evidence: it is on the full disk, and ends wherever its last page does.
+    assert any(
+        [failover["old"]] == full["who"] and full["begun"] < failover["time"] < full["ended"]
+        for failover in run.report["failovers"]
+    ), run.report
 
 
 def test_a_folder_without_a_cluster(tmp_path: Path) -> None:
