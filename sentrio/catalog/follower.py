@@ -234,9 +234,9 @@ class CatalogFollower:
 
         That is also the case for a catalog that has never been written.
         """
-        voters = self._proposer.list_voters()
-        remaining = set(voters).intersection(self.catalog.voters)
-        return bool(voters) and 2 * len(remaining) <= len(self.catalog.voters)
+        found = [self._responses.get(name) for name in self.sentinels]
+        is_answered = all(each and each[0].vote.epoch <= self.catalog.epoch for each in found)
+        return is_answered and not self.reaches(self.catalog.voters)
 
     def draft_bootstrap(self, shards: Mapping[str, ShardEntry], is_alone: bool) -> Batch | None:
         """Return the batch that writes a new or lost catalog, or None unless :attr:`is_lost`.
@@ -244,7 +244,8 @@ class CatalogFollower:
         ``shards`` replace all shards of this copy, whose other entries are kept. ``is_alone`` means
         that no other node can have a copy. All sentinels must accept the batch, and become voters.
         """
-        if not self.is_lost:
+        voters = self._proposer.list_voters()
+        if not (self.is_lost and self.reaches(voters)):
             return None
         epoch = self.catalog.epoch + (1 if is_alone else RECOVERY_EPOCHS)
         topology = CatalogTopology()
@@ -253,7 +254,7 @@ class CatalogFollower:
         draft.shards = {name: entry._replace(fence=epoch) for name, entry in shards.items()}
         entries = self.catalog.entries | draft.list_changes()
         changes = tuple(Change(key, value) for key, value in entries.items() if value is not None)
-        return Batch(0, epoch, self._proposer.list_voters(), changes)
+        return Batch(0, epoch, voters, changes)
 
     def _list_voters(self, since: int) -> dict[str, CatalogResponse]:
         voters = self.catalog.voters

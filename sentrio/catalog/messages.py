@@ -42,7 +42,7 @@ class CatalogRequest:
     ballot      asks for a promise (phase 1 of Paxos)
     proposal    asks the sentinel to accept this batch as the next epoch (phase 2)
     unverified  an epoch that only one sentinel has reported and that the node is verifying,
-                or 0 (:mod:`..machine.corroboration`)
+                or 0 (:mod:`sentrio.node.consensus.corroboration`)
 
     ``refuted`` is the ID of a sentinel that has reported a false epoch, or "".
     """
