@@ -1,9 +1,9 @@
 """The component that runs the sentinel's state machine.
 
-It is the machine's :class:`.machine.machine.Driver`, and connects the machine to the clock, the
+It is the machine's :class:`.monitor.machine.Driver`, and connects the machine to the clock, the
 network, DNS, the log, subscribers and scripts. It also saves the machine's state in the config
 file. That state must be on disk before another process learns of it (rule 1 of
-:mod:`.machine.machine`), so the file is written in two ways:
+:mod:`.monitor.machine`), so the file is written in two ways:
 
 - A thread writes the file whenever the state is unsaved. Meanwhile, outgoing requests that depend
   on the state wait at a barrier.

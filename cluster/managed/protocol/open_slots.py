@@ -18,7 +18,7 @@ class MoveStep(Enum):
 
     IMPORT = auto()  # SETSLOT IMPORTING on the target
     SEND_KEYS = auto()  # MIGRATE
-    ASSIGN = auto()  # SETSLOT NODE on the target; gossip then informs all other nodes
+    ASSIGN = auto()  # SETSLOT NODE on the target; the catalog then informs all other nodes
 
 
 class Obstacle(Exception):

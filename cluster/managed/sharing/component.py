@@ -1,4 +1,4 @@
-"""A node's access to the catalog's definitions (:mod:`..machine.catalog.definitions`)."""
+"""A node's access to the catalog's definitions (:mod:`..protocol.definitions`)."""
 
 from __future__ import annotations
 

@@ -87,7 +87,7 @@ DIRECTIVES: Final = (
 
 
 class SyncReplication(Component):
-    """Connects the :class:`~.machine.machine.SyncMachine` with the server.
+    """Connects the :class:`~.protocol.machine.SyncMachine` with the server.
 
     ``machine`` is None until the data have been loaded, and on a node that has never used
     synchronous replication. Other code must call the state machine inside :meth:`event`, which then

@@ -44,7 +44,7 @@ RETRY_MS: Final = STALL_MEMORY_MS
 class DiskHandover:
     """Detects faults of the node's disk, and runs a master's handover to an in-sync replica.
 
-    Times are milliseconds on the clock of :class:`~.machine.machine.SyncMachine`.
+    Times are milliseconds on the clock of :class:`~.protocol.machine.SyncMachine`.
     """
 
     def __init__(self, engine: Engine, feed: Feed, writer: AofWriter) -> None:
