@@ -95,7 +95,15 @@ class SyncDeployment(Deployment):
         for node, report in reports.items():
             is_master = report.get("sync_state") in ("serving", "read-only")
             is_newest = is_master and int(report["sync_epoch"]) == newest
-            if is_newest and int(report["sync_replicas"]) >= min_replicas:
+            # A member that is not connected may be about to leave the set.
+            linked = [
+                each
+                for each in reports.values()
+                if each.get("sync_member") == "1"
+                and each.get("master_link_status") == "up"
+                and each["master_replid"] == report.get("master_replid")
+            ]
+            if is_newest and min(int(report["sync_replicas"]), len(linked)) >= min_replicas:
                 return node
         raise NotYet(f"the shard of {nodes[0].name} has no master with {min_replicas} replicas")
 
