@@ -109,7 +109,8 @@ STAGES: Final = {
         redis-cli -h new-node -p 7001 FCALL greet 0 | grep hi""",
     "Archive continuously": """
         end_servers
-        PROGRAM="sentrio node" start_cluster 2 127.0.0.1:700{1,2}""",
+        rm -rf ~/127.0.0.1:700{1,2}
+        start_managed_cluster 127.0.0.1:700{1,2,3}""",
     # On a busy machine, the archive may need longer than the reader has waited.
     "Make the mistake": """
         wait_for eval 'before=$(date +%s)
@@ -171,6 +172,7 @@ CHANGES: Final = {
     "--seed 7 --kinds": ("--dry-run --seed 7 --kinds", "It takes a minute."),
     "--seconds 1800": ("--seconds 5", "It takes half an hour."),
     "kill,stop --seconds": ("kill,stop --dry-run --seconds", "It takes five minutes."),
+    "cluster recover 7000": ("cluster recover --help 7000", "It needs sentinels that are lost."),
     "--compose": ("--help --compose", "It needs a Docker engine."),
     "/backup/": ("backup/", "The sandbox has no root folder of its own."),
     "s3://backups/shop": ("archive", "It needs an object store. test_archive_store.py has one."),
