@@ -373,3 +373,20 @@ def test_a_fully_linked_node_keeps_redialing_a_crashed_node_without_backoff() ->
             assert len(attempts) > 4
 
     run_scenario(scenario, SPARSE)
+
+
+def test_a_router_follows_a_move_that_its_first_node_cannot_learn_of() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        source, stale = cluster.first
+        await await_catalog(cluster)
+        router = cluster.create("r", "router", [f"cluster {stale.host}:{cluster.platform.port}"])
+        router.start()
+        await cluster.order(router, "DBSIZE")
+        cluster.platform.isolate(stale.host, [cluster.sentinel.host], from_clients=False)
+        words = ("SLOTSRANGE", SLOT, SLOT, "NODE", await cluster.identify(cluster.second[0]))
+        await cluster.call(source, "CLUSTER", "MIGRATESLOTS", *words)
+        await cluster.wait_until(lambda: not get_machine(source).slot_moves.any_in_progress)
+        assert get_machine(stale).state.owners[SLOT] is find(stale, source)
+        assert await cluster.call(router, "EXISTS", STILL_KEYS[0], "f") == 1
+
+    run_scenario(scenario)

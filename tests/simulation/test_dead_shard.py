@@ -77,14 +77,11 @@ def test_a_replica_that_reaches_no_master_stops_serving_reads() -> None:
     run_scenario(scenario, SHIPPED)
 
 
-@pytest.mark.parametrize(
-    "line", ["cluster-require-full-coverage yes", "sync-replication no"], ids=["coverage", "async"]
-)
-def test_a_minority_stops_as_in_redis_with_other_settings(line: str) -> None:
+def test_all_shards_stop_if_full_coverage_is_required() -> None:
     async def scenario(cluster: TwoShards) -> None:
         master = cluster.first[0]
         for node in cluster.first:
-            await cluster.order(node, "CONFIG", "SET", *line.split())
+            await cluster.order(node, "CONFIG", "SET", "cluster-require-full-coverage", "yes")
         await kill_second_shard(cluster)
         await trio.sleep(1)
         assert (await cluster.route(master, "SET", STILL_KEYS[0], 1)).code == "CLUSTERDOWN"

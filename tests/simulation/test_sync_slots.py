@@ -304,6 +304,8 @@ def test_a_deposed_master_wins_no_slots_with_a_greater_epoch() -> None:
         cluster.platform.heal()
         cluster.platform.isolate(deposed.host, [cluster.sentinel.host], from_clients=False)
         await cluster.exercise(FAULT_SECONDS)
+        await cluster.wait_until(lambda: state.myself.is_replica)
+        cluster.repair()
         await cluster.verify()
         assert cluster.list_roles(cluster.first) == (successor, deposed)
         assert cluster.find_home() is cluster.second

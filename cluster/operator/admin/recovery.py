@@ -97,7 +97,7 @@ async def _check_sentinels(
     configured = {frozenset(await quorum.read_sentinels(pool, member)) for member in members}
     if len(configured) > 1 and not wanted:
         raise Refused("The nodes have different sync-sentinels. Name each with --sentinel.")
-    for sentinel in wanted or next(iter(configured)):
+    for sentinel in wanted or sorted(next(iter(configured))):
         if not await quorum.is_listening(pool, sentinel):
             raise Refused(
                 f"The sentinel {sentinel} does not answer. Start it, with a new config file if "
