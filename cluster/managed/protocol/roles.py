@@ -79,6 +79,10 @@ class ShardRoles:
             if rival.config_epoch > self._rival_epoch:
                 self._rival_epoch = rival.config_epoch
                 self._driver.poll_record()
+            # A lease can outlast the successor's promotion, so `confirm` may still succeed. A new
+            # config epoch would then draw the replicas away from the successor.
+            if self._shard.is_successor(rival) and not rival.flags & (PFAIL | FAIL):
+                return
         # Become a replica of the slots' new owner only after that owner has claimed them on the
         # bus. Otherwise the other nodes would see this master demoted, and mark the slots as
         # unassigned.

@@ -105,6 +105,11 @@ class OwnShard:
         """Return whether ``node`` belongs to the same shard as this node."""
         return node.shard in (self._state.myself.shard, self.driver.shard_id() or None)
 
+    def is_successor(self, node: ClusterNode) -> bool:
+        """Return whether a sibling has announced a later promotion than this master's."""
+        said = self._view.announcements.get(node.name)
+        return said is not None and said.publication.master_epoch > self.driver.master_epoch()
+
     def holds(self, slot: int) -> bool:
         """Return whether the keys of a slot must be kept, although it is not assigned here."""
         if not self.is_serving:
