@@ -62,8 +62,8 @@ def _list_cluster_commands(engine: Engine, node: NodeComponents) -> list[Compone
         ClusterQueries(engine, None, None),
         SlotCommands(engine, None),
         SlotStatsCommand(engine, None, node),
-        SlotMoveCommands(engine, None, None),
-        SlotImportCommands(engine, None, None),
+        SlotMoveCommands(engine, None),
+        SlotImportCommands(engine, None),
     ]
 
 

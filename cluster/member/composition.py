@@ -56,15 +56,14 @@ def install_member(server: Server, node: NodeComponents, cluster: ClusterMode) -
     engine.guards.add(STAGE_ROUTE, redirector.guard)
     queries = ClusterQueries(engine, cluster, redirector)
     node.telemetry.fields.append(queries.collect_info)
-    migration = cluster.migration
     return [
         cluster,
-        migration,
+        cluster.migration,
         AnnouncedSubscriptions(cluster, node.pubsub),
         ClusterCommands(engine, cluster),
         queries,
         SlotCommands(engine, cluster, OtherDatabases(server, cluster, node.migration)),
         SlotStatsCommand(engine, cluster, node),
-        SlotMoveCommands(engine, cluster, migration),
-        SlotImportCommands(engine, cluster, migration),
+        SlotMoveCommands(engine, cluster),
+        SlotImportCommands(engine, cluster),
     ]

@@ -54,7 +54,7 @@ class Identities:
         else:
             # A node that is loading its data reports no shard yet.
             is_foreign = info.sync is None or info.sync.shard not in ("", master.sync_shard)
-            remedy = "If the cluster was created anew, run SENTINEL REMOVE and MONITOR-CLUSTER."
+            remedy = "If the cluster was recreated, run SENTINEL REMOVE and MONITOR-CLUSTER."
         link = instance.link
         if is_foreign != link.reaches_other_node:
             link.reaches_other_node = is_foreign

@@ -166,9 +166,9 @@ class TopologyDraft:
     def list_changes(self) -> Changes:
         """Return the changes of the catalog's entries. A shard is deleted with its last node."""
         base = self._base
-        deserted = {node.shard for node in base.nodes.values()}
-        deserted -= {node.shard for node in self.nodes.values()}
-        shards = {name: entry for name, entry in self.shards.items() if name not in deserted}
+        emptied = {node.shard for node in base.nodes.values()}
+        emptied -= {node.shard for node in self.nodes.values()}
+        shards = {name: entry for name, entry in self.shards.items() if name not in emptied}
         self._check(shards)
         changes: Changes = {}
         for name in _find_differences(base.nodes, self.nodes):

@@ -7,7 +7,7 @@ follow Redis 8.8, except that a failed migration is not retried.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.cluster.member.commands.family import ClusterFamily, parse_slot
 from sentrio.cluster.protocol import slot_moves
@@ -18,11 +18,6 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NO_REPLY, Map, Reply, ReplyError
 from sentrio.node.protocol.slots import find_ranges, iterate_slots
-
-if TYPE_CHECKING:
-    from sentrio.cluster.member.component import ClusterMode
-    from sentrio.cluster.member.migration.component import SlotMigration
-    from sentrio.node.engine.engine import Engine
 
 GROUP: Final = Group("cluster")
 
@@ -49,12 +44,6 @@ STATES: Final = {
 
 class SlotImportCommands(ClusterFamily):
     """CLUSTER MIGRATION with IMPORT, STATUS and CANCEL."""
-
-    def __init__(
-        self, engine: Engine, cluster: ClusterMode | None, migration: SlotMigration | None
-    ) -> None:
-        super().__init__(engine, cluster)
-        self._migration = migration
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -108,19 +97,19 @@ class SlotImportCommands(ClusterFamily):
         source = self._find_source(slots)
         if ctx.deny_blocking:
             raise ReplyError(b"ERR Command not allowed inside a transaction")
-        assert self._migration is not None
-        self._migration.requests.send(source, slots, self.engine.blocking.wait(ctx, argv, 0, None))
+        self._mode.migration.requests.send(
+            source, slots, self.engine.blocking.wait(ctx, argv, 0, None)
+        )
         return NO_REPLY
 
     def _find_source(self, slots: int) -> ClusterNode:
         """Return the node that owns ``slots``. Raises ReplyError if they cannot be imported now."""
         state = self._mode.state
-        assert self._migration is not None
         if state.myself.is_replica:
             raise ReplyError(b"ERR slot migration not allowed on replica.")
         if state.migrating or state.importing:
             raise ReplyError(b"ERR all slot states must be STABLE to start a slot migration task.")
-        awaited = self._mode.machine.slot_moves.imported | self._migration.requests.slots
+        awaited = self._mode.machine.slot_moves.imported | self._mode.migration.requests.slots
         owners: set[ClusterNode] = set()
         for first, last in find_ranges(slots):
             if awaited & (1 << last + 1) - (1 << first):

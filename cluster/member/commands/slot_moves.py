@@ -6,7 +6,7 @@ Behaviour and texts follow Valkey 9.1.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.cluster.member.authority import postpone
 from sentrio.cluster.member.commands.family import ClusterFamily
@@ -29,11 +29,6 @@ from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Map, Reply, ReplyError
 from sentrio.node.protocol.slots import SLOTS, iterate_slots
 
-if TYPE_CHECKING:
-    from sentrio.cluster.member.component import ClusterMode
-    from sentrio.cluster.member.migration.component import SlotMigration
-    from sentrio.node.engine.engine import Engine
-
 GROUP: Final = Group("cluster")
 
 ADMIN: Final = "admin stale no_async_loading"
@@ -48,12 +43,6 @@ MESSAGES: Final = (
 
 class SlotMoveCommands(ClusterFamily):
     """MIGRATESLOTS, GETSLOTMIGRATIONS, CANCELSLOTMIGRATIONS and SYNCSLOTS."""
-
-    def __init__(
-        self, engine: Engine, cluster: ClusterMode | None, migration: SlotMigration | None
-    ) -> None:
-        super().__init__(engine, cluster)
-        self._migration = migration
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -143,7 +132,6 @@ class SlotMoveCommands(ClusterFamily):
         return [self._describe(move) for move in self._mode.machine.slot_moves.all]
 
     def _describe(self, move: SlotMove) -> Reply:
-        assert self._migration is not None
         return Map(
             [
                 *(b"name", move.name.encode()),
@@ -156,8 +144,8 @@ class SlotMoveCommands(ClusterFamily):
                 *(b"last_ack_time", move.last_received_at // 1000),
                 *(b"state", move.state.encode()),
                 *(b"message", move.message.encode()),
-                *(b"cow_size", self._migration.copied_on_write(move)),
-                *(b"remaining_repl_size", self._migration.remaining(move)),
+                *(b"cow_size", self._mode.migration.copied_on_write(move)),
+                *(b"remaining_repl_size", self._mode.migration.remaining(move)),
             ]
         )
 
@@ -189,8 +177,7 @@ class SlotMoveCommands(ClusterFamily):
     def synchronize(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Process a control message of a slot migration. Only ESTABLISH has a reply."""
         cluster = self._mode
-        migration = self._migration
-        assert migration is not None
+        migration = self._mode.migration
         word = argv[2].upper()
         if ctx.is_replaying and not ctx.gate & GATE_IMPORT:
             return self._observe(ctx, word, argv)
@@ -249,8 +236,7 @@ class SlotMoveCommands(ClusterFamily):
     def _establish(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Begin an import. The connection then carries the source's data."""
         cluster = self._mode
-        migration = self._migration
-        assert migration is not None
+        migration = self._mode.migration
         name, source, ranges = _read_request(argv)
         try:
             if not cluster.changes.prepare(ctx, gains_slots=True):
