@@ -2,8 +2,8 @@
 
 `tests/models/commit.pml` shows why they matter: together they keep one shard from applying a
 transaction that another has discarded. Names in capitals refer to bugs that the model can inject.
-The coordinator checks its own invariants in its ``_assert_`` methods. :mod:`..checking` says when
-the checks run.
+The coordinator checks its own invariants in its ``_assert_`` methods. ``CHECKS_INVARIANTS`` says
+when the checks run.
 """
 
 # Compiled by mypyc with -O2.

@@ -1,6 +1,6 @@
 """Synchronous replication: a master replies once every in-sync replica has the write.
 
-`docs/internals/sync-replication.md` specifies the protocol, and :mod:`.machine` implements it as a
+`docs/internals/sync-replication.md` specifies the protocol, and :mod:`.protocol` implements it as a
 state machine without I/O. The other modules connect the state machine with a server:
 
 - :mod:`.component`: drives the state machine, and takes part in role changes

@@ -48,8 +48,8 @@ class VoteRequest:
 
     With a ``ballot``, the request asks for a promise (phase 1 of Paxos). With a ``proposal`` as
     well, it asks the sentinel to accept the proposal as the next record (phase 2). For
-    ``unverified`` and ``refuted``, see :mod:`.corroboration`. ``is_settled`` is set by a master
-    that has committed all its writes, and hears from all members.
+    ``unverified`` and ``refuted``, see :mod:`sentrio.node.consensus.corroboration`. ``is_settled``
+    is set by a master that has committed all its writes, and hears from all members.
     """
 
     shard: str
