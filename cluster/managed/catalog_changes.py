@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.managed.protocol.timing import DECISION_TIMEOUT_MS
 from sentrio.cluster.member.authority import postpone
 from sentrio.cluster.protocol.state import slot_bits
 from sentrio.node.engine.component import DORMANT_SECONDS, Component
 from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
+from sentrio.node.replication.sync.protocol.timing import DECISION_TIMEOUT_MS
 
 if TYPE_CHECKING:
     from sentrio.cluster.managed.context import ManagedContext

@@ -16,14 +16,13 @@ from sentrio.catalog.messages import (
 from sentrio.catalog.topology import CatalogTopology, ShardEntry, TopologyDraft
 from sentrio.node.consensus.proposer import MAX_BACKOFF_MS, Proposer
 from sentrio.node.replication.sync.protocol.state import generate_id
+from sentrio.node.replication.sync.protocol.timing import DECISION_TIMEOUT_MS, FAST_POLL_MS
 
-RESPONSE_VALIDITY_MS: Final = 2_000
+RESPONSE_VALIDITY_MS: Final = DECISION_TIMEOUT_MS
 """How long a sentinel's response counts as its current opinion."""
 # A rewritten catalog skips this many epochs, so that it also replaces the copy of a node that was
 # cut off during the recovery, and that knew a few more decisions than the others.
 RECOVERY_EPOCHS: Final = 1_000_000
-# The time between two polls of the sentinels while the node waits for a decision or an epoch.
-RETRY_INTERVAL_MS: Final = RESPONSE_VALIDITY_MS // 10
 # How long a node keeps requesting an epoch that another node or a sentinel has announced, before it
 # relies on its regular polls again.
 FETCH_TIMEOUT_MS: Final = RESPONSE_VALIDITY_MS
@@ -137,7 +136,7 @@ class CatalogFollower:
         assert wanted is None or wanted.voters, "no sentinel could decide the next epoch"
         proposer.sentinels = self.sentinels
         proposer.backoff = MAX_BACKOFF_MS + self.contenders * BACKOFF_MS_PER_NODE
-        retry = RETRY_INTERVAL_MS + self.contenders * BACKOFF_MS_PER_NODE
+        retry = FAST_POLL_MS + self.contenders * BACKOFF_MS_PER_NODE
         is_new = proposer.advance(wanted, lambda _: True, now)
         is_behind = self.catalog.epoch < self._announced_epoch and now < self._announced_until
         due = self._polled_at + interval

@@ -13,10 +13,10 @@ import trio
 from sentrio.cluster.managed.catalog_changes import CONFIRMATION_TIMEOUT_MS
 from sentrio.cluster.managed.modules.retries import ShardUnavailable
 from sentrio.cluster.managed.protocol.definitions import MODULES, Proposal
-from sentrio.cluster.managed.protocol.timing import DECISION_TIMEOUT_MS
 from sentrio.node.module_api.metadata import INITIAL, Metadata, Revision, parse_revision
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
+from sentrio.node.replication.sync.protocol.timing import DECISION_TIMEOUT_MS
 
 if TYPE_CHECKING:
     from sentrio.cluster.managed.component import ManagedCluster

@@ -6,16 +6,17 @@ import sys
 from typing import Final
 
 from sentrio.catalog.contents import Batch
-from sentrio.catalog.follower import RETRY_INTERVAL_MS, CatalogFollower
+from sentrio.catalog.follower import CatalogFollower
 from sentrio.catalog.messages import CatalogResponse
 from sentrio.catalog.topology import ShardEntry
 from sentrio.cluster.managed.protocol.definitions import Definitions
 from sentrio.cluster.managed.protocol.driver import ShardDriver
 from sentrio.cluster.managed.protocol.planner import CatalogPlanner
-from sentrio.cluster.managed.protocol.timing import ANSWER_TIMEOUT_MS, DECISION_TIMEOUT_MS
+from sentrio.cluster.managed.protocol.timing import ANSWER_TIMEOUT_MS
 from sentrio.cluster.managed.protocol.view import CatalogView
 from sentrio.cluster.protocol.core import MachineCore
 from sentrio.cluster.protocol.state import random_name
+from sentrio.node.replication.sync.protocol.timing import DECISION_TIMEOUT_MS, FAST_POLL_MS
 
 # The intervals for polling all sentinels. IDLE is the normal one. ALERT applies while a node of
 # this node's shard seems to be down, and FAST while a command or a change of this shard's slots
@@ -23,7 +24,6 @@ from sentrio.cluster.protocol.state import random_name
 # node as failed.
 IDLE_POLL_MS: Final = 10_000
 ALERT_POLL_MS: Final = ANSWER_TIMEOUT_MS
-FAST_POLL_MS: Final = RETRY_INTERVAL_MS
 # While a node of another shard seems to be down, the nodes space their polls so that the whole
 # cluster polls about once per this interval.
 CLUSTER_POLL_MS: Final = 250

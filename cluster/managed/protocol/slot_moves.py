@@ -14,7 +14,7 @@ from typing import Final
 
 from sentrio.catalog.topology import CatalogTopology, ShardEntry
 from sentrio.cluster.managed.protocol.shard import OwnShard
-from sentrio.cluster.managed.protocol.timing import DECISION_TIMEOUT_MS, MAX_GRANT_PAUSE_MS
+from sentrio.cluster.managed.protocol.timing import MAX_GRANT_PAUSE_MS
 from sentrio.cluster.managed.protocol.view import CatalogView
 from sentrio.cluster.protocol.core import MachineCore
 from sentrio.cluster.protocol.health import ClusterHealth
@@ -33,6 +33,7 @@ from sentrio.cluster.protocol.slot_moves import (
     SlotMoves,
 )
 from sentrio.cluster.protocol.state import slot_bits
+from sentrio.node.replication.sync.protocol.timing import DECISION_TIMEOUT_MS
 
 NOT_WRITABLE: Final = "The {0} cannot commit the change. See sync_state in its INFO"
 UNDECIDED: Final = "Waiting for a majority of the sentinels, which decides who owns the slots"

@@ -4,7 +4,6 @@
 forward or postpone the request through its :class:`..client.Client`.
 
 - :mod:`.auth_gate`, :mod:`.logins` and :mod:`.rights`: passwords, identities and the ACL.
-- :mod:`.ordering`: which requests wait for the client's earlier ones.
 - :mod:`.cross_slot` and :mod:`.transactions`: requests with keys in several slots, and MULTI.
 - :mod:`.broadcasting` and :mod:`.scans`: requests for all masters, at once or in turn.
 - :mod:`.blocking`: blocking commands.
