@@ -249,7 +249,9 @@ def test_cooldown_counts_only_pause_time_and_delays_only_pauses() -> None:
     async def list_times() -> list[float]:
         shard, times = SlowShard(), []
         member = SimpleNamespace(id="a" * 40, me=SimpleNamespace(importing={}))
-        master = ShardMaster(Address("127.0.0.1", 1), {"sentrio_version": "1"}, cast("Any", member))
+        info = {"sentrio_version": "1", "cluster_enabled": "1"}
+        info |= {"sync_replication": "yes", "sync_state": "serving"}
+        master = ShardMaster(Address("127.0.0.1", 1), info, cast("Any", member))
         marker = Marker(cast("Any", shard), 1.0)
         for shard.offset in (1, 1, 2):
             await marker.read([master])
