@@ -135,8 +135,8 @@ class ClusterMonitor:
         users = [cluster for cluster in clusters if cluster.catalog == request.catalog]
         if not users:
             for cluster in clusters:
-                if cluster.seed is not None and machine.state.has_catalog(request.catalog):
-                    self.finder.note_request(cluster.seed, request.catalog)
+                if machine.state.has_catalog(request.catalog):
+                    self.finder.note_request(cluster, request.catalog)
             return ()
         if has_changed:
             for cluster in users:

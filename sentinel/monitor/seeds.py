@@ -8,6 +8,7 @@ the two: the sentinel asks it for its catalog's ID. A dead seed is not needed if
 - another sentinel's hello names a shard of the cluster, and only one catalog has that shard.
 
 A cluster's catalog never changes, so the result is saved, and the seed is not contacted again.
+Only a cluster that is recreated at the seed's address takes over the name.
 """
 
 # Compiled by mypyc.
@@ -19,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.client.info import parse_info
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.sentinel.monitor.shards import find_port
-from sentrio.sentinel.monitor.state import MonitoredCluster, Seed
+from sentrio.sentinel.monitor.state import S_DOWN, MonitoredCluster, Seed
 
 if TYPE_CHECKING:
     from sentrio.sentinel.monitor.machine import SentinelMachine
@@ -30,7 +31,7 @@ UNREACHABLE: Final = "does not answer. Start it, or monitor the cluster through 
 UNFORMED: Final = "belongs to no cluster yet. Create one with `sentrio cluster create`."
 UNLISTED: Final = (
     "has not sent its catalog to this sentinel. If the nodes' sync-sentinels lacks this sentinel, "
-    "add it with `sentrio cluster form --sentinels`."
+    "add it with `sentrio cluster form --sentinel`."
 )
 PLAIN: Final = (
     "belongs to a plain cluster, and sentinels monitor only managed ones. Let its nodes fail over "
@@ -87,17 +88,24 @@ class CatalogFinder:
         else:
             self._report(cluster, "warning", PLAIN)
 
-    def note_request(self, seed: Seed, catalog: str) -> None:
-        """Check whether a stored catalog, which a running node has just used, is the seed's."""
-        machine = self._machine
-        if not self._is_recent(seed.info_refreshed) and any(
-            find_port(self._state, node) == seed.address.port
-            and machine.is_host(seed.address, host)
+    def note_request(self, cluster: MonitoredCluster, catalog: str) -> None:
+        """Check whether an unmonitored catalog, which a node has just used, is the cluster's."""
+        seed = cluster.seed
+        if seed is None:
+            links = [node.link for node in cluster.instances()]
+            may_adopt = any(link.reaches_other_node for link in links) and all(
+                node.flags & S_DOWN for node in cluster.instances()
+            )
+        else:
+            may_adopt = not self._is_recent(seed.info_refreshed)
+        if may_adopt and any(
+            find_port(self._state, node) == cluster.address.port
+            and self._machine.is_host(cluster.address, host)
             for node in self._state.catalogs[catalog].topology.nodes.values()
             for host in (node.ip, node.hostname)
         ):
-            self._adopt(seed.cluster, catalog)
-        else:
+            self._adopt(cluster, catalog)
+        elif seed is not None:
             self.ask(seed)
 
     def note_shard(self, cluster: MonitoredCluster, name: str) -> None:
@@ -116,7 +124,6 @@ class CatalogFinder:
         return time != 0 and self._machine.now - time <= validity
 
     def _adopt(self, cluster: MonitoredCluster, catalog: str) -> None:
-        assert not cluster.catalog, "a cluster's catalog never changes"
         cluster.catalog, cluster.problem = catalog, ""
         self.disconnect(cluster)
         self._machine.log("notice", f"The cluster {cluster.name} has the catalog {catalog}")
