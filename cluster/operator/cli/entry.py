@@ -21,7 +21,7 @@ from click.core import ParameterSource
 
 from sentrio.cluster.operator.deployment.errors import EXIT_UNREACHABLE, EXPECTED_ERRORS
 from sentrio.cluster.operator.deployment.local.certificates import list_client_files
-from sentrio.cluster.operator.deployment.local.control import ask
+from sentrio.cluster.operator.deployment.local.control import fetch_plan
 from sentrio.cluster.operator.deployment.local.folder import require_cluster
 from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
 from sentrio.node.client.address import LOOPBACK, Address
@@ -105,7 +105,7 @@ def _find_local_cluster(
 ) -> list[Address]:
     try:
         require_cluster(folder)
-        plan = ClusterPlan(**trio.run(ask, folder, "options"))
+        plan = trio.run(fetch_plan, folder)
     except EXPECTED_ERRORS as error:
         raise _NoCluster(
             f"{error} For any other deployment, give the address of one of its servers, or set "
@@ -121,7 +121,7 @@ def _adopt_login_if_local(entry: Address, folder: Path, options: dict[str, Any])
     if source is ParameterSource.COMMANDLINE or options["tls"] or not folder.exists():
         return
     with contextlib.suppress(*EXPECTED_ERRORS):
-        plan = ClusterPlan(**trio.run(ask, folder, "options"))
+        plan = trio.run(fetch_plan, folder)
         ports = [each.port for each in (*plan.addresses, *plan.sentinel_addresses)]
         if entry.host in (LOOPBACK, "localhost") and entry.port in (*ports, plan.router):
             _adopt_login(plan, folder, options)

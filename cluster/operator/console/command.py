@@ -17,9 +17,9 @@ from sentrio.cluster.operator.cli.run import CommandRunner
 from sentrio.cluster.operator.console.settings import ConsoleSettings
 from sentrio.cluster.operator.deployment.errors import EXIT_DONE, run_reporting_errors
 from sentrio.cluster.operator.deployment.local.certificates import open_local_network
-from sentrio.cluster.operator.deployment.local.control import ask
+from sentrio.cluster.operator.deployment.local.control import fetch_plan
 from sentrio.cluster.operator.deployment.local.folder import BACKUPS_NAME, require_cluster
-from sentrio.cluster.operator.deployment.local.plan import CONSOLE_PORT, ClusterPlan
+from sentrio.cluster.operator.deployment.local.plan import CONSOLE_PORT
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
 from sentrio.help import CliCommand
@@ -184,7 +184,7 @@ async def _enter_local(
     The cluster is one that `sentrio up` runs. Raises Refused.
     """
     require_cluster(folder)
-    plan = ClusterPlan(**await ask(folder, "options"))
+    plan = await fetch_plan(folder)
     network = open_local_network(folder, plan.tls)
     found = replace(
         settings,

@@ -22,6 +22,7 @@ import tempfile
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextvars import ContextVar
+from dataclasses import fields
 from pathlib import Path
 from typing import Any, Final
 
@@ -36,6 +37,7 @@ from sentrio.cluster.operator.deployment.errors import (
     describe_error,
 )
 from sentrio.cluster.operator.deployment.local.folder import SOCKET_NAME, UP_LOG_NAME
+from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.system.network import SystemNetwork
 
@@ -341,3 +343,11 @@ class ControlServer:
             return {"result": await handler(words[1:])}
         except EXPECTED_ERRORS as error:
             return describe_error(error)
+
+
+async def fetch_plan(folder: Path) -> ClusterPlan:
+    """Return the options of the running cluster in a folder. Raises as :func:`ask` does."""
+    options = await ask(folder, "options")
+    # The cluster may run another build, with options that this one does not have.
+    names = {each.name for each in fields(ClusterPlan)}
+    return ClusterPlan(**{name: options[name] for name in names & options.keys()})
