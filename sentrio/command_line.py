@@ -246,7 +246,7 @@ def sentinel(arguments: tuple[str, ...]) -> NoReturn:
 def router(arguments: tuple[str, ...]) -> NoReturn:
     """Serve a whole cluster to clients as if it were one server.
 
-    The nodes may run Sentrio, Redis or Valkey. Options are configuration directives, written as
+    The cluster must be a managed one. Options are configuration directives, written as
     --name value. See docs/reference/router.md for what is supported.
     """
     from sentrio.programs import run_router  # imported lazily, to keep shell completion fast

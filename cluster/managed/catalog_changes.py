@@ -67,6 +67,7 @@ class CatalogChanges(Component):
         self._obstacles: list[Callable[[], bytes]] = []
         self._postponed_at = 0
         self._refusing_until = 0
+        self._refused_client = -1  # the ID of the last client that got NO_CLUSTER
         self._waits: dict[Wait, Callable[[], Reply]] = {}
 
     def idle_time(self) -> float:
@@ -81,6 +82,7 @@ class CatalogChanges(Component):
         cluster = self._cluster
         machine = cluster.machine
         if not machine.state.catalog or machine.catalog.view.is_removed:
+            self._refused_client = session.id
             raise ReplyError(NO_CLUSTER)
         machine.now = now = cluster.now()
         gains_slots &= machine.myself.is_master
@@ -125,6 +127,15 @@ class CatalogChanges(Component):
         """Raise ReplyError if this node is a master, but not the one recorded by the sentinels."""
         if self._cluster.machine.myself.is_master and self._cluster.machine.shard.is_frozen:
             raise ReplyError(NOT_RECORDED)
+
+    def check_meeting(self, session: Session) -> None:
+        """Refuse the next MEET of a client that has tried to assign slots without a cluster.
+
+        `redis-cli --cluster create` ignores the error of ADDSLOTS, and would wait forever.
+        """
+        if session.id == self._refused_client:
+            self._refused_client = -1
+            raise ReplyError(NO_CLUSTER)
 
     def confirm_change(self, session: Session) -> None:
         """Log a command's change of the slots, and hold its reply until that is committed."""

@@ -20,6 +20,9 @@ class Authority(Protocol):
     def check_master(self) -> None:
         """Raise ReplyError if this node is a master that must not change its slots."""
 
+    def check_meeting(self, session: Session) -> None:
+        """Raise ReplyError if a client's CLUSTER MEET cannot serve its purpose."""
+
     def prepare(self, session: Session, *, gains_slots: bool = False) -> bool:
         """Return whether a change may begin. If not, the caller postpones the command."""
 

@@ -25,6 +25,9 @@ class LocalChanges(Authority):
     def check_master(self) -> None:
         pass
 
+    def check_meeting(self, session: Session) -> None:
+        pass
+
     def prepare(self, session: Session, *, gains_slots: bool = False) -> bool:
         return True
 

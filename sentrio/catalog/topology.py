@@ -37,7 +37,7 @@ _PORT: Final = r"(\d{1,5})"
 _NODE: Final = re.compile(
     rf"({_HOST}) {_PORT} {_PORT} {_PORT} (\S*) (\S*) (\S*) ({_ID}) ({_ID}|) (\d{{1,18}})", re.ASCII
 )
-_SHARD: Final = re.compile(rf"({_ID}) (\d{{1,18}}) (\d{{1,18}}) (\d{{1,18}}) (\S*)", re.ASCII)
+_SHARD: Final = re.compile(rf"({_ID}) (\d{{1,18}}) (\d{{1,18}}) (\d{{1,20}}) (\S*)", re.ASCII)
 
 
 class NodeEntry(NamedTuple):

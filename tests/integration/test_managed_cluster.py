@@ -100,6 +100,18 @@ def test_redis_cli_does_all_but_create() -> None:
         run("check", first.endpoint)
 
 
+@pytest.mark.long
+def test_an_interrupted_creation_is_completed_with_the_nodes_in_any_order() -> None:
+    with make_managed_cluster(3) as cluster:
+        last = cluster.nodes[-1]
+        cluster.sentinels[0].kill()
+        with pytest.raises(ErrorReply, match="until all sync-sentinels answer"):
+            last.call("CLUSTER", "BOOTSTRAP", last.id, last.call("CLUSTER", "MYSHARDID"), "0-1")
+        cluster.sentinels[0].start()
+        tool("create", *(node.endpoint for node in cluster.nodes), "--yes")
+        cluster.wait_until_whole()
+
+
 def test_the_kind_of_a_cluster_is_fixed() -> None:
     with make_managed_cluster(1) as managed, make_cluster([OURS]) as plain:
         (ours,), (other,) = managed.nodes, plain.nodes

@@ -277,6 +277,62 @@ def test_recovery_goes_on_without_a_node_only_on_request() -> None:
     run_scenario(scenario)
 
 
+def test_recovery_takes_no_slot_from_a_serving_shard_for_an_outdated_log() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        master, stale = cluster.first
+        await trio.sleep(1)
+        stale.crash(power=False)
+        owner = cluster.second[0]
+        for source, slot, target in ((master, SLOT, owner), (owner, SLOTS - 1, master)):
+            words = ("SLOTSRANGE", slot, slot, "NODE", await cluster.identify(target))
+            await cluster.call(source, "CLUSTER", "MIGRATESLOTS", *words)
+            await trio.sleep(2)
+        await cluster.call(owner, "SET", STILL_KEYS[0], "new")
+        master.crash(power=False)
+        stale.start()
+        await trio.sleep(2)
+        wipe_sentinel(cluster)
+        await trio.sleep(6)
+        cluster.voter = owner
+        assert await recover_quorum(cluster, accepts_loss=True) == ""
+        assert await cluster.route(stale, "GET", STILL_KEYS[0]) == b"new"
+
+    run_scenario(scenario)
+
+
+def test_a_shard_that_returns_after_a_recovery_keeps_its_keys() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        await cluster.call(cluster.second[0], "SET", OTHER_KEY, 1)
+        for node in cluster.second:
+            node.crash(power=False)
+        wipe_sentinel(cluster)
+        for _ in range(2):
+            await trio.sleep(6)
+            assert "cluster fix" in await recover_quorum(cluster, accepts_loss=True)
+            cluster.repair()
+        master = next(filter(is_recorded, cluster.second))
+        await cluster.order(master, "CLUSTER", "ADDSLOTSRANGE", SLOTS // 2, SLOTS - 1)
+        assert await cluster.order(master, "GET", OTHER_KEY) == b"1"
+
+    run_scenario(scenario)
+
+
+def test_the_sentinels_monitor_a_cluster_that_is_recreated_on_the_same_nodes() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        master, replica = cluster.first
+        await cluster.call(master, "FLUSHALL")
+        for node in reversed(cluster.nodes):
+            await cluster.call(node, "CLUSTER", "RESET")
+        await cluster.assign_slots({master: (0, SLOTS - 1)})
+        await cluster.meet(replica, master)
+        await cluster.order(replica, "CLUSTER", "REPLICATE", await cluster.identify(master))
+        await trio.sleep(3 * IDLE_POLL_MS / 1000)
+        master.crash(power=False)
+        await cluster.wait_until(partial(is_recorded, replica))
+
+    run_scenario(scenario)
+
+
 # Large clusters.
 
 

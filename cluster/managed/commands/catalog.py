@@ -18,7 +18,7 @@ from sentrio.node.protocol.slots import format_slots, parse_slots
 
 GROUP: Final = Group("cluster")
 
-EXISTS: Final = b"ERR This node's cluster already has a catalog, and a majority of its sentinels."
+EXISTS: Final = b"EXISTS The cluster already has a catalog, and a majority of its sentinels."
 NOT_WRITTEN: Final = (
     b"TRYAGAIN The catalog cannot be written until all sync-sentinels answer. Start them, or check "
     b"sync-sentinels and the credentials for them."

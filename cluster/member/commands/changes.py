@@ -445,6 +445,7 @@ class ClusterCommands(ClusterFamily):
             raise refusal from None
         if not 0 < port <= MAX_PORT or not 0 < bus_port <= MAX_PORT:
             raise refusal
+        cluster.changes.check_meeting(ctx)
         cluster.machine.meet(ip, port, bus_port, cluster.now())
         cluster.settle()
         return OK

@@ -18,10 +18,11 @@ TIMEOUT_SECONDS: Final = 60.0
 """Seconds that the sentinels may take to start."""
 
 
-async def write_catalog(pool: NodePool, node: Member, shards: Iterable[tuple[Member, int]]) -> None:
+async def write_catalog(pool: NodePool, node: Member, shards: Iterable[tuple[Member, int]]) -> bool:
     """Have ``node`` write a catalog with these shards, each given by a member and a slot mask.
 
-    Raises Failed if the sentinels do not answer or already have another catalog, and Unreachable.
+    Return False if a majority of the sentinels already has one with other shards. Raises Failed if
+    the sentinels do not answer, and Unreachable.
     """
     words: list[Word] = []
     for master, slots in shards:
@@ -33,8 +34,10 @@ async def write_catalog(pool: NodePool, node: Member, shards: Iterable[tuple[Mem
         try:
             await pool.call(node.address, "CLUSTER", "BOOTSTRAP", *words)
         except ErrorReply as error:
+            if error.code == "EXISTS":
+                return False
             if error.code != "TRYAGAIN" or began > deadline:
                 raise Failed(f"{node.name}: {error.text.partition(' ')[2]}") from None
             await pause_polling(began)
         else:
-            return
+            return True

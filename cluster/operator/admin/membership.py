@@ -48,7 +48,6 @@ from sentrio.cluster.operator.resharding.reshaping import show_moves
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
-from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import NodeLine
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 from sentrio.node.protocol.slots import SLOTS
@@ -80,7 +79,7 @@ async def create(
     ids = {address: member.id for address, member in members.items()}
     if len(set(ids.values())) != len(ids):
         raise Refused("Two of the addresses belong to the same node. Name each node once.")
-    await _refuse_mixture(pool, list(members.values()))
+    _refuse_mixture(list(members.values()))
     _refuse_other_clusters(members)
     if _is_formed(members):
         _compare_with_plan(members, places)
@@ -185,7 +184,7 @@ async def _inspect_all(pool: NodePool, nodes: Sequence[Address]) -> dict[Address
     return {node: found[node] for node in nodes}
 
 
-async def _refuse_mixture(pool: NodePool, members: Sequence[Member]) -> None:
+def _refuse_mixture(members: Sequence[Member]) -> None:
     """Raise Refused unless all nodes are plain, or all are managed and have one catalog at most."""
     managed = [member for member in members if member.sync.takes_part]
     plain = [member for member in members if not member.sync.takes_part]
@@ -197,9 +196,8 @@ async def _refuse_mixture(pool: NodePool, members: Sequence[Member]) -> None:
         )
     catalog = ""
     for member in managed:
-        found = parse_info(await pool.call(member.address, "CLUSTER", "INFO"))["cluster_catalog_id"]
-        catalog = catalog or found
-        if found not in ("", catalog):
+        catalog = catalog or member.catalog
+        if member.catalog not in ("", catalog):
             raise Refused(
                 f"{member.name} belongs to another cluster. To use it here, send it CLUSTER RESET."
             )
@@ -275,8 +273,13 @@ async def _bootstrap(
         for place in places
         if place.slots is not None
     ]
-    founder = shards[0][0]
-    await write_catalog(pool, founder, shards)
+    # An interrupted run may have left the catalog's ID at any node.
+    founder = next((each for each in members.values() if each.catalog), shards[0][0])
+    if not await write_catalog(pool, founder, shards):
+        raise Refused(
+            f"The catalog of {founder.name} has another layout. List the nodes as when the cluster "
+            "was begun, or send all of them CLUSTER RESET."
+        )
     return founder.address
 
 
@@ -400,7 +403,7 @@ async def add_node(
     address = Address(await resolve_host(address.host), address.port)
     new = await pool.inspect(address)
     address = new.address
-    await _refuse_mixture(pool, [topology.members[topology.entry], new])
+    _refuse_mixture([topology.members[topology.entry], new])
     member = topology.members.get(new.id)
     wanted = ""
     if master:

@@ -15,7 +15,6 @@ from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.guarantees import ACTING_STATES, find_newest
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.remedies import explain_lost_shard
 from sentrio.cluster.operator.deployment.topology import Member
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import parse_info
@@ -45,7 +44,7 @@ async def recover(
             "newer data. Start all nodes. If some are gone for good, add --accept-loss."
         )
     masters = await _choose_masters(pool, members)
-    shards = await _read_slots(pool, masters)
+    shards = await _read_slots(pool, masters, not topology.absent)
     rows: list[list[object]] = [[each.name, format_slots(slots)] for each, slots in shards]
     display.table(["master", "slots"], rows, "The new catalog")
     infos = {m.id: parse_info(await pool.call(m.address, "CLUSTER", "INFO")) for m in members}
@@ -61,7 +60,8 @@ async def recover(
     display.confirm("Recover the cluster?")
     if sentinels:
         await quorum.set_sentinels(pool, members, sentinels, display)
-    await write_catalog(pool, writer, shards)
+    if not await write_catalog(pool, writer, shards):
+        display.say("The catalog has its majority, so it stays as it is")
     for master in masters:
         if not _has_quorum(await pool.inspect(master.address)):
             await pool.call_when_loaded(master.address, "FAILOVER", "ACCEPT-LOSS")
@@ -74,10 +74,10 @@ async def recover(
         await quorum.dismiss_others(pool, sentinels, display)
     if lost := (await pool.survey()).uncovered():
         raise Failed(
-            f"The sentinels have a majority again, but no node that answers has {len(lost)} of the "
-            f"slots. {explain_lost_shard(writer.address)}"
+            f"The sentinels have a majority again, but {len(lost)} slots have no master. To assign "
+            f"them, run `sentrio cluster fix {writer.address}`."
         )
-    display.good(f"The sentinels have a majority again, and all {len(shards)} shards serve")
+    display.good("The sentinels have a majority again, and all slots are served")
     return document
 
 
@@ -125,22 +125,30 @@ async def _choose_masters(pool: NodePool, members: Sequence[Member]) -> list[Mem
     ]
 
 
-async def _read_slots(pool: NodePool, masters: Sequence[Member]) -> list[tuple[Member, int]]:
+async def _read_slots(
+    pool: NodePool, masters: Sequence[Member], is_complete: bool
+) -> list[tuple[Member, int]]:
     """Return the masters that have slots, each with a mask of them.
 
-    A slot goes to the shard that serves it according to its log, or to the later owner if two do. A
-    slot in an undecided move stays with the source, unless that has already given up the keys. The
-    view of the cluster counts last, for shards that have lost their log.
+    A slot goes to the shard that serves it according to its log. Unless all nodes answer
+    (``is_complete``), a log may be outdated, so those of acting masters count first. A slot in an
+    undecided move stays with the source, unless that has given up the keys. A node's view of the
+    cluster counts last. A slot with two equal claims stays unassigned, so both shards keep its
+    keys.
     """
-    masters = sorted(masters, key=lambda master: -master.me.epoch)
     claims = []
     for master in masters:
         table = await pool.call_when_loaded(master.address, "CLUSTER", "SLOT-TABLE")
         served, offered, imported = (parse_slots(ranges.decode()) for ranges in table)
+        is_current = is_complete or master.sync.state in ACTING_STATES
         head = master.view.lines.get(master.me.master, master.me)
-        claims.append((served, offered, imported, head.slots))
+        claims.append((served if is_current else 0, served, offered, imported, head.slots))
     shares = [0] * len(masters)
+    claimed = 0
     for level in zip(*claims, strict=True):
-        for index, slots in enumerate(level):
-            shares[index] |= slots & ~sum(shares)
+        excluded = claimed
+        for slots in level:
+            excluded |= slots & claimed
+            claimed |= slots
+        shares = [share | slots & ~excluded for share, slots in zip(shares, level, strict=True)]
     return [(master, slots) for master, slots in zip(masters, shares, strict=True) if slots]

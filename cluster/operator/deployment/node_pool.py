@@ -271,6 +271,7 @@ class NodePool:
             failed_commands=int(fields.get("slave_failed_commands", 0)),
             is_link_down=fields.get("master_link_status") == "down",
             sync=read_sync_report(fields),
+            catalog=fields.get("cluster_catalog_id", ""),
         )
 
     async def survey(self) -> Topology:

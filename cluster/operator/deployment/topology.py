@@ -30,6 +30,7 @@ class Member:
     failed_commands: int = 0
     is_link_down: bool = False
     sync: SyncReport = field(default_factory=SyncReport)
+    catalog: str = ""  # the ID of a managed cluster's catalog
 
     @property
     def id(self) -> str:
