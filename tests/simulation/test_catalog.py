@@ -231,6 +231,8 @@ def test_a_lost_catalog_is_recovered_from_the_shards_logs(copy: str) -> None:
         outdated = encode(CatalogRequest(follower.id, "", follower.catalog.describe(0)))
         await cluster.move(cluster.second, key_by_key=False)
         await cluster.settle()
+        table = await cluster.call(cluster.second[1], "CLUSTER", "SLOT-TABLE")
+        assert table == [b"%d-%d,8192-16383" % (SLOT, SLOT), b"", b""]
         restarted = [] if copy == "current" else cluster.nodes
         for node in restarted:
             node.crash(power=False)
