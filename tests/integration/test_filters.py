@@ -89,9 +89,12 @@ def test_slot_move_and_backup(cluster: Cluster, start_node: StartServer, tmp_pat
     assert read(server) == payloads
 
 
-def test_a_server_without_the_module_gets_no_filters(cluster: Cluster) -> None:
-    master = cluster.master_of(KEYS[0])
-    change(master, 0)
-    with Cluster.of([require_oracle()]) as other:
+def test_a_server_without_the_module_gets_no_filters() -> None:
+    with (
+        Cluster(shards=1, replicas=0, sentinels=0) as plain,
+        Cluster.of([require_oracle()]) as other,
+    ):
+        (master,) = plain.nodes
+        change(master, 0)
         words = [other.nodes[0].endpoint, master.endpoint, "--master-id", master.id]
         expect(run_tool("add-node", *words, "--yes", "--json"), 4, "has filters or sketches")

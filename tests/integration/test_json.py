@@ -120,9 +120,12 @@ def test_a_backup_carries_any_module_type(
     assert server.call("DBSIZE") == 3
 
 
-def test_a_server_without_the_module_gets_no_documents(cluster: Cluster) -> None:
-    master = cluster.master_of(KEYS[0])
-    fill(master)
-    with Cluster.of([require_oracle()]) as other:
+def test_a_server_without_the_module_gets_no_documents() -> None:
+    with (
+        Cluster(shards=1, replicas=0, sentinels=0) as plain,
+        Cluster.of([require_oracle()]) as other,
+    ):
+        (master,) = plain.nodes
+        fill(master)
         words = [other.nodes[0].endpoint, master.endpoint, "--master-id", master.id]
         expect(run_tool("add-node", *words, "--yes", "--json"), 4, "has JSON documents")
