@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.member.authority import postpone
 from sentrio.cluster.protocol.state import slot_bits
-from sentrio.node.engine.component import DORMANT_SECONDS, Component
+from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
 from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
@@ -71,7 +71,7 @@ class CatalogChanges(Component):
         self._waits: dict[Wait, Callable[[], Reply]] = {}
 
     def idle_time(self) -> float:
-        return 0.0 if self._obstacles else DORMANT_SECONDS
+        return 0.0 if self._obstacles else SLOW_TICK_SECONDS
 
     def prepare(self, session: Session, *, gains_slots: bool = False) -> bool:
         """Return whether a change of the cluster may begin. If not, the caller postpones it.

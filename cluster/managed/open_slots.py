@@ -21,7 +21,7 @@ from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, Locks
 from sentrio.node.client.codec import Word, encode_requests
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.topology import NotClusterNodes, parse_view
-from sentrio.node.engine.component import DORMANT_SECONDS
+from sentrio.node.engine.component import SLOW_TICK_SECONDS
 from sentrio.node.protocol.resp import Error, Reply, encode_error
 from sentrio.node.replication.sync.confirmation import await_commit
 from sentrio.node.server.waiting import wait_for_script
@@ -96,7 +96,7 @@ class OpenSlots(TaskComponent):
                 self._busy_shards.add(shard)
 
     def idle_time(self) -> float:
-        return 0.0 if self._wanted_at_ns else DORMANT_SECONDS
+        return 0.0 if self._wanted_at_ns else SLOW_TICK_SECONDS
 
     async def _finish_all(self, shard: str, slots: list[int]) -> None:
         for slot in slots:

@@ -27,7 +27,7 @@ C = TypeVar("C", bound="Component")
 MAX_IDLE_SECONDS: Final = 1.0
 # What `Component.idle_time` returns if only a request can make the periodic work urgent. A server
 # that gets nothing but heartbeats ticks such a component only this often.
-DORMANT_SECONDS: Final = 5 * MAX_IDLE_SECONDS
+SLOW_TICK_SECONDS: Final = 5 * MAX_IDLE_SECONDS
 
 
 class Component:

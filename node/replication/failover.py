@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
-from sentrio.node.engine.component import DORMANT_SECONDS, Component
+from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol import refusals
@@ -189,7 +189,7 @@ class Failover(Component):
         self._check()
 
     def idle_time(self) -> float:
-        return DORMANT_SECONDS if self.state == NONE else 0.0
+        return SLOW_TICK_SECONDS if self.state == NONE else 0.0
 
     def _check(self) -> None:
         """Hand over once the target has caught up. On timeout, abort or force the failover."""

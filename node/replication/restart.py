@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.command import LOADING, NO_MANDATORY_KEYS, STALE, Command
-from sentrio.node.engine.component import DORMANT_SECONDS, Component
+from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_REPLICA
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
@@ -182,7 +182,7 @@ class Restart(Component):
         self._update()
 
     def idle_time(self) -> float:
-        return 0.0 if self.is_withholding else DORMANT_SECONDS
+        return 0.0 if self.is_withholding else SLOW_TICK_SECONDS
 
     def sections(self) -> Sequence[Section]:
         return (Section("Replication", self._collect, watch=lambda: self.is_withholding),)

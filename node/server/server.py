@@ -18,8 +18,8 @@ import trio
 from sentrio.node.config import Config, ConfigError
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.component import (
-    DORMANT_SECONDS,
     MAX_IDLE_SECONDS,
+    SLOW_TICK_SECONDS,
     Component,
     has_periodic_work,
 )
@@ -196,7 +196,7 @@ class Server:
         self._ticked_cycles = 0  # ``hub.statistics.cycles`` at the last tick
         self._counts = (0, 0)  # heartbeats and other commands at the last `reconsider_idling`
         self.is_undisturbed = False  # idle since the last tick, with no requests but heartbeats
-        self._wakeful_components: tuple[Component, ...] = ()  # those that are not dormant
+        self._active_components: tuple[Component, ...] = ()  # those that need every tick
         self.quiet = False  # there were few requests between the last two ticks
 
         # Callbacks for DEBUG CRASH-AND-RECOVER, called with a delay in seconds. A callback
@@ -519,7 +519,7 @@ class Server:
         """Do the periodic work of all components ``hz`` times a second, or less often if idle."""
         hub = self.hub
         wait = 0.0
-        dormant_until = 0.0
+        slow_tick_at = 0.0
         while True:
             with trio.move_on_after(wait or 1.0 / self.config.integer("hz")) as self._tick_scope:
                 await trio.sleep_forever()
@@ -530,10 +530,10 @@ class Server:
                 continue
             # Timers and other tasks execute commands too.
             self.is_undisturbed &= self.engine.statistics.executed == sum(self._counts)
-            components = self._wakeful_components
-            if not self.is_undisturbed or trio.current_time() >= dormant_until:
+            components = self._active_components
+            if not self.is_undisturbed or trio.current_time() >= slow_tick_at:
                 components = self._periodic_components
-                dormant_until = trio.current_time() + DORMANT_SECONDS - MAX_IDLE_SECONDS / 2
+                slow_tick_at = trio.current_time() + SLOW_TICK_SECONDS - MAX_IDLE_SECONDS / 2
             self._tick(components)
             if self.quiet:
                 idle = self._ask_idle_time(components)
@@ -571,7 +571,7 @@ class Server:
         if self._handshakes is not None and not self._handshakes.idle:
             return 0.0
         times = {each: each.idle_time() for each in components}
-        self._wakeful_components = tuple([each for each in times if times[each] < DORMANT_SECONDS])
+        self._active_components = tuple([each for each in times if times[each] < SLOW_TICK_SECONDS])
         return min([MAX_IDLE_SECONDS, *times.values()])
 
     def end_idling(self) -> None:

@@ -25,7 +25,7 @@ from sentrio.cluster.transactions.protocol.participant import RECORD_CHANGE
 from sentrio.cluster.transactions.protocol.rollback import CannotRollBack
 from sentrio.cluster.transactions.shard.scratch import ScratchEngine
 from sentrio.node.composition import DATA_GROUPS
-from sentrio.node.engine.component import DORMANT_SECONDS
+from sentrio.node.engine.component import SLOW_TICK_SECONDS
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.persistence.aof import ON
 from sentrio.node.persistence.aof_writer import NEVER
@@ -223,7 +223,7 @@ class RecoverySteps(TaskComponent):
         self._rollback = self._link = self._work = None
 
     def idle_time(self) -> float:
-        return DORMANT_SECONDS if self._rollback is None else 0.0
+        return SLOW_TICK_SECONDS if self._rollback is None else 0.0
 
     def tick(self, now_ns: int) -> None:
         rollback = self._rollback

@@ -14,7 +14,7 @@ from sentrio.cluster.managed.protocol.definitions import (
 )
 from sentrio.cluster.managed.sharing.scope import EVERYTHING, NO_PASSWORDS, NOTHING
 from sentrio.cluster.member.tasks import TaskComponent
-from sentrio.node.engine.component import DORMANT_SECONDS
+from sentrio.node.engine.component import SLOW_TICK_SECONDS
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.replication.sync.confirmation import await_commit
@@ -93,7 +93,7 @@ class Sharing(TaskComponent):
         self.review()
 
     def idle_time(self) -> float:
-        return 0.0 if self._is_behind else DORMANT_SECONDS
+        return 0.0 if self._is_behind else SLOW_TICK_SECONDS
 
     def review(self) -> None:
         """Apply the catalog's settings, users, libraries and module metadata.

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.client_stats import CLIENT
-from sentrio.node.engine.component import DORMANT_SECONDS, Component
+from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import CLASS_REPLICA, GATE_NO_KEYSPACE, GATE_SUBSCRIBED, Session
 from sentrio.node.server.barriers import BARRIER_CLIENT_MEMORY
@@ -103,7 +103,7 @@ class ClientLimits(Component):
             or len(connections) > MAX_IDLE_CONNECTIONS
             or any(connection.unsent for connection in connections.values())
         )
-        return 0.0 if busy else DORMANT_SECONDS
+        return 0.0 if busy else SLOW_TICK_SECONDS
 
     def _check(self, connection: Connection, now: float) -> None:
         session = connection.session

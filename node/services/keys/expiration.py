@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.node.engine.component import DORMANT_SECONDS, Component
+from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.database import Database
 from sentrio.node.server.waiting import wait_for_script
@@ -89,7 +89,7 @@ class Expiration(Component):
         # The node is not idle while any key has an expiry time, even if the node is a replica.
         databases = self.engine.keyspace.databases
         busy = any(map(_may_expire, databases))
-        return 0.0 if busy else DORMANT_SECONDS
+        return 0.0 if busy else SLOW_TICK_SECONDS
 
     def _is_wanted(self) -> bool:
         """Return whether any data can expire, or an expiry statistic has yet to decay to 0."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, help_reply, integer
 from sentrio.node.engine.command import Group, key
-from sentrio.node.engine.component import DORMANT_SECONDS, Component
+from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.information import INFO_CACHE_NS, Section
 from sentrio.node.engine.session import Session
@@ -83,7 +83,7 @@ class MemoryCommands(Component):
         self.memory_stats.note_peak()
 
     def idle_time(self) -> float:
-        return DORMANT_SECONDS
+        return SLOW_TICK_SECONDS
 
     @GROUP.command(
         "memory|usage",

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.node.engine.component import DORMANT_SECONDS, Component
+from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
 from sentrio.node.keyspace.data_type import DataType
 from sentrio.node.keyspace.defragmenter import Defragmenter, register_layouts
 from sentrio.node.server.waiting import wait_for_script
@@ -70,7 +70,7 @@ class Defragmentation(Component):
             self._due.set()
 
     def idle_time(self) -> float:
-        return DORMANT_SECONDS
+        return SLOW_TICK_SECONDS
 
     def _choose_effort(self, usage: HeapUsage) -> int:
         config = self._config

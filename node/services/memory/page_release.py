@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.node.engine.component import DORMANT_SECONDS, Component
+from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
 from sentrio.node.system.heap import free_spare_slabs, measure_heap, release_pages
 from sentrio.node.system.usage import release_memory
 
@@ -61,7 +61,7 @@ class PageRelease(Component):
             self._due.set()
 
     def idle_time(self) -> float:
-        return 0.0 if self._last_excess > 0 else DORMANT_SECONDS
+        return 0.0 if self._last_excess > 0 else SLOW_TICK_SECONDS
 
     async def run(self) -> None:
         clock = self.engine.clock

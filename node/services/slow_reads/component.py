@@ -18,7 +18,7 @@ from sentrio import IS_COMPILED
 from sentrio.node.engine.admission import refuse
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import Command
-from sentrio.node.engine.component import DORMANT_SECONDS, Component
+from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.observers import NEVER_NS
 from sentrio.node.engine.offloading import STREAMED
@@ -351,7 +351,7 @@ class SlowReads(Component):
 
     def idle_time(self) -> float:
         is_busy = self._running or self._waiting or self._exiting or self._buffering
-        return 0.0 if is_busy else DORMANT_SECONDS
+        return 0.0 if is_busy else SLOW_TICK_SECONDS
 
     def _check(self, relay: Relay, now_ns: int, elapsed_ns: int) -> None:
         connection = relay.connection

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
-from sentrio.node.engine.component import DORMANT_SECONDS, Component
+from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import GATE_CACHING, GATE_PUSHED, GATE_READS, Session
@@ -226,7 +226,7 @@ class Tracking(Component):
         keys = invalidations.keys
         is_full = 0 < invalidations.limit < len(keys)
         busy = is_full or invalidations.rounds or not keys.is_swept
-        return 0.0 if busy else DORMANT_SECONDS
+        return 0.0 if busy else SLOW_TICK_SECONDS
 
     # Commands.
 

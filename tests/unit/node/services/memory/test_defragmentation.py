@@ -13,7 +13,7 @@ import pytest
 import trio
 import trio.testing
 
-from sentrio.node.engine.component import DORMANT_SECONDS, find_component
+from sentrio.node.engine.component import SLOW_TICK_SECONDS, find_component
 from sentrio.node.keyspace.defragmenter import Defragmenter
 from sentrio.node.services.memory import defragmentation, page_release
 from sentrio.node.services.memory.defragmentation import Defragmentation
@@ -338,7 +338,7 @@ def test_idle_server_stops_after_an_ineffective_pass(scene: Scene) -> None:
         scene.unused, scene.is_movable = 50 * MEGABYTE, False
         await scene.wait(15)
         assert scene.passes == 1
-        assert [each.idle_time() for each in scene.components] == [DORMANT_SECONDS] * 2
+        assert [each.idle_time() for each in scene.components] == [SLOW_TICK_SECONDS] * 2
         scene.client("SET", "key", "value")
         await scene.wait(1)
         assert scene.passes == 2
