@@ -224,6 +224,8 @@ def test_sentinels_that_have_lost_their_state(shell: Shell) -> None:
     for file in shell.folder.glob("sentinel-*/sentinel.conf"):
         file.write_text(file.read_text().replace("sync-voter ", "sync-voter 0"))
     shell.run("up", "--start", "all")
+    for port in shell.sentinels:
+        shell.expect("PONG", "cli", "-p", port, "PING")
     shell.follow("cluster recover")
     shell.expect("Healthy")
     shell.kill(shell.nodes[0])

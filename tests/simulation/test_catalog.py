@@ -241,7 +241,6 @@ def test_a_lost_catalog_is_recovered_from_the_shards_logs(copy: str) -> None:
             await cluster.order(cluster.sentinel, "SENTINEL", "SYNC-CATALOG", outdated)
         for node in restarted:
             node.start()
-        await trio.sleep(6)
         assert await recover_quorum(cluster) == ""
         await await_catalog(cluster)
         await cluster.verify()

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import trio
+
 from sentrio.cluster.operator.admin import quorum
 from sentrio.cluster.operator.admin.bootstrap import write_catalog
 from sentrio.cluster.operator.cli.display import Display
@@ -19,6 +21,7 @@ from sentrio.cluster.operator.deployment.topology import Member
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import parse_info
 from sentrio.node.protocol.slots import format_slots, parse_slots
+from sentrio.node.replication.sync.protocol.timing import REPORT_VALIDITY_MS
 
 
 async def recover(
@@ -30,6 +33,9 @@ async def recover(
     going on without the nodes that do not answer. Return the result for `--json`. Raises Declined,
     ErrorReply, Failed, Refused, Unreachable.
     """
+    # For this long, a node may still count the answers that the lost sentinels have given.
+    display.step("Waiting for the nodes to poll their sentinels")
+    await trio.sleep(REPORT_VALIDITY_MS / 1000)
     topology = await pool.survey()
     members = list(topology.in_order())
     if not all(member.sync.has_catalog for member in members):
