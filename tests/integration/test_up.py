@@ -190,7 +190,7 @@ def test_up_reports_a_node_that_fails_to_start(tmp_path: Path) -> None:
     port = free_port_range(NODES)
     with up(port, tmp_path / "cluster", "--", "--maxmemory", "much") as run:
         assert run.process.wait(scale_timeout(LIMIT)) == 1
-        assert f"127.0.0.1:{port} did not start: exited with code 1." in run.output
+        assert "did not start: exited with code 1." in run.output  # whichever node exits first
         assert "maxmemory" in run.output
     assert listeners(port) == []
 
