@@ -32,7 +32,7 @@ def test_a_cluster_is_monitored_as_soon_as_it_is_formed() -> None:
     [
         (b"cluster_state:ok\r\n", "sentrio migrate"),
         (b"cluster_kind:managed\r\n", "sentrio cluster create"),
-        (b"cluster_kind:managed\r\ncluster_catalog_id:abc\r\n", "cluster form --sentinels"),
+        (b"cluster_kind:managed\r\ncluster_catalog_id:abc\r\n", "cluster form --sentinel`"),
         (Error(b"NOAUTH Authentication required."), "auth-pass"),
     ],
 )
