@@ -268,7 +268,6 @@ def test_recovery_goes_on_without_a_node_only_on_request() -> None:
         await cluster.call(master, "SET", OTHER_KEY, 1)
         master.crash(power=False)
         wipe_sentinel(cluster)
-        await trio.sleep(6)
         assert "--accept-loss" in await recover_quorum(cluster)
         assert await recover_quorum(cluster, accepts_loss=True) == ""
         assert await cluster.call(replica, "GET", OTHER_KEY) == b"1"
@@ -293,7 +292,6 @@ def test_recovery_takes_no_slot_from_a_serving_shard_for_an_outdated_log() -> No
         stale.start()
         await trio.sleep(2)
         wipe_sentinel(cluster)
-        await trio.sleep(6)
         cluster.voter = owner
         assert await recover_quorum(cluster, accepts_loss=True) == ""
         assert await cluster.route(stale, "GET", STILL_KEYS[0]) == b"new"
@@ -308,7 +306,6 @@ def test_a_shard_that_returns_after_a_recovery_keeps_its_keys() -> None:
             node.crash(power=False)
         wipe_sentinel(cluster)
         for _ in range(2):
-            await trio.sleep(6)
             assert "cluster fix" in await recover_quorum(cluster, accepts_loss=True)
             cluster.repair()
         master = next(filter(is_recorded, cluster.second))
