@@ -50,7 +50,6 @@ EXCEPTIONS: Final = (
     b"This connection is ",
     b"Invalid stream ID. Use the reply to OPEN",
     b"This node has sync-sentinels, and",
-    b"This node's cluster already has a catalog",
     b"The node that creates a cluster",
     b"Invalid ID. Use those of CLUSTER MYID",
     b"Shard %b must be listed once",
