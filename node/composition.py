@@ -103,7 +103,6 @@ class NodeComponents(NamedTuple):
     """The components of a data node that an extension, such as cluster mode, builds on."""
 
     access: AccessControl
-    aof: AppendOnlyFile
     child: ForkChild
     debugging: Debugging
     functions: Functions
@@ -240,7 +239,6 @@ def _make_components(
     replication.begin()
     return components, NodeComponents(
         access,
-        aof,
         child,
         debugging,
         functions,

@@ -18,7 +18,6 @@ from sentrio.cluster.transactions.protocol.completions import (
     ELSEWHERE,
     FOUND,
     LATER,
-    REQUESTS,
     TAKEOVER,
     UNKNOWN,
     CompletionTable,
@@ -120,8 +119,6 @@ class CompletionLog(Component):
         self._acknowledged.pop(stream, None)
         self.table.add(stream.name, stream.floor, last, records)
         entry = encode_add(stream.name, stream.floor, last, records)
-        if requests := self.engine.command_log.describe_held():
-            entry = b"%b %b\n%b" % (REQUESTS, requests, entry)
         return encode_entry(COMPLETIONS, entry)
 
     def _log_waiting(self) -> None:

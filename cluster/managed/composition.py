@@ -17,7 +17,6 @@ from sentrio.cluster.managed.component import ManagedCluster
 from sentrio.cluster.managed.modules.component import ClusterShards
 from sentrio.cluster.managed.modules.releases import MixedReleases
 from sentrio.cluster.managed.open_slots import OpenSlots
-from sentrio.cluster.managed.recovery.component import CutRecovery
 from sentrio.cluster.managed.sent_keys import SentKeys
 from sentrio.cluster.managed.sharing.libraries import SharedLibraries
 from sentrio.cluster.managed.sharing.settings import SharedSettings
@@ -37,7 +36,6 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
     completions = CompletionLog(engine, cluster, cluster.shard_log)
     shards = ClusterShards(server, cluster, node.modules)
     open_slots = OpenSlots(server, cluster, node.migration)
-    recovery = CutRecovery(server, cluster, node)
     return [
         *shared,
         cluster.shard_log,
@@ -46,8 +44,6 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         cluster.messages,
         CatalogCommands(engine, cluster),
         cluster.transactions,
-        recovery,
-        recovery.steps,
         SentKeys(engine, cluster, node.migration),
         open_slots,
         CompletionCommands(engine, completions),
@@ -59,7 +55,7 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         SharedLibraries(cluster.state, cluster.sharing, node.functions),
         SettingsCommand(engine, cluster),
         RouterRegistry(engine, cluster),
-        TransactionCommands(engine, cluster, open_slots, recovery.steps),
+        TransactionCommands(engine, cluster, open_slots),
         WaiterRegistry(engine, cluster),
         shards,
         ModuleCommands(engine, shards),

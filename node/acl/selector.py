@@ -33,10 +33,6 @@ RESUBSCRIBED: Final = b"cluster|resubscribed"
 # A node sends this command as its replication user, to learn the outcome of a cross-shard
 # transaction. If the command were denied, the transaction's slots would stay locked.
 TRANSACTION_STATUS: Final = b"cluster|transaction_status"
-# A node sends this command as its replication user after a power cut, to roll back incomplete
-# cross-shard transactions. The command can change keys, so it is implied only by the right to
-# import slots (CLUSTER SYNCSLOTS).
-TRANSACTION_RECOVERY: Final = b"cluster|transaction_recovery"
 # The commands that count or list all keys. A router sends COVERAGE before them.
 KEY_REPORTS: Final = (b"dbsize", b"info", b"keys", b"randomkey")
 
@@ -373,8 +369,6 @@ class Selector:
     def _implies(self, name: bytes) -> bool:
         if name == TRANSACTION_STATUS:
             return self.allows(b"psync") or self.allows(b"cluster|syncslots")
-        if name == TRANSACTION_RECOVERY:
-            return self.allows(b"cluster|syncslots")
         if name == COVERAGE:
             return any(self.allows(each) or each in self.first_arguments for each in KEY_REPORTS)
         if name == RESUBSCRIBED:

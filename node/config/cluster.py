@@ -169,22 +169,6 @@ CLUSTER: Final[list[Directive]] = [
         "Milliseconds that a router's transactions wait for a slot that is moving key by key, "
         "before its source finishes the move itself; 0 to leave that to the tool.",
     ),
-    Integer(
-        "cluster-recovery-timeout",
-        20000,
-        0,
-        INT_MAX,
-        "Milliseconds that a shard which has lost its last writes waits for the other masters, to "
-        "roll back incomplete transactions before it serves. It waits longer while one is loading.",
-    ),
-    Integer(
-        "cluster-rollback-window",
-        30000,
-        0,
-        INT_MAX,
-        "Incomplete transactions are only reported, and not rolled back, if their keys were "
-        "written again more than this many milliseconds later.",
-    ),
     Memory(
         "slot-migration-max-failover-repl-bytes",
         0,

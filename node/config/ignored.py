@@ -322,6 +322,9 @@ PROCESS: Final[list[Directive]] = [
         hidden=True,
     ),
     _text("debug-context", "Text to include in crash reports.", hidden=True),
+    # These are Sentrio's own. The config files of earlier versions may have them.
+    _int("cluster-recovery-timeout", 20000, 0, INT_MAX, "No longer used.", hidden=True),
+    _int("cluster-rollback-window", 30000, 0, INT_MAX, "No longer used.", hidden=True),
 ]
 
 SECTIONS: Final[list[tuple[str, list[Directive]]]] = [

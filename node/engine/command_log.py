@@ -43,7 +43,6 @@ class CommandLog:
         "selected",
         "is_held",
         "held",
-        "_groups",
         "file_buffers",
         "backlogs",
     )
@@ -56,9 +55,6 @@ class CommandLog:
         # While `is_held` is set, commands accumulate in `held` until :meth:`release` logs them.
         self.is_held = False
         self.held: list[tuple[int, list[bytes]]] = []
-        # Pairs of start and end indices into `held`, one pair for each request that has logged
-        # several commands.
-        self._groups: list[int] = []
         # Readers that buffer the log register functions here that return their sizes in bytes.
         self.file_buffers: list[Callable[[], int]] = []
         self.backlogs: list[Callable[[], tuple[int, int]]] = []
@@ -110,37 +106,14 @@ class CommandLog:
         Only ``message_readers``, which are the replicas, get a request whose database is MESSAGE.
         """
         if self.is_held:
-            if atomic and len(commands) > 1:
-                self._groups.append(len(self.held))
-                self._groups.append(len(self.held) + len(commands))
             self.held.extend(commands)
         else:
             self._write(commands, atomic)
-
-    def describe_held(self) -> bytes:
-        """Describe how the commands in ``held`` are grouped into the requests that logged them.
-
-        ``held`` has the commands whose logging is being held back. The result is a line of numbers:
-        the number of commands, and then the start and the end of each group. A command outside all
-        groups is a request of its own. Published messages are not counted. Return b"" if all held
-        commands may be treated as one group.
-        """
-        held, groups = self.held, self._groups
-        if len(held) < 2 or (len(groups) == 2 and groups[1] - groups[0] == len(held)):
-            return b""
-        counts = [0]
-        for db, _ in held:
-            if db >= REPLICAS_ONLY:
-                return b""
-            counts.append(counts[-1] + (db != MESSAGE))
-        return b" ".join([b"%d" % counts[at] for at in [len(held), *groups]])
 
     def release(self) -> None:
         """Log the commands that have accumulated in ``held`` as one transaction."""
         held = self.held
         self.held = []
-        if self._groups:
-            self._groups = []
         self._write(held, True)
 
     def _write(self, commands: list[tuple[int, list[bytes]]], atomic: bool) -> None:

@@ -70,11 +70,6 @@ MAX_REWRITE_DELAY_MINUTES: Final = 60
 TIMESTAMP_DIRECTIVES: Final = ("aof-timestamp-enabled", "sync-replication")
 """If any of these directives is enabled, the batches in the AOF get timestamps."""
 
-# How long the hook `AppendOnlyFile.delay_base` may postpone the installation of a rewritten base
-# file. An automatic rewrite gets more time, because no operator is waiting for it to finish.
-MAX_BASE_DELAY_SECONDS: Final = 5.0
-MAX_AUTOMATIC_BASE_DELAY_SECONDS: Final = 600.0
-
 IN_PROGRESS: Final = b"ERR Background append only file rewriting already in progress"
 LOAD_FAILED: Final = b"ERR Error trying to load the AOF files, check server logs."
 REWRITE_FAILED: Final = (
@@ -134,13 +129,6 @@ class AppendOnlyFile(Component):
         # Each callback gets the replication ID, the offset, and the number of replicated commands
         # that had failed on this server.
         self.on_position: list[Callable[[bytes, int, int], None]] = []
-        # An optional hook that can postpone the installation of a new base. It gets a time limit in
-        # seconds and a function that installs the base. If the old files are still needed, the hook
-        # returns True and calls that function within the limit.
-        self.delay_base: Callable[[float, Callable[[], None]], bool] | None = None
-        # A finished rewrite whose base `delay_base` is holding back.
-        self._delayed: ChildExit | None = None
-        self._max_base_delay = MAX_BASE_DELAY_SECONDS
         # A function that exits the process at once, without sending pending replies.
         self.end = end
         self.scheduled = False  # a rewrite starts as soon as no child is running
@@ -323,7 +311,7 @@ class AppendOnlyFile(Component):
     )
     def rewrite_in_background(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a status that says whether the rewrite has started or is scheduled."""
-        if self.is_rewriting:
+        if self._child.kind == KIND_REWRITE:
             raise ReplyError(IN_PROGRESS)
         if self._child.running or ctx.in_exec or not self.engine.propagation.can_snapshot:
             self.scheduled = True
@@ -333,11 +321,6 @@ class AppendOnlyFile(Component):
         if not self.rewrite():
             raise ReplyError(REWRITE_FAILED)
         return Status(b"Background append only file rewriting started")
-
-    @property
-    def is_rewriting(self) -> bool:
-        """Whether a rewrite is running, or has finished but not yet installed its base."""
-        return self._child.kind == KIND_REWRITE or self._delayed is not None
 
     def schedule(self) -> None:
         """Rewrite the log as soon as no other child is running."""
@@ -354,8 +337,6 @@ class AppendOnlyFile(Component):
 
         No child may be running.
         """
-        self._discard_delayed()
-        self._max_base_delay = MAX_BASE_DELAY_SECONDS
         if self.state == OFF:
             self.directory.set_parent(self._config.text("dir"))
         if not self.directory.create():
@@ -471,25 +452,6 @@ class AppendOnlyFile(Component):
         )
 
     def _on_child_exit(self, end: ChildExit) -> None:
-        def install() -> None:
-            if self._delayed is end:
-                self._delayed = None
-                self._end_rewrite(end)
-
-        delay = self.delay_base if end.ok and self.state == ON else None
-        if delay is not None and not self._discards_result and delay(self._max_base_delay, install):
-            self._delayed = end
-        else:
-            self._end_rewrite(end)
-
-    def _discard_delayed(self) -> None:
-        end, self._delayed = self._delayed, None
-        if end is not None:
-            self._discards_result = True
-            self._end_rewrite(end)
-            self._discards_result = False
-
-    def _end_rewrite(self, end: ChildExit) -> None:
         """Log the outcome of a rewrite, and install the new base file if the child succeeded."""
         log = self._log
         if end.ok and self._discards_result:
@@ -634,7 +596,6 @@ class AppendOnlyFile(Component):
         self.writer.clear_errors()
 
     def _kill_child(self) -> None:
-        self._discard_delayed()
         if self._child.kind == KIND_REWRITE:
             self._log.notice(f"Killing running AOF rewrite child: {self._child.pid}")
             # The child may have succeeded just before the kill. Its base file must not be
@@ -705,7 +666,7 @@ class AppendOnlyFile(Component):
             return
         growth = self._config.integer("auto-aof-rewrite-percentage")
         size = self.writer.size
-        if self.state != ON or not growth or self._delayed is not None:
+        if self.state != ON or not growth:
             return
         if size <= self._config.integer("auto-aof-rewrite-min-size"):
             return
@@ -713,7 +674,6 @@ class AppendOnlyFile(Component):
         if grown >= growth and not self._is_rate_limited(now_ns):
             self._log.notice(f"Starting automatic rewriting of AOF on {grown}% growth")
             self.rewrite()
-            self._max_base_delay = MAX_AUTOMATIC_BASE_DELAY_SECONDS
 
     def keep_alive(self, now_ns: int) -> None:
         if self.state != OFF:
@@ -762,7 +722,6 @@ class AppendOnlyFile(Component):
         """Write and sync everything at shutdown. Raises ShutdownTooEarly."""
         if self.state == OFF:
             return
-        self._discard_delayed()
         if self._child.kind == KIND_REWRITE:
             if self.state == WAIT_REWRITE:
                 if not request.force:
@@ -784,7 +743,7 @@ class AppendOnlyFile(Component):
         writer = self.writer
         return (
             *(self.state, self.scheduled, self.rewrites, self.last_ok, self.failures),
-            *(self._child.kind, self.is_rewriting, writer.size, writer.error),
+            *(self._child.kind, writer.size, writer.error),
         )
 
     def _collect(self) -> Fields:
@@ -792,7 +751,7 @@ class AppendOnlyFile(Component):
         writer = self.writer
         fields: Fields = [
             ("aof_enabled", int(self.state != OFF)),
-            ("aof_rewrite_in_progress", int(self.is_rewriting)),
+            ("aof_rewrite_in_progress", int(rewriting)),
             ("aof_rewrite_scheduled", int(self.scheduled)),
             ("aof_last_rewrite_time_sec", self.last_seconds),
             ("aof_current_rewrite_time_sec", int(self._child.seconds) if rewriting else -1),

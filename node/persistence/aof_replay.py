@@ -64,11 +64,7 @@ class AofReplay:
     def begin(self) -> None:
         """Reset the offset and the selected database for the next file."""
         self.valid_up_to = 0
-        self.select(0)
-
-    def select(self, db: int) -> None:
-        """Execute the following commands in the database with the number ``db``."""
-        self._session.db = self._engine.keyspace.databases[db]
+        self._session.db = self._engine.keyspace.databases[0]
 
     def discard_transaction(self) -> None:
         """Discard the open transaction."""

@@ -95,7 +95,7 @@ NEW: Final = frozenset(
         b"cluster|slot-stats",  # of Redis 8.2 and Valkey 8
         *(b"cluster|completions", b"cluster|coverage", b"cluster|resubscribed"),  # our own
         *(b"cluster|bootstrap", b"cluster|catalog", b"cluster|slot-table", b"cluster|wait_rank"),
-        *(b"cluster|transaction", b"cluster|transaction_ro", b"cluster|transaction_recovery"),
+        *(b"cluster|transaction", b"cluster|transaction_ro"),
         *(b"cluster|transaction_forget", b"cluster|transaction_status", b"cluster|slot_memory"),
         *(b"cluster|module", b"cluster|module_ro", b"module|dump", b"module|restore"),
         *(b"cluster|migrateslots", b"cluster|getslotmigrations"),  # of Valkey 9

@@ -18,13 +18,12 @@ from typing import ClassVar, Final
 
 import trio
 
-from sentrio.cluster.managed.recovery.steps import NO_WRITES
 from sentrio.node.client.codec import Reply
 from tests.workload.administrator import Administrator
 from tests.workload.backups import SOURCE as BACKUP
 from tests.workload.backups import BackupClient
 from tests.workload.clients import DONE, JOURNAL, LIBRARY, QUEUE, STREAM, Client
-from tests.workload.deployment import TAGS, NotYet, Shard, extend_config
+from tests.workload.deployment import TAGS, NotYet, Shard
 from tests.workload.faults import Fault, Round
 from tests.workload.observations import Observations
 from tests.workload.platform import Broken, Platform
@@ -144,40 +143,23 @@ class SyncWorkload(Workload):
             await self._check_shop(shop, has_lost=self.counts["losses reported"] > losses)
 
     async def _check_shop(self, shop: Shop, *, has_lost: bool) -> None:
-        """Check a round's shop, and delete its keys. A torn transaction must be reported."""
+        """Check a round's shop, and delete its keys."""
         deployment = self._deployment
         lists, counters = await deployment.insist(partial(self._read_shop, shop))
         if not has_lost:
             shop.check(lists, counters)
             self.counts.update(f"orders {order.outcome.value}" for order in shop.history)
-        elif not any("not rolled back" in report for report in self._list_rollbacks()):
+        else:
             shop.check_atomicity(lists, counters)
             self.counts["consistent cuts"] += 1
-            self.counts["rollbacks"] += any(
-                "were rolled" in each for each in self._list_rollbacks()
-            )
         for key in (*lists, *counters):
             await deployment.order(deployment.routers[0], "DEL", key)
-
-    def _list_rollbacks(self) -> list[str]:
-        reports = self._deployment.reports
-        return [
-            reports[master].get("sync_last_rollback", "") for master in self._deployment.masters
-        ]
 
     async def _read_shop(self, shop: Shop) -> tuple[dict[bytes, list[bytes]], dict[bytes, int]]:
         """Return the lists and the counters, as the masters have them at rest. Raises NotYet."""
         cluster = self._deployment
         assert isinstance(cluster, SyncCluster)
         await cluster.check_health()
-        if waiting := [each for each in self._list_rollbacks() if "yet to be checked" in each]:
-            # The voter has no replica, so most deployments leave it read-only. If it has lost
-            # writes, the recovery waits until an operator lets it log the outcome.
-            obstacle = f"{cluster.voter.host}:{self._platform.port}: {NO_WRITES.decode()}"
-            if any(obstacle in each for each in waiting):
-                await cluster.let_voter_write()
-                extend_config(cluster.voter, ["appendonly yes"])
-            raise NotYet(f"a shard is recovering: {waiting[0]}")
         readings: list[dict[bytes, Reply]] = []
         for _ in range(2):
             await cluster.check_no_transactions(cluster.nodes, "open", "prepared")

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.managed.commands.family import ManagedFamily, refuse_unmanaged
+from sentrio.cluster.managed.commands.family import ManagedFamily
 from sentrio.cluster.member.commands.family import parse_slot
 from sentrio.cluster.transactions.protocol.messages import (
     TransactionRequest,
@@ -22,7 +22,6 @@ from sentrio.node.protocol.resp import OK, Encoded, Reply, ReplyError
 if TYPE_CHECKING:
     from sentrio.cluster.managed.component import ManagedCluster
     from sentrio.cluster.managed.open_slots import OpenSlots
-    from sentrio.cluster.managed.recovery.steps import RecoverySteps
     from sentrio.node.engine.engine import Engine
 
 GROUP: Final = Group("cluster")
@@ -46,11 +45,9 @@ class TransactionCommands(ManagedFamily):
         engine: Engine,
         cluster: ManagedCluster | None,
         open_slots: OpenSlots | None = None,
-        recovery: RecoverySteps | None = None,
     ) -> None:
         super().__init__(engine, cluster)
         self._open_slots = open_slots
-        self._recovery = recovery
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -116,28 +113,6 @@ class TransactionCommands(ManagedFamily):
         for txid in argv[2:]:
             participant.forget(txid)
         return OK
-
-    # The command is not flagged as a write, so that a shard that refuses writes can still take part
-    # in the rollback if it has nothing to undo.
-    @GROUP.command(
-        "cluster|transaction_recovery",
-        -3,
-        f"readonly {FLAGS}",
-        since="7.4.0",
-        complexity="O(N) for N bytes of the append-only file, in the background.",
-        summary="Takes part in the rollback of transactions that a power cut has left incomplete.",
-        syntax="step:string [argument:string [argument:string ...]]",
-        categories="-read",
-        doc_flags=("syscmd",),
-    )
-    def recover(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Execute one step of the rollback (:mod:`sentrio.cluster.managed.recovery.messages`)."""
-        if self._recovery is None:
-            raise refuse_unmanaged(self.engine)
-        try:
-            return self._recovery.execute(ctx, argv[2].upper(), argv[3:])
-        except (ValueError, IndexError) as error:
-            raise _refuse_malformed(error) from None
 
     # This is an admin command, because a query aborts the transaction if it is still open, and
     # changes the fencing token, which can make other transactions retry. The user that nodes log in

@@ -59,7 +59,6 @@ class SyncReport:
     async_replicas: int = 0
     waiting_for: tuple[str, ...] = ()
     last_loss: str = ""
-    last_rollback: str = ""
     damage: str = ""
     lacks_good_copy: bool = False
     offset: int = 0
@@ -98,7 +97,6 @@ class SyncReport:
             "async_replicas": self.async_replicas,
             "waiting_for": list(self.waiting_for),
             "last_loss": self.last_loss or None,
-            "last_rollback": self.last_rollback or None,
         }
 
 
@@ -128,7 +126,6 @@ def read_sync_report(info: Mapping[str, str]) -> SyncReport:
         async_replicas=int(info.get("sync_async_replicas", 0)),
         waiting_for=_split(info.get("sync_waiting_for", "")),
         last_loss=info.get("sync_last_loss", ""),
-        last_rollback=info.get("sync_last_rollback", ""),
         damage=info.get("sync_damage", ""),
         lacks_good_copy=info.get("sync_lacks_good_copy") == "1",
         is_cache=info.get("sync_cache") == "1",
@@ -295,12 +292,10 @@ def _examine(name: str, report: SyncReport) -> dict[str, str]:
             "0`."
         )
     if report.last_loss and not report.is_cache:
-        rollback = report.last_rollback[:1].upper() + report.last_rollback[1:]
         found[LOSS] = (
             f"The shard of {name} has recovered, but {report.last_loss}. "
-            + (f"{rollback}. " if rollback else "")
-            + "Check the writes of that time, then dismiss this with "
-            + f"{format_request(_strip_id(name), 'CONFIG RESETSTAT')}."
+            "Check the writes of that time, then dismiss this with "
+            f"{format_request(_strip_id(name), 'CONFIG RESETSTAT')}."
             + (
                 ""
                 if "operator" in report.last_loss

@@ -51,13 +51,6 @@ def encode_open(name: bytes) -> bytes:
     return b"OPEN %b\n" % name
 
 
-REQUESTS: Final = b"REQUESTS"
-"""The first word of a line that marks the boundaries between the requests in one log transaction.
-The line changes no state. The rollback after a power cut reads it in order to undo as few requests
-as possible.
-"""
-
-
 def encode_add(name: bytes, floor: int, last: int, records: bytes) -> bytes:
     return b"ADD %b %d %d %d\n%b" % (name, floor, last, len(records), records)
 
@@ -185,7 +178,7 @@ class CompletionTable:
             elif words[0] == b"BEGIN" and len(words) == 4:
                 self.clear()
                 self.epoch, self.serial, self.horizon = words[1], int(words[2]), int(words[3])
-            elif words[0] != REQUESTS:
+            elif words[0] != b"REQUESTS":  # in the logs of earlier versions
                 self._apply_line(words)
 
     def _apply_line(self, words: list[bytes]) -> None:

@@ -19,7 +19,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sentrio.cluster.transactions.protocol.dependencies import parse_lsns
 from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, Locks
 from sentrio.node.protocol import retries
 from sentrio.node.protocol.replies import ReplySplitter
@@ -198,7 +197,6 @@ class TransactionRequest:
                     raise ValueError("the time is invalid")
             elif argv[at] == LSNS:
                 self.lsns = argv[at + 2]
-                parse_lsns(self.lsns)
             else:
                 self.steps.append((argv[at], argv[at + 2 : end]))
             at = end

@@ -33,13 +33,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from sentrio.cluster.protocol.checking import CHECKS_INVARIANTS
-from sentrio.cluster.transactions.protocol import invariants
-from sentrio.cluster.transactions.protocol.dependencies import (
-    CLOSE_RECORD,
-    COMMIT_RECORD,
-    SEEN_RECORD,
-)
 from sentrio.cluster.transactions.protocol.locks import (
     RECOVERY_PREFIX,
     WHOLE_SHARD,
@@ -140,9 +133,6 @@ class ParticipantDriver(Protocol):
     def append(self, entry: bytes) -> None:
         """Append an entry to the shard's log."""
 
-    def logged(self, part: TransactionPart) -> None:
-        """Note that a cross-shard transaction has just been logged as prepared or committed."""
-
     def is_silent(self, link: int) -> bool:
         """Return whether a coordinator has sent nothing for COORDINATOR_TIMEOUT_MS."""
 
@@ -173,27 +163,6 @@ class Participant(ParticipantState):
             part.decider, part.time, part.size = int(record[2]), int(record[3]), len(record[6])
             take_requests(record[6], MAX_LOGGED_BULK_BYTES, part.changes)
             self.locks.acquire(txid, parse_locks(record[4], record[5]))
-
-    def take_over(self, shard: bytes, epoch: int, loss: bytes) -> None:
-        """Note a promotion by the sentinels, as :meth:`.Dependencies.take_over` describes."""
-        prepared = {txid: b"".join(record[7:]) for txid, record in self.prepared.items()}
-        time = self._driver.read_clock()
-        records = self.dependencies.take_over(shard, epoch, loss, prepared, time)
-        if records:
-            self._driver.append(b"".join([self._apply(record) for record in records]))
-
-    def close_gaps(self, report: bytes) -> None:
-        """Log that the records this shard has lost (:class:`.Gap`) need no rollback.
-
-        Called if the loss affects no other shard. ``report`` is a description for operators.
-        """
-        high = max([gap.high for gap in self.dependencies.gaps])
-        self._driver.append(self._apply([CLOSE_RECORD, b"%d" % high, report]))
-
-    def _apply(self, record: list[bytes]) -> bytes:
-        """Apply a log record to ``dependencies``, and return it encoded for the log."""
-        self.dependencies.apply(record)
-        return encode_request(record)
 
     def end(self) -> None:
         """Stop acting as the master: drop all transactions and locks, but keep the logged state."""
@@ -387,14 +356,10 @@ class Participant(ParticipantState):
         shared, exclusive = format_locks(self.locks.held[part.txid])
         changes = b"".join([encode_request(change) for change in part.changes])
         numbers = [b"%d" % decider, b"%d" % part.time]
-        lsn = self.dependencies.assign()
-        record = [PREPARE_RECORD, part.txid, *numbers, shared, exclusive, changes, lsn]
+        record = [PREPARE_RECORD, part.txid, *numbers, shared, exclusive, changes]
         self.prepared[part.txid] = record
         entry = encode_request(record)
-        if lsn:
-            entry += self._apply([SEEN_RECORD, lsn])
         self._driver.append(entry)
-        self._driver.logged(part)
 
     def _commit(
         self, part: TransactionPart, slots: list[int], keeps_replies: bool, now: int
@@ -412,15 +377,9 @@ class Participant(ParticipantState):
             entry = b""
             if self.prepared.pop(part.txid, None) is not None:
                 entry = encode_request([END_RECORD, part.txid])
-            for change in records:
-                entry += self._apply(change[3:])
-            lsn = self.dependencies.assign() if slots else b""
-            if lsns := (lsn + b" " + part.lsns).strip():
-                entry += self._apply([COMMIT_RECORD, part.txid, b"%d" % part.time, lsns])
             if slots or keeps_replies:
                 kept = replies if keeps_replies else []
                 outcome = CommitOutcome(slots, held, kept, part.time, now)
-                outcome.lsn = lsn
                 self._keep(part.txid, outcome)
                 entry += _encode_outcome(part.txid, outcome)
             return entry
@@ -430,8 +389,6 @@ class Participant(ParticipantState):
         self._remove(part)
         self.committed += 1
         replies = self._driver.commit(part, make_entry)
-        if slots or part.decider >= 0:
-            self._driver.logged(part)
         return replies
 
     def _abort(self, part: TransactionPart) -> None:
@@ -553,7 +510,6 @@ class Participant(ParticipantState):
         """Return a log entry that recreates the whole logged state."""
         records = [encode_request(record) for record in self.prepared.values()]
         records += [_encode_outcome(txid, outcome) for txid, outcome in self.outcomes.items()]
-        records += [encode_request(record) for record in self.dependencies.dump()]
         return b"".join(records)
 
     def clear(self) -> None:
@@ -561,7 +517,6 @@ class Participant(ParticipantState):
         self.prepared = {}
         self.outcomes = {}
         self.retained = 0
-        self.dependencies.clear()
 
     def replay(self, entry: bytes, now: int) -> None:
         """Apply an entry of the log. Raises ValueError."""
@@ -581,8 +536,6 @@ class Participant(ParticipantState):
                     self._drop(txid)
             elif kind == DECISION_LSN_RECORD and len(record) == 3 and record[1] in self.outcomes:
                 self.outcomes[record[1]].lsn = record[2]
-            else:
-                self.dependencies.apply(record)
 
 
 def _encode_outcome(txid: bytes, outcome: CommitOutcome) -> bytes:

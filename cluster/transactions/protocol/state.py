@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.transactions.protocol.dependencies import Dependencies
 from sentrio.cluster.transactions.protocol.locks import SlotLocks
 
 OUTCOME_BYTES: Final = 256  # the memory that an outcome takes, excluding its replies
@@ -92,7 +91,6 @@ class ParticipantState:
         # have been told that a transaction will never commit.
         self.token = token
         self.locks = SlotLocks()
-        self.dependencies = Dependencies()
         self.parts: dict[bytes, TransactionPart] = {}  # by transaction ID; empty on a replica
         self.prepared: dict[bytes, list[bytes]] = {}  # the log record of each prepared transaction
         self.outcomes: dict[bytes, CommitOutcome] = {}  # oldest first

@@ -27,7 +27,6 @@ from sentrio.cluster.transactions.protocol.participant import (
 from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.expirations import Expirations
 from sentrio.cluster.transactions.shard.guard import LockGuard
-from sentrio.cluster.transactions.shard.log_units import changes_all_keys
 from sentrio.cluster.transactions.shard.workspace import LOG_NAME, Workspace
 from sentrio.node.composition import DATA_GROUPS, NodeComponents
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
@@ -85,7 +84,6 @@ class ShardTransactions(TaskComponent):
         )
         self._is_guarding = False
         self._is_loaded = False
-        self._needs_sync = False  # whether the append-only file must be synced before replying
         # True while a commit may be running. A transaction may then have released its locks, but
         # still needs the temporary keys in which it has built large values.
         self._may_be_committing = False
@@ -159,8 +157,7 @@ class ShardTransactions(TaskComponent):
             # The time spent on the request's operations does not count as the coordinator's
             # silence.
             part.heard = self._now()
-        lsn = self.participant.dependencies.latest
-        return encode_response(status, self.participant.token, time, lsn, replies)
+        return encode_response(status, self.participant.token, time, b"", replies)
 
     def answer(self, slot: int, txid: bytes) -> str:
         """Return a transaction's state to a node that believes this node owns ``slot``."""
@@ -180,16 +177,6 @@ class ShardTransactions(TaskComponent):
             self.participant.disconnect(session.id)
 
     # Locks.
-
-    def set_closed(self, is_closed: bool) -> None:
-        """Set whether requests for keys must wait for the rollback of incomplete transactions.
-
-        After a power cut, cross-shard transactions that only some shards have on disk are undone.
-        """
-        if is_closed != self.participant.locks.is_closed:
-            self.participant.locks.is_closed = is_closed
-            self._guard.is_due = True
-            self._start_guarding()
 
     def _start_guarding(self) -> None:
         if not self._is_guarding:
@@ -214,9 +201,6 @@ class ShardTransactions(TaskComponent):
 
     def _pass_locks_on(self) -> None:
         """Resume the requests and transactions for which slots have become free."""
-        if self._needs_sync:  # this runs before the batch's replies are sent
-            self._needs_sync = False
-            self._cluster.sync.sync_aof()
         if not self._guard.is_due or self.engine.suspension.is_active:
             return
         self._guard.resume()
@@ -312,14 +296,6 @@ class ShardTransactions(TaskComponent):
 
     def append(self, entry: bytes) -> None:
         self.engine.propagation.log_entry(LOG_NAME, entry)
-
-    def logged(self, part: TransactionPart) -> None:
-        # After a power cut, cross-shard transactions that only some shards have on disk are undone
-        # by a recovery transaction. It cannot undo FLUSHALL, FLUSHDB, SWAPDB or another recovery
-        # transaction. These are rare, so fsync the AOF before replying to them. A power cut then
-        # cannot leave them incomplete.
-        if part.txid.startswith(RECOVERY_PREFIX) or changes_all_keys(part):
-            self._needs_sync = True
 
     def is_silent(self, link: int) -> bool:
         silence = self.engine.keyspace.now - self.engine.sessions[link].last_read_ms

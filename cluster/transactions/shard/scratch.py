@@ -172,17 +172,6 @@ class ScratchEngine(KeyspaceObserver):
             return False
         return type(self._engine.call(self._session, command, argv)) is not Error
 
-    def begin_replay(self) -> Engine:
-        """Turn off events, logging and expiry for good, and return the engine for a log replay."""
-        self.begin()
-        self.keyspace.unobserve(self)
-        self.keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, True)
-        self._engine.command_log.detach(self._log)
-        # A logged RENAME, COPY or RESTORE must adapt a module's value and its links again.
-        self._engine.links.types = self._original.links.types
-        self._engine.on_value_placed = self._original.on_value_placed
-        return self._engine
-
     def clear(self) -> None:
         """Delete all keys."""
         self.available = None
