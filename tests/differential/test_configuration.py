@@ -37,7 +37,6 @@ OWN = {
     "scrub-cpu-permille",
     *("slow-read-threshold", "slow-read-max-children", "slow-read-max-memory"),
     *("metrics-port", "metrics-bind", "cluster-mesh-limit"),
-    *("cluster-recovery-timeout", "cluster-rollback-window"),
     *("cluster-announce-for", "cluster-transaction-chunk-size", "cluster-open-slot-timeout"),
     *("cluster-secret", "cluster-previous-secret", "cluster-secret-optional"),
     *("protected-control", "redis-version"),

@@ -33,6 +33,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from sentrio.cluster.protocol.checking import CHECKS_INVARIANTS
+from sentrio.cluster.transactions.protocol import invariants
 from sentrio.cluster.transactions.protocol.locks import (
     RECOVERY_PREFIX,
     WHOLE_SHARD,
@@ -388,8 +390,7 @@ class Participant(ParticipantState):
         # keys.
         self._remove(part)
         self.committed += 1
-        replies = self._driver.commit(part, make_entry)
-        return replies
+        return self._driver.commit(part, make_entry)
 
     def _abort(self, part: TransactionPart) -> None:
         assert (part.decider >= 0) == (part.txid in self.prepared)
