@@ -87,9 +87,11 @@ class _Client(_Connection):
         self._routine = routine
         self._fields: Fields = {}
         self._position = 0
+        self.began_at = 0.0
 
     def begin(self) -> None:
         self._fields = self._routine.draw_fields()
+        self.began_at = time.perf_counter()
         self._position = 0
         self._send()
 
@@ -143,6 +145,7 @@ class Load:
     def __init__(
         self, address: Address, routines: Sequence[Routine], consumers: Consumers | None = None
     ) -> None:
+        self.durations: list[float] = []  # in seconds, of each routine of the last run
         with ExitStack() as stack:
             self._poller = stack.enter_context(select.epoll())
 
@@ -170,6 +173,7 @@ class Load:
         Raises LoadFailed, OSError.
         """
         deadline = time.perf_counter() + seconds
+        self.durations.clear()
         for each in self._clients.values():
             each.begin()
         running, completed, delivered = len(self._clients), 0, 0
@@ -184,6 +188,7 @@ class Load:
                     delivered += self._consumers[descriptor].receive()
                 elif client.receive():
                     completed += 1
+                    self.durations.append(time.perf_counter() - client.began_at)
                     if is_over:
                         running -= 1
                     else:

@@ -15,7 +15,9 @@ BEST_PEER: Final = "Best of Redis, Valkey"
 
 # Programs, and the Debian packages that have them.
 PACKAGES: Final = {
+    "cc": "gcc",
     "chromium": "chromium",
+    "ip": "iproute2",
     "node": "nodejs",
     "npm": "npm",
     "nutcracker": "nutcracker",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import shlex
+import statistics
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -92,6 +93,13 @@ class Measurement:
             self.target.describe(self.unit) if self.target else "",
             "missed" if self.is_missed else "met" if self.target else "",
         ]
+
+
+def average_rows(rows: Sequence[Measurement]) -> Measurement:
+    """Return the geometric mean of measurements that have the same unit."""
+    ours = statistics.geometric_mean(row.ours for row in rows)
+    theirs = statistics.geometric_mean(row.theirs or math.nan for row in rows)
+    return Measurement("geometric mean", rows[0].unit, ours, theirs)
 
 
 @dataclass(frozen=True, slots=True)

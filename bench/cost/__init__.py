@@ -3,5 +3,6 @@
 - :mod:`.operation`: how an operation is declared.
 - :mod:`.catalogue`: the operations and their data.
 - :mod:`.deployments`: starts the servers of each side, and reads their processor time.
-- :mod:`.comparison`: lets the sides take turns, and makes the tables.
+- :mod:`.trials`: lets the sides take turns at an operation.
+- :mod:`.comparison`: makes the tables.
 """

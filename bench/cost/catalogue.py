@@ -43,7 +43,7 @@ class Script:
         self.call = f"EVALSHA {sha1(source.encode()).hexdigest()}"
 
 
-def _repeat(template: str, count: int, separator: str = " ") -> str:
+def repeat(template: str, count: int, separator: str = " ") -> str:
     """Return ``count`` copies of a template, in which # stands for the copy's number."""
     return separator.join(template.replace("#", str(number)) for number in range(count))
 
@@ -87,15 +87,15 @@ OPERATIONS: Final = (
     Operation("SET EX", send(f"SET session:$key {VALUE} EX 86400", OK)),
     Operation("INCR of a hot key", send("INCR hits", INTEGER)),
     Operation(
-        "MGET of 10", send(f"MGET {_repeat('session:$key#', 10)}", bulks(10)), data=[SESSIONS]
+        "MGET of 10", send(f"MGET {repeat('session:$key#', 10)}", bulks(10)), data=[SESSIONS]
     ),
-    Operation("MSET of 5", send(f"MSET {_repeat(f'session:$key# {VALUE}', 5)}", OK)),
+    Operation("MSET of 5", send(f"MSET {repeat(f'session:$key# {VALUE}', 5)}", OK)),
     Operation(
         "SET, then RENAME",
         send(f"SET draft:$serial {VALUE}", OK),
         send("RENAME draft:$serial post:$key", OK),
     ),
-    Operation("DEL of 3", send(f"DEL {_repeat('cached:$key#', 3)}", INTEGER)),
+    Operation("DEL of 3", send(f"DEL {repeat('cached:$key#', 3)}", INTEGER)),
     Operation("SETBIT in a hot bitmap", send("SETBIT active 1$key 1", INTEGER)),
     Operation(
         "PFCOUNT of 2", send("PFCOUNT visitors:$group1 visitors:$group2", INTEGER), data=[VISITORS]
@@ -181,11 +181,11 @@ OPERATIONS: Final = (
     # Pipelines.
     Operation(
         "pipeline of 10 GETs",
-        send(_repeat("GET session:$key#", 10, ";"), *[BULK] * 10),
+        send(repeat("GET session:$key#", 10, ";"), *[BULK] * 10),
         data=[SESSIONS],
     ),
     Operation(
-        "pipeline of 10 SETs", send(_repeat(f"SET session:$key# {VALUE}", 10, ";"), *[OK] * 10)
+        "pipeline of 10 SETs", send(repeat(f"SET session:$key# {VALUE}", 10, ";"), *[OK] * 10)
     ),
     Operation(
         "pipeline that stores a job and enqueues it",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import subprocess
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -13,9 +14,10 @@ from typing import Final
 import click
 import psutil
 
-from bench.benchmark import list_option
+from bench.benchmark import SizeOption, list_option
 from bench.cost.operation import Data
 from bench.cpu.driver import read_processor_seconds
+from bench.programs import Servers
 from sentrio.testing import ServerProcess, free_port
 from sentrio.testing.ports import HOST, free_port_range
 from tests.support.clients.wire import Client, info
@@ -27,6 +29,20 @@ NODES_PER_SHARD: Final = 2
 SHORT_WARM_UP_SECONDS: Final = 0.5
 SHARDS_OPTION: Final = list_option(
     "--shards", [3, 1], "The number of shards.", type=click.IntRange(1, 50), metavar="N"
+)
+UP_OPTION: Final = list_option(
+    "--up",
+    [],
+    "Further options for `sentrio up`, such as --up='--replicas 2'.",
+    type=str,
+    metavar="WORDS",
+)
+BASELINE_OPTION: Final = SizeOption(
+    "--baseline",
+    "",
+    "",
+    "Compare with this `sentrio` of another build instead of Redis.",
+    metavar="PATH",
 )
 
 
@@ -124,3 +140,28 @@ def start_sentrio(node: Sequence[str], shards: int, *options: str) -> Iterator[D
             )
         finally:
             run("down")
+
+
+@contextmanager
+def start_baseline(
+    servers: Servers, program: str, shards: int, *options: str
+) -> Iterator[Deployment]:
+    """Run `up` of another build's `sentrio`, or Redis if ``program`` is empty."""
+    if program:
+        with start_sentrio([program, "node"], shards, *options) as side:
+            side.name = "Baseline"
+            yield side
+    else:
+        with start_redis(servers.redis) as side:
+            yield side
+
+
+@contextmanager
+def start_pair(servers: Servers, baseline: str, up: Sequence[str]) -> Iterator[list[Deployment]]:
+    """Run three shards and what they are compared with, given `--baseline` and `--up`."""
+    options = shlex.split(" ".join(up))
+    with (
+        start_sentrio(servers.ours, 3, *options) as ours,
+        start_baseline(servers, baseline, 3, *options) as theirs,
+    ):
+        yield [ours, theirs]

@@ -38,7 +38,7 @@ OK: Final = rb"\+OK\r\n"
 INTEGER: Final = rb":\d+\r\n"
 BULK: Final = rb"\$\d+\r\n[^\r]*\r\n"
 
-_FIELD: Final = re.compile(r"\$([a-z]+\d?)")
+_FIELD: Final = re.compile(r"\$([a-z]+\d*)")
 _SERIALS: Final = itertools.cycle(range(10**DIGITS))
 
 
@@ -135,7 +135,7 @@ class Operation:
         """Return what the client with this number repeats."""
         formats = b"".join(trip.requests for trip in self.trips)
         counts = {b"key": KEYS, b"group": GROUPS, b"member": self.size}
-        names = re.findall(rb"%\(((key|group|member)\d?)\)", formats)
+        names = re.findall(rb"%\(((key|group|member)\d*)\)", formats)
         drawn = {name: counts[kind] for name, kind in names}.items()
         draw = random.Random(f"{self.name} {client}").random
 

@@ -39,9 +39,14 @@ def _measure_rate(complete: Callable[[int], None], jobs: int, warm_up: float) ->
     return jobs / (time.perf_counter() - began)
 
 
+def install_bullmq() -> Path:
+    """Return the folder `node_modules`. Only the first call needs the network."""
+    return install_packages(ROOT / ".pytest_cache" / "d" / "applications")
+
+
 def run_bullmq(queue: str, port: int, jobs: int, warm_up: float, programs: Programs) -> float:
     jobs *= FAST_JOBS_FACTOR
-    packages = install_packages(ROOT / ".pytest_cache" / "d" / "applications")
+    packages = install_bullmq()
     words = [os.fspath(Path(__file__).with_name("bullmq.js")), str(port), queue, str(jobs)]
     words.append(str(warm_up))
     program = programs.start("node", *words, NODE_PATH=os.fspath(packages))

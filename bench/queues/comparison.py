@@ -16,12 +16,19 @@ from bench.benchmark import (
     selection_option,
     warm_up_option,
 )
-from bench.cost.deployments import SHARDS_OPTION, Deployment, start_redis, start_sentrio
+from bench.cost.deployments import (
+    BASELINE_OPTION,
+    SHARDS_OPTION,
+    Deployment,
+    start_baseline,
+    start_sentrio,
+)
 from bench.load import must
 from bench.programs import Servers
-from bench.queues.applications import APPLICATIONS
-from bench.results import Measurement, Table, min_ratio
+from bench.queues.applications import APPLICATIONS, install_bullmq
+from bench.results import Measurement, Table, average_rows, min_ratio
 from bench.rounds import measure_medians
+from bench.slow_network import delay_loopback, round_trip_option
 from tests.applications.programs import Programs
 from tests.support.clients.wire import Client
 
@@ -32,6 +39,8 @@ MIN_RATIO_OF_UNTAGGED_BULLMQ: Final = 0.15  # with several shards, where each sc
 @benchmark(
     selection_option("--applications", [*APPLICATIONS], [*APPLICATIONS], len(APPLICATIONS)),
     SHARDS_OPTION,
+    BASELINE_OPTION,
+    round_trip_option(0.0, 0.0),
     count_option("--jobs", 1_000, 10, "Jobs per round, times five for BullMQ and Sidekiq."),
     rounds_option(3),
     warm_up_option(4.5),
@@ -41,6 +50,8 @@ def run(
     servers: Servers,
     applications: list[str],
     shards: list[int],
+    baseline: str,
+    round_trip_ms: float,
     jobs: int,
     rounds: int,
     warm_up: float,
@@ -64,9 +75,12 @@ def run(
             with redirect_stdout(io.StringIO()):  # it prints their logs
                 programs.kill()
 
-    with ExitStack() as stack:
+    if baseline and len(shards) > 1:
+        raise ValueError("--baseline compares clusters of one size. Choose it with --shards.")
+    install_bullmq()  # the network with delay reaches no registry
+    with delay_loopback(round_trip_ms), ExitStack() as stack:
         ours = [stack.enter_context(start_sentrio(servers.ours, count)) for count in shards]
-        sides = [*ours, stack.enter_context(start_redis(servers.redis))]
+        sides = [*ours, stack.enter_context(start_baseline(servers, baseline, shards[0]))]
         rates = {}
         for name in applications:
             report_progress(name)
@@ -75,5 +89,6 @@ def run(
         rows = []
         for name, found in rates.items():
             bound = MIN_RATIO_OF_UNTAGGED_BULLMQ if name == "BullMQ" and count > 1 else MIN_RATIO
-            rows.append(Measurement(name, "/s", found[at], found[-1], min_ratio(bound)))
-        yield Table(ours[at].name, rows)
+            target = None if baseline or round_trip_ms else min_ratio(bound)
+            rows.append(Measurement(name, "/s", found[at], found[-1], target))
+        yield Table(ours[at].name, [average_rows(rows), *rows], theirs=sides[-1].name)

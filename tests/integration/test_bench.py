@@ -15,6 +15,7 @@ from bench.programs import Servers
 from bench.registry import MODULES, PUBLISHED
 from bench.results import Result, Run
 from bench.runner import run_benchmark
+from bench.slow_network import NOT_PERMITTED
 from docgen.pages import performance
 from sentrio.testing import scale_timeout
 from tests.conftest import require_newest, require_valkey
@@ -41,7 +42,7 @@ def bench(path: Path, words: str) -> Outcome:
 
 def run_quickly(path: Path, name: str) -> None:
     outcome = bench(path, f"--quick {name}")
-    if "is missing. Install it" in outcome.output:
+    if "is missing. Install it" in outcome.output or NOT_PERMITTED in outcome.output:
         pytest.skip(outcome.output)
     assert outcome.exit_code == 0, outcome.output
 

@@ -9,6 +9,7 @@ import pytest
 from bench.cost.catalogue import OPERATIONS, list_small_changes
 from bench.cost.deployments import Deployment
 from bench.cost.operation import BULK, INTEGER, OK, Operation, send
+from bench.cross_shard import catalogue as cross_shard
 from bench.exchanges import Load, LoadFailed
 from sentrio.testing import ServerProcess
 
@@ -29,7 +30,7 @@ def repeat_once(deployment: Deployment, operation: Operation) -> int:
 def test_every_operation_gets_its_replies_from_a_node(deployment: Deployment) -> None:
     roles = deployment.find_roles()
     before = deployment.read_times(roles)
-    for operation in (*OPERATIONS, *list_small_changes(100)):
+    for operation in (*OPERATIONS, *cross_shard.OPERATIONS, *list_small_changes(100)):
         assert repeat_once(deployment, operation) == 2, operation.name
     assert list(deployment.read_times(roles) - before) == ["masters"]
 

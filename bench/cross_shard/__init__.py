@@ -1,0 +1,7 @@
+"""Requests across shards, beside Redis or another build of Sentrio.
+
+- :mod:`.catalogue`: the operations.
+- :mod:`.latency`: their round trips on a network with delay.
+- :mod:`.cost`: their processor time.
+- :mod:`.routers`: what further routers add, in the simulator.
+"""
