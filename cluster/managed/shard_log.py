@@ -166,11 +166,11 @@ class ShardLog(TaskComponent):
         await wait_for_script(self.engine)
         self._cluster.machine.slots.record()
         if is_durable and self.has_aof():
-            sync.sync_aof()
+            sync.sync_aof()  # even with `appendfsync no`, since whole slots are at stake
         # This offset may be beyond the one that `await_commit` waits for, because it includes any
         # pings and Pub/Sub messages logged after the last write. Those need no commit.
         _, offset = sync.position()
-        if await await_commit(sync):
+        if await await_commit(sync, is_durable=is_durable):
             await wait_for_script(self.engine)
             if sync.in_sync is in_sync:
                 self._confirmed_offset = max(self._confirmed_offset, offset)

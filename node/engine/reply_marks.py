@@ -16,6 +16,7 @@ ACCESS_READ: Final = 1 << 0
 ACCESS_WRITE: Final = 1 << 1  # the reply's command may have changed data
 ACCESS_MESSAGE: Final = 1 << 2  # a pushed message, which may reveal a change
 ACCESS_UNCONFIRMED: Final = 1 << 3  # the replicas can no longer confirm the reply's data
+ACCESS_DURABLE: Final = 1 << 4  # the data must be on the disks of all in-sync members
 
 
 class ReplyMarks:

@@ -23,6 +23,7 @@ Behaviour and log lines follow aof.c of Redis 7.2.
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
@@ -41,7 +42,7 @@ from sentrio.node.persistence.aof_loader import AofLoader
 from sentrio.node.persistence.aof_manifest import AofManifest, temporary_incremental_name
 from sentrio.node.persistence.aof_position import ReplicationPosition
 from sentrio.node.persistence.aof_rewriter import write_base
-from sentrio.node.persistence.aof_writer import ALWAYS, POLICIES, SECOND_NS, AofWriter
+from sentrio.node.persistence.aof_writer import ALWAYS, NEVER, POLICIES, SECOND_NS, AofWriter
 from sentrio.node.persistence.child import KIND_REWRITE, ChildExit, ForkChild
 from sentrio.node.persistence.damage import DamagedFile
 from sentrio.node.persistence.loading import Loading
@@ -52,6 +53,7 @@ from sentrio.node.server.server import LoadFailed, ShutdownRequest, ShutdownTooE
 from sentrio.node.services.diagnostics.debugging import leading_integer
 from sentrio.node.system.files import explain
 from sentrio.node.system.set_aside import set_aside
+from sentrio.node.system.sync_thread import SyncThread
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -150,6 +152,7 @@ class AppendOnlyFile(Component):
         # The command log's callback for each change. Attached only while the AOF is being written.
         self._reader: Reader = self.writer.buffer.append
         self._flush_sleep_seconds = 0.0  # seconds to sleep before each write, for tests
+        self._nursery: trio.Nursery | None = None  # set while `run` runs
         self._wants_group_commit = False
         self._guarding = False  # whether the pre-command check `guard` is installed in the engine
         self._config.on_change(("appendfsync", "no-appendfsync-on-rewrite"), self.configure)
@@ -172,8 +175,10 @@ class AppendOnlyFile(Component):
 
     async def run(self) -> None:
         try:
-            await self.writer.run_worker()
+            async with trio.open_nursery() as self._nursery:
+                await self.writer.run_worker()
         finally:
+            self._nursery = None
             self.directory.lengths.close()
 
     def _record_length(self, is_final: bool = False) -> None:
@@ -185,6 +190,29 @@ class AppendOnlyFile(Component):
     def durable_offset(self) -> int:
         """The replication offset up to which all changes are synced; -1 unless the log is ON."""
         return self.writer.durable_offset if self.state == ON else -1
+
+    @property
+    def is_syncing(self) -> bool:
+        """Whether the log is complete, and ``appendfsync`` allows waiting for the disk."""
+        return self.state == ON and self.writer.policy != NEVER
+
+    def request_sync(self) -> None:
+        """Sync all changes so far as soon as possible, unless they are durable already."""
+        writer = self.writer
+        if not self.is_syncing or writer.durable == writer.logged:
+            return
+        if writer.thread is None and self._nursery is not None:
+            # If the system has no thread or descriptor to spare, the worker task does the sync.
+            with contextlib.suppress(OSError, RuntimeError):
+                writer.thread = self._files.open_sync_thread(writer.end_sync)
+                self._nursery.start_soon(self._run_thread, writer.thread)
+        writer.request_sync()
+
+    async def _run_thread(self, thread: SyncThread) -> None:
+        try:
+            await thread.run(self._server.hub.read_handlers)
+        finally:
+            self._nursery = self.writer.thread = None
 
     # Receiving changes from the command log.
 

@@ -10,6 +10,9 @@ Changes are buffered and written once per batch, before the batch's replies are 
   writes are postponed for up to two seconds meanwhile.
 - no: when the kernel chooses.
 
+:meth:`AofWriter.request_sync` brings the next sync forward. All requests that arrive during one
+sync share the next (group commit).
+
 After a failed write, the file is cut back to its last complete batch, and the write is retried
 every second. Until it succeeds, the server refuses writes. Rules and texts follow
 ``flushAppendOnlyFile`` (aof.c) and the background jobs (bio.c) of Redis.
@@ -35,6 +38,7 @@ from sentrio.node.persistence.aof_position import PositionAnnotator, Replication
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.files import Files
 from sentrio.node.system.log import Log
+from sentrio.node.system.sync_thread import SyncThread
 
 ALWAYS: Final = 0
 EVERY_SECOND: Final = 1
@@ -114,6 +118,9 @@ class AofWriter:
         "_durable_offset",
         "_generation",
         "is_reliable",
+        "thread",
+        "_is_thread_busy",
+        "_requested_offset",
     )
 
     def __init__(
@@ -171,8 +178,8 @@ class AofWriter:
         self._postponed_ns = 0
         self._error_logged_ns = -ERROR_LOG_INTERVAL_NS  # When a failed write was last logged.
         self._retry_ns = 0  # when a failed write may be retried
-        self._syncing_fd = -1  # the file for which the worker runs a periodic sync; -1: none
-        # The position that is durable once the periodic sync succeeds.
+        self._syncing_fd = -1  # the file for which a background sync is running; -1: none
+        # The position that is durable once that sync succeeds.
         self._syncing_to = LogPosition(0, 0, 0)
         self._sync_began_ns = 0  # when the worker began its current sync; 0: there is none
         self._wakeup = trio.Event()  # set when the worker has something to do
@@ -191,6 +198,10 @@ class AofWriter:
         # False from a failed sync until a rewrite has installed a new base, because the kernel may
         # have dropped the pages that it could not write.
         self.is_reliable = True
+        # Once there is such a thread, it syncs the open file in place of the worker task.
+        self.thread: SyncThread | None = None
+        self._is_thread_busy = False
+        self._requested_offset = 0  # the replication offset at the last `request_sync`
 
     @property
     def is_open(self) -> bool:
@@ -269,7 +280,7 @@ class AofWriter:
         # Invalidate the positions recorded so far. The next AOF begins with its own base file, and
         # may belong to another replication history.
         self._generation += 1
-        self._durable_offset = 0
+        self._durable_offset = self._requested_offset = 0
 
     def drop(self) -> None:
         """Discard the buffered changes, because a new base will include them or the AOF is off."""
@@ -486,12 +497,18 @@ class AofWriter:
 
     # Syncing.
 
+    def request_sync(self) -> None:
+        """Sync all changes so far as soon as possible. ``on_progress`` reports the result."""
+        self._requested_offset = self._position.offset
+        self.flush()
+
     def _sync(self, now: int) -> None:
         """Sync the open file, at once or in the background, if ``appendfsync`` demands it now."""
         policy = self.policy
         if policy == NEVER and not self.sync_error:
             return
-        if self.skip_sync_during_child and self._has_child():
+        is_requested = self._requested_offset > self._durable_offset and self.is_reliable
+        if self.skip_sync_during_child and not is_requested and self._has_child():
             return
         if policy == ALWAYS:
             try:
@@ -509,12 +526,31 @@ class AofWriter:
             self._last_sync_ns = ended
             self._succeed_sync(self.mark())
             return
-        if now - self._last_sync_ns >= SECOND_NS and self._syncing_fd < 0:
+        if self._syncing_fd < 0 and (is_requested or now - self._last_sync_ns >= SECOND_NS):
+            # The syncs of earlier files must end first, and the worker task keeps that order.
+            if self.thread is None or (self._retired and self.pending_syncs):
+                self._wakeup.set()
+            else:
+                self.thread.start(self.descriptor)
+                self._is_thread_busy = True
+                self._sync_began_ns = now
             self._syncing_fd = self.descriptor
             self._syncing_to = self.mark()
             self.synced = self.offset
-            self._wakeup.set()
             self._last_sync_ns = now
+
+    def end_sync(self, error: OSError | None) -> None:
+        """Take the result of a sync by ``thread``, and begin the next if one is due."""
+        self._is_thread_busy = False
+        self._syncing_fd = -1
+        self._sync_began_ns = 0
+        if self._retired:
+            self._wakeup.set()
+        if error is None:
+            self._succeed_sync(self._syncing_to)
+        else:
+            self._fail_sync(error)
+        self.flush()
 
     def sync_now(self) -> None:
         """Sync the open file now, regardless of ``appendfsync``. A failure is only logged."""
@@ -595,9 +631,11 @@ class AofWriter:
             self._worker_running = False
 
     async def _process_jobs(self) -> None:
-        while self._retired or self._syncing_fd >= 0:
+        while self._retired or (self._syncing_fd >= 0 and not self._is_thread_busy):
             if self._retired:
                 descriptor, position = self._retired[0]
+                if self._is_thread_busy and descriptor == self._syncing_fd:
+                    return  # `end_sync` wakes this task again
                 if position is not None:
                     await self._sync_in_thread(descriptor, position)
                 del self._retired[0]
@@ -607,6 +645,8 @@ class AofWriter:
             else:
                 await self._sync_in_thread(self._syncing_fd, self._syncing_to)
                 self._syncing_fd = -1
+            if self._requested_offset > self._durable_offset:
+                self.flush()
 
     async def _sync_in_thread(self, descriptor: int, position: LogPosition) -> None:
         self._sync_began_ns = self._clock.monotonic_ns()

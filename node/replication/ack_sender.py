@@ -16,7 +16,7 @@ from sentrio.node.persistence.aof import OFF
 from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.stream import KEEPALIVE
-from sentrio.node.replication.sync.frames import DISK_FAULT, LEASE, NO_LEASE
+from sentrio.node.replication.sync.frames import DISK_FAULT, FSYNC, LEASE, NO_LEASE
 from sentrio.node.replication.sync.protocol.timing import HEARTBEAT_MS, TICK_MS
 
 if TYPE_CHECKING:
@@ -84,6 +84,8 @@ class AckSender:
             argv += [b"FAILED", b"%d" % self._history.failures]  # Redis and Valkey ignore it
         lease = self._membership.lease
         if lease != NO_LEASE:
+            if aof.is_syncing:
+                argv += [FSYNC, b"%d" % aof.writer.durable_offset]
             if self._membership.has_disk_fault:
                 argv += [DISK_FAULT, b"1"]
             argv += [LEASE, b"%d" % lease]

@@ -321,6 +321,13 @@ class MasterLink:
         else:
             self._ack_sender.send_soon()
 
+    def acknowledge_now(self) -> None:
+        """Like :meth:`acknowledge`, but without waiting for a task's turn."""
+        if self._reader is None or self._reader.is_executing:
+            self.acknowledge()
+        else:
+            self._ack_sender.send_now(self._reader.sock, True)
+
     def tick(self, now_ns: int) -> None:
         """Wake the task that reconnects, or send the periodic acknowledgement if it is due."""
         if self.state == CONNECT:

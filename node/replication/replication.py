@@ -118,8 +118,8 @@ class Replication(Component):
     def _on_aof_progress(self) -> None:
         """Check WAITAOF conditions after the append-only file has been synced or disabled."""
         self.master_side.acknowledgements.check()
-        if self._aof.writer.policy == EVERY_SECOND:
-            self.link.acknowledge()  # a client of the master may be blocked in WAITAOF
+        if self._aof.writer.policy == EVERY_SECOND and self.role.is_replica:
+            self.link.acknowledge_now()  # a client of the master may be waiting for this disk
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)

@@ -18,6 +18,8 @@ from typing import Final
 
 import trio
 
+from sentrio.node.system.sync_thread import SyncListener, SyncThread, SystemSyncThread
+
 WRITE_SIZE: Final = 1 << 20
 # A busy server reads a pipe only once per turn of its event loop, so the default pipe size of 64 kB
 # would limit the throughput to 32 MB/s.
@@ -153,6 +155,10 @@ class Files:
         Cancellation takes effect only when the operation has finished.
         """
         await trio.to_thread.run_sync(work, argument)
+
+    def open_sync_thread(self, on_end: SyncListener) -> SyncThread:
+        """Start a thread for frequent calls of ``fdatasync``. Raises OSError and RuntimeError."""
+        return SystemSyncThread(self.fdatasync, on_end)
 
     def pipe(self) -> tuple[int, int]:
         """Open a pipe. Return its reading end, which is non-blocking, and its writing end."""

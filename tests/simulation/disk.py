@@ -20,6 +20,7 @@ from typing import Final
 import trio
 
 from sentrio.node.system.files import Files
+from sentrio.node.system.sync_thread import SyncListener, SyncThread, Watcher
 
 PIPE_SIZE: Final = 65536
 # The number of bytes that the disk writes in one step. It is small, as are the files in tests.
@@ -84,6 +85,7 @@ class Disk:
         self.mounts: set[str] = set()
         self.room = sys.maxsize  # how many more bytes can be written
         self.stalled_until = 0.0  # work in threads ends no earlier
+        self.sync_seconds = (0.0, 0.002)  # the range of a sync that clients wait for
         self.has_failing_syncs = False
         # Changes of names that are not permanent yet, in order: (folder, undo).
         self._unsettled: list[tuple[str, Callable[[], None]]] = []
@@ -149,6 +151,30 @@ class _Open:
 
 # One step of a child. It returns False if it must be tried again later.
 Step = Callable[[], bool]
+
+
+class _SyncThread:
+    def __init__(self, files: DiskFiles, draw: random.Random, on_end: SyncListener) -> None:
+        self._files = files
+        self._draw = draw
+        self._on_end = on_end
+        self._sender, self._requests = trio.open_memory_channel[int](1)
+
+    def start(self, descriptor: int) -> None:
+        self._sender.send_nowait(descriptor)
+
+    async def run(self, watcher: Watcher) -> None:
+        disk = self._files.disk
+        async for descriptor in self._requests:
+            await trio.sleep(self._draw.uniform(*disk.sync_seconds))
+            if trio.current_time() < disk.stalled_until:
+                await trio.sleep_until(disk.stalled_until)
+            try:
+                self._files.fdatasync(descriptor)
+            except OSError as error:
+                self._on_end(error)
+            else:
+                self._on_end(None)
 
 
 class DiskFiles(Files):
@@ -409,6 +435,9 @@ class DiskFiles(Files):
             if trio.current_time() < self.disk.stalled_until:
                 await trio.sleep_until(self.disk.stalled_until)
             work(argument)
+
+    def open_sync_thread(self, on_end: SyncListener) -> SyncThread:
+        return _SyncThread(self, self._draw, on_end)
 
     def pipe(self) -> tuple[int, int]:
         pipe = Pipe()

@@ -60,7 +60,7 @@ class ShardDriver(Protocol):
         """Call ``then`` once the log so far is committed, unless this node is deposed first.
 
         The call counts as an event, so :meth:`.Machine.settle` follows it. With ``is_durable``,
-        first fsync this node's append-only file, if it has one.
+        the log must also be on the disks of all in-sync members.
         """
 
     def confirmed_offset(self) -> int:

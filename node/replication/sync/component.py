@@ -17,7 +17,7 @@ from sentrio.node.config.replication import NO_SENTINELS
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.engine.reply_marks import ACCESS_WRITE
+from sentrio.node.engine.reply_marks import ACCESS_DURABLE, ACCESS_READ, ACCESS_WRITE
 from sentrio.node.persistence.aof import ON
 from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.persistence.damage import DamagedFile
@@ -38,6 +38,7 @@ from sentrio.node.replication.sync.replies import ReplyQueue
 from sentrio.node.replication.sync.sentinels import SentinelConnections
 from sentrio.node.replication.sync.stalls import StallReports
 from sentrio.node.replication.sync.state_file import StateFile
+from sentrio.node.server.barriers import BARRIER_DURABILITY
 from sentrio.node.server.server import LoadFailed, ShutdownRequest
 from sentrio.node.services.clients.pause import BY_FAILOVER
 
@@ -112,7 +113,7 @@ class SyncReplication(Component):
         self.is_enabled = server.config.boolean("sync-replication")
         # The shard's in-sync set, once this node has taken over as the master.
         self.in_sync: InSyncSet | None = None
-        self.replies = ReplyQueue(self.engine, role, feed, aof.writer)
+        self.replies = ReplyQueue(self.engine, role, feed, aof)
         self.availability = Availability(self.engine, role)
         self.handover = DiskHandover(self.engine, feed, aof.writer)
         self.stalls = StallReports(server, CONNECTION_DIRECTIVES)
@@ -158,12 +159,11 @@ class SyncReplication(Component):
         # The clients that are blocked until a promotion ends, each with the request to execute if
         # the promotion succeeds.
         self._awaiting_promotion: dict[Wait, list[bytes]] = {}
-        # The state of this node in a cluster, as set by `join_shard` and `set_importing`.
+        # The state of this node in a cluster, as set by `join_shard`.
         self._shard = ""
         self._name = ""
         self._has_slots = False
         self._may_be_replaced = False
-        self._is_importing = False
 
         server.hub.confirmer = self.replies
         self.replies.is_enabled = self.is_enabled
@@ -249,7 +249,7 @@ class SyncReplication(Component):
             config.integer("min-sync-replicas"),
             has_aof,
             has_aof and writer.policy == ALWAYS and not writer.skip_sync_during_child,
-            self._is_importing,
+            self.replies.is_importing,
             is_cache=self._role.clustered and is_volatile,
         )
 
@@ -310,9 +310,20 @@ class SyncReplication(Component):
 
     def set_importing(self, is_importing: bool) -> None:
         """Note whether any slot is being imported key by key. Replies then wait for fsync too."""
-        if is_importing != self._is_importing:
-            self._is_importing = is_importing
+        if is_importing != self.replies.is_importing:
+            self.replies.is_importing = is_importing
             self.poke()
+
+    def require_durability(self, session: Session) -> None:
+        """Hold the running command's reply until all in-sync members have synced its batch.
+
+        With ``appendfsync no`` or ``appendonly no``, the reply only waits for replication.
+        """
+        if self.engine.marks_replies:
+            session.marks.next |= ACCESS_DURABLE | ACCESS_READ
+            self.replies.is_sync_due = True
+            if BARRIER_DURABILITY not in self._server.hub.barriers:
+                self._server.hub.barriers.add(BARRIER_DURABILITY, self.replies.end_batch)
 
     def leave_shard(self) -> None:
         """Forget the shard, because the node is about to belong to another one."""
@@ -514,10 +525,10 @@ class SyncReplication(Component):
         for notify in self.on_event:
             notify()
         seconds = (machine.deadline - now) / 1000 if machine.deadline else inf
-        if self.replies.held:
+        if self.replies.count_waiting():
             seconds = min(seconds, MAX_REVIEW_INTERVAL_SECONDS)
         self._timer.deadline = trio.current_time() + seconds
-        if machine.deadline or self.replies.held:
+        if machine.deadline or self.replies.count_waiting():
             self._server.end_idling()
 
     def _take_over(self, machine: SyncMachine, in_sync: InSyncSet) -> None:
@@ -536,6 +547,9 @@ class SyncReplication(Component):
         self._taken_over_at = self.now()
         self.stalls.start()
         machine.take_over(self.now())
+        if self._role.clustered:
+            # New members must sync whatever the previous master may have confirmed as durable.
+            self.replies.request_sync()
         for notify in self.on_take_over:
             notify()
 
@@ -635,7 +649,9 @@ class SyncReplication(Component):
         self.tick(now_ns)
 
     def idle_time(self) -> float:
-        is_busy = self.replies.held or self._stalled_at or self.availability.is_postponing
+        is_busy = (
+            self.replies.count_waiting() or self._stalled_at or self.availability.is_postponing
+        )
         return 0.0 if is_busy else MAX_IDLE_SECONDS
 
     async def run(self) -> None:
@@ -709,6 +725,6 @@ class SyncReplication(Component):
             *fields,
             ("sync_eligible", int(self.is_eligible)),
             ("sync_async_replicas", sum(replica.progress is None for replica in replicas)),
-            ("sync_waiting_replies", len(self.replies.held)),
+            ("sync_waiting_replies", self.replies.count_waiting()),
             ("sync_unconfirmed_replies", self.replies.unconfirmed),
         ]

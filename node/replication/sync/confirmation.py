@@ -14,18 +14,21 @@ if TYPE_CHECKING:
 PROBE_INTERVAL_SECONDS: Final = TICK_MS / 1000
 
 
-async def await_commit(sync: SyncReplication) -> bool:
+async def await_commit(sync: SyncReplication, *, is_durable: bool = False) -> bool:
     """Return True once all changes so far are committed, or False once the node is not the master.
 
     A change is committed when all in-sync replicas have it. True also confirms that the node was
-    still its shard's master at the time of the call. There is no timeout.
+    still its shard's master at the time of the call. With ``is_durable``, the changes must also be
+    on the disks of all in-sync members. There is no timeout.
     """
     in_sync = sync.in_sync
     replies = sync.replies
     offset, time = sync.written(), sync.now()
+    if is_durable:
+        replies.request_sync()
     while in_sync is not None and sync.in_sync is in_sync:
         replies.probe()
-        if in_sync.commit.covers(offset, time):
+        if in_sync.commit.covers(offset, time) and (not is_durable or replies.is_durable(offset)):
             return True
         if not replies.waiters:
             replies.waiters.append(trio.Event())

@@ -6,15 +6,17 @@ frames::
 
     SYNCFRAME LEASE <number>      the master asks for a lease
     SYNCFRAME RECORD <record>     the in-sync set has changed
+    SYNCFRAME FSYNC ""            the replica is to sync its append-only file now
     SYNCFRAME TAKEOVER ""         the master's disk has a fault, and the replica is to replace it
 
 Any Sentrio replica also gets ``SYNCFRAME SCRUB`` (:mod:`sentrio.node.scrub.comparison`).
 
 An in-sync replica acknowledges each chunk of the stream, and names the last lease that it has
 granted, or 0. It leaves LEASE out while it is not fit to be in the in-sync set, and adds DISK-FAULT
-while it should not take over (:mod:`.handover`)::
+while it should not take over (:mod:`.handover`). FSYNC is the offset that is on its disk. If that
+is left out, as with ``appendfsync no`` and by earlier versions, nothing waits for that disk::
 
-    REPLCONF ACK <offset> [DISK-FAULT 1] LEASE <number>
+    REPLCONF ACK <offset> [FSYNC <offset>] [DISK-FAULT 1] LEASE <number>
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ from sentrio.node.protocol.resp import encode_request
 FRAME: Final = b"SYNCFRAME"
 LEASE: Final = b"LEASE"
 RECORD: Final = b"RECORD"
+FSYNC: Final = b"FSYNC"
 TAKEOVER: Final = b"TAKEOVER"
 SCRUB: Final = b"SCRUB"
 DISK_FAULT: Final = b"DISK-FAULT"

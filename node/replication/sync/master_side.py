@@ -128,7 +128,7 @@ class SyncMasterSide:
     @property
     def is_holding_replies(self) -> bool:
         """Whether any reply to a client is waiting for the in-sync replicas or the disk."""
-        return bool(self._sync.replies.held)
+        return self._sync.replies.count_waiting() > 0
 
     def remove(self, replica: Replica) -> None:
         """Note that a replica has disconnected."""

@@ -8,7 +8,7 @@ from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.persistence.aof import ON
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.replication.stream import StreamError
-from sentrio.node.replication.sync.frames import LEASE, NO_LEASE, RECORD, TAKEOVER
+from sentrio.node.replication.sync.frames import FSYNC, LEASE, NO_LEASE, RECORD, TAKEOVER
 from sentrio.node.replication.sync.introduction import Introduction
 from sentrio.node.replication.sync.protocol.record import Record
 
@@ -122,6 +122,8 @@ class SyncReplicaSide:
             self._granted = parse_integer(frame[2]) or 0
             if self.lease != NO_LEASE:
                 self.lease = self._granted
+        elif frame[1] == FSYNC:
+            self._aof.request_sync()
         elif frame[1] == RECORD:
             try:
                 record = decode(Record, frame[2])

@@ -5,6 +5,9 @@ together, until the offset at the end of the batch is committed and the replicas
 master a lease. So no client reads a value that may still be rolled back, whichever keys and
 commands are involved.
 
+Replies that must be *durable* then wait in a second queue, until that offset is also on the disks
+of all in-sync members. The request to sync travels with the changes, so it costs no round trip.
+
 Replies that cannot be confirmed are replaced by errors. If the client may have written, they become
 UNCONFIRMED, which no client library takes as a reason to send a request again. Otherwise they
 become the error that makes clients look for another master (:mod:`.refusals`).
@@ -20,31 +23,33 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.promises import SUPPRESSED, Promises, ReplyBatch
 from sentrio.node.engine.proxies import note_refusal
 from sentrio.node.engine.reply_marks import (
+    ACCESS_DURABLE,
     ACCESS_MESSAGE,
     ACCESS_READ,
     ACCESS_UNCONFIRMED,
     ACCESS_WRITE,
 )
 from sentrio.node.engine.session import Session
-from sentrio.node.persistence.aof_writer import AofWriter
 from sentrio.node.protocol import retries
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Error, encode_error
 from sentrio.node.replication.feed import Feed
 from sentrio.node.replication.replica import ONLINE, Replica
-from sentrio.node.replication.sync.frames import DISK_FAULT, LEASE, encode_frame
-from sentrio.node.replication.sync.protocol.commit import CommitPoint
+from sentrio.node.replication.sync.frames import DISK_FAULT, FSYNC, LEASE, encode_frame
+from sentrio.node.replication.sync.protocol.commit import UNLIMITED, CommitPoint
 from sentrio.node.replication.sync.refusals import UNCONFIRMED, refuse
 from sentrio.node.server.confirmer import Confirmer
 
 if TYPE_CHECKING:
     import trio
 
+    from sentrio.node.persistence.aof import AppendOnlyFile
     from sentrio.node.replication.role import Role
 
 # Replies to blocked commands that reveal nothing about the data, and only redirect the client.
 REDIRECTIONS: Final = (retries.MOVED, b"-REDIRECT ", retries.CLUSTER_DOWN, retries.UNBLOCKED)
 NOT_CONFIRMED: Final = "its in-sync replicas have not confirmed the request."
+FSYNC_FRAME: Final = encode_frame(FSYNC, b"")
 
 
 class HeldReplies:
@@ -78,6 +83,10 @@ class ReplyQueue(Confirmer):
         "is_enabled",
         "unconfirmed",
         "held",
+        "syncing",
+        "is_sync_due",
+        "is_importing",
+        "_aof",
         "waiters",
         "_behind_script",
         "_engine",
@@ -87,11 +96,14 @@ class ReplyQueue(Confirmer):
         "_writer",
     )
 
-    def __init__(self, engine: Engine, role: Role, feed: Feed, writer: AofWriter) -> None:
+    def __init__(self, engine: Engine, role: Role, feed: Feed, aof: AppendOnlyFile) -> None:
         self.commit: CommitPoint | None = None  # None unless this node is its shard's master
         self.is_enabled = False  # `sync-replication`; when off, all replies count as confirmed
         self.unconfirmed = 0  # the number of replies that have been replaced by UNCONFIRMED
         self.held: deque[HeldReplies] = deque()
+        self.syncing: deque[HeldReplies] = deque()  # committed, but not yet durable
+        self.is_sync_due = False  # a reply of the current batch must be durable
+        self.is_importing = False  # the source deletes each key whose import is acknowledged
         # The events of tasks that wait for a commit. They are set and removed whenever more data
         # may have been committed.
         self.waiters: list[trio.Event] = []
@@ -102,7 +114,13 @@ class ReplyQueue(Confirmer):
         self._boottime = engine.clock.boottime
         self._role = role
         self._feed = feed
-        self._writer = writer
+        self._aof = aof
+        self._writer = aof.writer
+        aof.writer.on_progress.append(self._note_disk)
+
+    def count_waiting(self) -> int:
+        """Return how many batches of replies wait for replicas or disks."""
+        return len(self.held) + len(self.syncing)
 
     def now(self) -> int:
         """Return the current time in milliseconds, which is always greater than 0."""
@@ -134,10 +152,16 @@ class ReplyQueue(Confirmer):
             self._request_leases(commit)
         if commit.needs_disk and offset > commit.offset:
             self._sync_disk(commit)
-        if commit.covers(offset, now if needs_lease else -1):
-            marks.clear()
-        else:
+        if self.is_importing and marks.combined & ACCESS_WRITE:
+            marks.combined |= ACCESS_DURABLE
+        if marks.combined & ACCESS_DURABLE:
+            self.request_sync()
+        if not commit.covers(offset, now if needs_lease else -1):
             self.held.append(HeldReplies(session, offset, now))
+        elif marks.combined & ACCESS_DURABLE and not self.is_durable(offset):
+            self.syncing.append(HeldReplies(session, offset, now))
+        else:
+            marks.clear()
 
     def _hold_behind_script(self, session: Session) -> None:
         engine = self._engine
@@ -168,6 +192,42 @@ class ReplyQueue(Confirmer):
         if self._writer.make_durable():
             commit.note_synced(self._writer.durable_offset)
 
+    def end_batch(self) -> None:
+        """Request a sync if one is due, before the batch's changes are sent to the replicas."""
+        if self.is_sync_due:
+            self.is_sync_due = False
+            self.request_sync()
+
+    def request_sync(self) -> None:
+        """Ask all members to put the changes so far on their disks, unless they were asked."""
+        commit = self.commit
+        offset = self._feed.written
+        if commit is None or offset <= commit.sync_wanted or not self._aof.is_syncing:
+            return
+        commit.sync_wanted = offset
+        self._feed.flush()
+        for replica in self._feed.online:
+            self._request_replica_sync(commit, replica)
+        self._aof.request_sync()
+        commit.note_synced(self._writer.durable_offset)
+
+    def _request_replica_sync(self, commit: CommitPoint, replica: Replica) -> None:
+        progress = replica.progress
+        if progress is not None and replica.state == ONLINE:
+            if progress.sync_asked < commit.sync_wanted and progress.synced < commit.sync_wanted:
+                progress.sync_asked = commit.sync_wanted
+                replica.push(FSYNC_FRAME)
+
+    def is_durable(self, offset: int) -> bool:
+        """Return whether a committed offset is on all disks that have to be waited for."""
+        commit = self.commit
+        return commit is not None and (commit.is_durable(offset) or not self._aof.is_syncing)
+
+    def _note_disk(self) -> None:
+        if self.commit is not None:
+            self.commit.note_synced(self._aof.durable_offset)
+            self.release()
+
     def _request_leases(self, commit: CommitPoint) -> None:
         for replica in self._feed.online:
             self._request_lease(commit, replica)
@@ -195,7 +255,11 @@ class ReplyQueue(Confirmer):
             progress.is_eligible = False
             return not progress.is_required
         progress.has_disk_fault = len(argv) > 5 and argv[-4] == DISK_FAULT
+        at = len(argv) - (6 if progress.has_disk_fault else 4)
+        synced = parse_integer(argv[at + 1]) if argv[at] == FSYNC else None
+        progress.note_synced(UNLIMITED if synced is None else synced)
         commit.acknowledge(progress, offset, lease)
+        self._request_replica_sync(commit, replica)
         self._request_lease(commit, replica)
         self.release()
         return progress.is_required and progress.join_offset < 0
@@ -205,6 +269,8 @@ class ReplyQueue(Confirmer):
         commit = self.commit
         while self.waiters:
             self.waiters.pop().set()
+        while self.syncing and self.is_durable(self.syncing[0].offset):
+            self.syncing.popleft().batch.fulfill(SUPPRESSED, b"")
         if commit is None or not self.held:
             return
         for replica in self._feed.online:
@@ -215,11 +281,16 @@ class ReplyQueue(Confirmer):
                 first.offset, -1 if first.access == ACCESS_MESSAGE else first.time
             ):
                 return
-            self.held.popleft().batch.fulfill(SUPPRESSED, b"")
+            self.held.popleft()
+            if first.access & ACCESS_DURABLE and not self.is_durable(first.offset):
+                self.syncing.append(first)
+            else:
+                first.batch.fulfill(SUPPRESSED, b"")
 
     def release_all(self) -> None:
         """Send all replies, because synchronous replication has been switched off."""
-        self.held.extend(self._behind_script)
+        self.held.extend([*self.syncing, *self._behind_script])
+        self.syncing.clear()
         self._behind_script = []
         while self.held:
             self.held.popleft().batch.fulfill(SUPPRESSED, b"")
@@ -229,13 +300,16 @@ class ReplyQueue(Confirmer):
     def fail_older(self, time: int) -> bool:
         """Replace the replies that have awaited their commit since before ``time`` with errors.
 
-        Return whether there were any.
+        Return whether any of them was not even committed.
         """
         expired: list[HeldReplies] = []
         while self.held and self.held[0].time < time:
             expired.append(self.held.popleft())
+        is_stalled = bool(expired)
+        while self.syncing and self.syncing[0].time < time:
+            expired.append(self.syncing.popleft())
         self._fail_all(expired)
-        return bool(expired)
+        return is_stalled
 
     def fail_uncommitted(self) -> None:
         """Send the replies that are committed, and replace all others with errors."""
@@ -257,7 +331,8 @@ class ReplyQueue(Confirmer):
             wait = session.blocked
             if marks.next & access and (wait is None or not wait.unblockable):
                 marks.next |= ACCESS_UNCONFIRMED  # a script or a transaction is running
-        waiting = [*self.held, *self._behind_script]
+        waiting = [*self.syncing, *self.held, *self._behind_script]
+        self.syncing = deque([each for each in self.syncing if not each.access & access])
         self.held = deque([each for each in self.held if not each.access & access])
         self._behind_script = [each for each in self._behind_script if not each.access & access]
         self._fail_all([each for each in waiting if each.access & access])
@@ -266,7 +341,7 @@ class ReplyQueue(Confirmer):
         if failing:
             # Look for each client's writes in all of its batches of replies that await their
             # commit, because a pipeline may span several batches.
-            waiting = [*failing, *self.held]
+            waiting = [*failing, *self.syncing, *self.held]
             writers = {each.batch.promises for each in waiting if each.access & ACCESS_WRITE}
             for held in failing:
                 self._fail(held, held.batch.promises in writers)

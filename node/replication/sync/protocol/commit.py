@@ -27,6 +27,8 @@ class Progress:
         "member",
         "offset",
         "granted",
+        "synced",
+        "sync_asked",
         "asked",
         "has_replied",
         "is_eligible",
@@ -40,12 +42,17 @@ class Progress:
         "lost_at",
         "target_offset",
         "target_lease",
+        "target_synced",
         "target_at",
     )
 
     def __init__(self, member: InSyncMember, offset: int, now: int) -> None:
         self.member = member
         self.offset = -1  # the highest offset that the replica has acknowledged
+        # The offset that is on the replica's disk, or UNLIMITED if nothing waits for that disk, and
+        # the offset that the replica was last asked to sync on its current connection.
+        self.synced = UNLIMITED
+        self.sync_asked = -1
         # By granting a lease, a replica promises not to serve as a master for a short time. A lease
         # request is identified by its time. `granted` is the last request that the replica has
         # granted, and `asked` the last one sent on its current connection. 0 means none.
@@ -63,11 +70,17 @@ class Progress:
         self.join_offset = -1
         self.heard_at = now
         self.lost_at = 0  # when the connection closed; 0 while it is open or before it first opens
-        # The offset and the lease request that the replica must acknowledge next, and when these
+        # The offsets and the lease request that the replica must acknowledge next, and when these
         # targets were set. The replica's delay is measured from that time.
         self.target_offset = offset
         self.target_lease = 0
+        self.target_synced = -1
         self.target_at = now
+
+    def note_synced(self, offset: int) -> None:
+        """Record the offset that is on the replica's disk, or UNLIMITED."""
+        if offset > self.synced or self.synced == UNLIMITED:
+            self.synced = offset
 
 
 class CommitPoint:
@@ -86,7 +99,16 @@ class CommitPoint:
     (True, False, False)
     """
 
-    __slots__ = ("offset", "lease_end", "asked", "needs_disk", "is_open", "_required", "_synced")
+    __slots__ = (
+        "offset",
+        "lease_end",
+        "asked",
+        "needs_disk",
+        "is_open",
+        "_required",
+        "synced",
+        "sync_wanted",
+    )
 
     def __init__(self) -> None:
         self.offset = -1  # all changes up to here are committed
@@ -95,7 +117,8 @@ class CommitPoint:
         self.needs_disk = False  # changes must be synced to the append-only file, too
         self.is_open = False  # the previous master's lease has expired
         self._required: list[Progress] = []
-        self._synced = -1
+        self.synced = -1  # the offset that is on the master's disk
+        self.sync_wanted = -1  # the offset that every member, present or future, must sync
 
     def covers(self, offset: int, time: int) -> bool:
         """Return whether ``offset`` is committed, and this master held its lease at ``time``.
@@ -103,6 +126,13 @@ class CommitPoint:
         A lease is the replicas' promise not to serve as a master for a short time.
         """
         return offset <= self.offset and time < self.lease_end
+
+    def is_durable(self, offset: int) -> bool:
+        """Return whether ``offset`` is on the disks of the master and of all required replicas."""
+        for progress in self._required:
+            if progress.synced < offset:
+                return False
+        return offset <= self.synced and offset <= self.offset
 
     def renew(self, now: int) -> bool:
         """Start a lease renewal if one is due, and return whether one was started.
@@ -131,7 +161,7 @@ class CommitPoint:
 
     def note_synced(self, offset: int) -> None:
         """Record that the append-only file is synced up to ``offset``."""
-        self._synced = offset
+        self.synced = max(self.synced, offset)
         self._update()
 
     def configure(self, required: list[Progress], is_open: bool, needs_disk: bool) -> None:
@@ -142,7 +172,7 @@ class CommitPoint:
         self._update()
 
     def _update(self) -> None:
-        offset = self._synced if self.needs_disk else UNLIMITED
+        offset = self.synced if self.needs_disk else UNLIMITED
         lease_end = UNLIMITED
         for progress in self._required:
             offset = min(offset, progress.offset)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.replication.sync.protocol.commit import CommitPoint, Progress
+from sentrio.node.replication.sync.protocol.commit import UNLIMITED, CommitPoint, Progress
 from sentrio.node.replication.sync.protocol.probation import Probation
 from sentrio.node.replication.sync.protocol.record import InSyncMember, Record
 from sentrio.node.replication.sync.protocol.timing import HEARTBEAT_MS, MAX_ROUND_TRIP_MS, TICK_MS
@@ -79,6 +79,7 @@ class InSyncSet:
         progress = self.replicas[member.run]
         progress.is_connected = True
         progress.asked = progress.lost_at = 0
+        progress.sync_asked = -1
         progress.heard_at = now
         return progress
 
@@ -98,6 +99,7 @@ class InSyncSet:
             progress.must_leave |= self.is_listed(progress.member.run)
             return False
         progress.offset = progress.join_offset = -1
+        progress.synced = UNLIMITED  # until its next report
         return True
 
     # Reviews of which replicas should join or leave the set.
@@ -172,6 +174,7 @@ class InSyncSet:
             progress.is_connected
             and progress.is_eligible
             and progress.offset >= progress.target_offset
+            and progress.synced >= progress.target_synced
             and (not progress.is_required or progress.granted >= progress.target_lease)
             and now - progress.heard_at <= MAX_SILENCE_MS
         )
@@ -187,13 +190,20 @@ class InSyncSet:
         progress.is_lagging = False
         progress.target_offset = offset
         progress.target_lease = self.commit.asked
+        # A replica's disk counts as late only if the master's is faster, since they may share one.
+        progress.target_synced = min(self.commit.sync_wanted, self.commit.synced)
         progress.target_at = now
+
+    def _may_join(self, progress: Progress) -> bool:
+        """Return whether a replica has, in memory and on disk, what was confirmed without it."""
+        durable = min(progress.join_offset, self.commit.sync_wanted)
+        return 0 <= progress.join_offset <= progress.offset and progress.synced >= durable
 
     def list_wanted(self) -> tuple[InSyncMember, ...]:
         """Return the members that the in-sync set should have next, at most one per node ID."""
         master, *replicas = self.record.members
         staying = [self.replicas[member.run] for member in replicas]
-        joining = [each for each in self.replicas.values() if 0 <= each.join_offset <= each.offset]
+        joining = [each for each in self.replicas.values() if self._may_join(each)]
         wanted = {master.node: master}
         for progress in staying + joining:
             if progress.is_eligible and not progress.is_lagging and not progress.must_leave:
