@@ -28,7 +28,8 @@ def verify(model: Path, folder: Path, *macros: str) -> str:
     """Return the verifier's report on a model."""
     options = [f"-D{macro}" for macro in macros]
     subprocess.run(["spin", *options, "-a", str(model)], cwd=folder, check=True)
-    subprocess.run(["cc", "-O1", "-w", "-DSAFETY", "-o", "pan", "pan.c"], cwd=folder, check=True)
+    level = "-O0" if macros else "-O1"  # finding a bug takes less time than optimizing
+    subprocess.run(["cc", level, "-w", "-DSAFETY", "-o", "pan", "pan.c"], cwd=folder, check=True)
     return subprocess.check_output(["./pan", "-m1000000"], cwd=folder, text=True)
 
 
