@@ -32,7 +32,7 @@ from tests.simulation.contents import describe_data
 from tests.simulation.machine import Machine
 from tests.simulation.masters import MasterWatch
 from tests.simulation.network import Network, both_ways
-from tests.simulation.process import PORT, Process
+from tests.simulation.process import PORT, SKEW_SECONDS, Process
 from tests.simulation.sockets import HostNetwork
 from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
@@ -56,6 +56,10 @@ CLIENTS_HOST: Final = "10.0.9.1"
 CALL_SECONDS: Final = 0.002
 CLOCK_RATES: Final = (0.955, 1.0, 1.045)
 """Leases allow two clocks to differ by a tenth."""
+SMALL_SKEW_SECONDS: Final = 0.1
+"""Clocks that are off by no more than this give each transaction one time."""
+SHOP_SKEWS_SECONDS: Final = (SMALL_SKEW_SECONDS, SKEW_SECONDS, SMALL_SKEW_SECONDS, 10.0)
+"""The seeds of ``shop`` and of the power cuts take these in turn."""
 SAMPLE: Final = 6
 """The data are compared at one of so many offsets."""
 OFFLOADING_SEED: Final = 10
@@ -140,6 +144,7 @@ class Simulation:
         self.processes: list[Process] = []
         self.offloads_reads = False
         self.scrubs = False
+        self.max_skew_seconds = SMALL_SKEW_SECONDS
         self.watch = Watch()
         self.masters = MasterWatch()
 
@@ -153,6 +158,7 @@ class Simulation:
         process = kind(name, self._timeline, self._network, draw, self.note, options)
         self.processes.append(process)
         process.host = f"10.0.0.{len(self.processes)}"
+        process.max_skew_seconds = self.max_skew_seconds
         process.clock_rate = self._draw.choice(CLOCK_RATES)
         if isinstance(process, Helper):
             process.program = program
@@ -274,13 +280,21 @@ def run_failovers(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]
 
 def run_shop(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
     """Like :func:`run_synchronous`, always in a cluster, whose slots move and routers die."""
-    return run_workload(seed, echo, lambda on: ShopWorkload(_draw_protected(on, seed, 1.0)))
+    return run_workload(
+        seed,
+        echo,
+        lambda on: ShopWorkload(_draw_protected(on, seed, 1.0)),
+        skews=SHOP_SKEWS_SECONDS,
+    )
 
 
 def run_power_cuts(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
     """Like :func:`run_shop`, with power cuts, which must not tear a transaction."""
     return run_workload(
-        seed, echo, lambda on: PowerCutWorkload(SyncCluster(on, random.Random(seed), "everysec"))
+        seed,
+        echo,
+        lambda on: PowerCutWorkload(SyncCluster(on, random.Random(seed), "everysec")),
+        skews=SHOP_SKEWS_SECONDS,
     )
 
 
@@ -321,12 +335,14 @@ def run_workload(
     echo: TextIO | None,
     make: Callable[[Simulation], Workload],
     plan: Sequence[Sequence[str]] = (),
+    skews: Sequence[float] = (SKEW_SECONDS,),
 ) -> tuple[Trace, dict[str, int]]:
     """Like :func:`run_everything`, with the workload that ``make`` returns."""
 
     async def work(simulation: Simulation) -> dict[str, int]:
         simulation.offloads_reads = seed % OFFLOADING_SEED == 0
         simulation.scrubs = seed % SCRUBBING_SEED == 0
+        simulation.max_skew_seconds = skews[seed % len(skews)]
         workload = make(simulation)
         await workload.run(plan)
         counts = workload.counts + simulation.masters.counts

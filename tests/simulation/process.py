@@ -28,6 +28,7 @@ from tests.workload.platform import CONFIG_FILE, Broken
 PORT: Final = 6379
 HOME: Final = "/"
 EPOCH: Final = 1_700_000_000.0
+SKEW_SECONDS: Final = 0.5  # how far a wall clock may be off, in either direction
 POLL_SECONDS: Final = 0.00002
 MAX_POLLS: Final = 2_000  # at one instant. More would put the clock ahead by much of a read lease
 # Lua's hook compares deadlines with the machine's real clock. With this uptime, it never reaches
@@ -123,11 +124,12 @@ class Process:
         self.fault = ""  # a fault of the server itself, which must never have one
         self.may_refuse_config = False  # its config file may be damaged
         self.clock_rate = 1.0  # from the next start on
+        self.max_skew_seconds = SKEW_SECONDS  # likewise
         self.clock: VirtualClock
         self.files: DiskFiles
         self.processor = Processor(timeline)
         self._note = note
-        self._skew = draw.uniform(-0.5, 0.5)
+        self._skew_share = draw.uniform(-1, 1)
         self._wanted = trio.Event()
         self._scope = trio.CancelScope()
         self._cut_after = 0
@@ -306,7 +308,7 @@ class Process:
     async def _run(self) -> None:
         self.run_number += 1
         self.note(f"starts at {self.host}, run {self.run_number}")
-        self.clock = clock = VirtualClock(self._skew, self.clock_rate)
+        self.clock = clock = VirtualClock(self._skew_share * self.max_skew_seconds, self.clock_rate)
         self.files, _ = self.open_disk()
         network = HostNetwork(self.network, self.host, self.draw, clock.note_poll, self.processor)
         self._stall_watch = network.stall_watch
