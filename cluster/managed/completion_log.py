@@ -28,6 +28,7 @@ from sentrio.cluster.transactions.protocol.completions import (
     encode_open,
     read_serial,
 )
+from sentrio.cluster.transactions.protocol.state import ParticipantState
 from sentrio.node.acl.selector import COMPLETIONS as COMMAND_NAME
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
@@ -56,11 +57,18 @@ class CompletionLog(Component):
     This is the driver of :class:`CompletionTable`, which it registers as a :class:`LoggedState`.
     """
 
-    def __init__(self, engine: Engine, cluster: ManagedContext, shard_log: ShardLog) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        cluster: ManagedContext,
+        shard_log: ShardLog,
+        participant: ParticipantState,
+    ) -> None:
         super().__init__(engine)
         self.table = CompletionTable()
         self._state = cluster.state
         self._shard_log = shard_log
+        self._participant = participant
         self._sync = sync = cluster.sync
         self._is_serving = False
         self._streams: dict[Session, RecordedStream] = {}
@@ -253,6 +261,8 @@ class CompletionLog(Component):
         if found is None:
             return [UNKNOWN]
         session.marks.next |= ACCESS_WRITE if is_safe and not is_inherited else ACCESS_READ
+        if self._participant.prepared or self._participant.outcomes:
+            sync.require_durability(session)  # a reply may say that a part is prepared
         floor, replies = found
         for runaway in sync.stalls.runaways.values():
             # A request that hung its master has no recorded reply, since it had no effect. Report

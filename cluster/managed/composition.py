@@ -33,7 +33,9 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
     engine = server.engine
     cluster = ManagedCluster(server, node)
     shared = install_member(server, node, cluster)
-    completions = CompletionLog(engine, cluster, cluster.shard_log)
+    completions = CompletionLog(
+        engine, cluster, cluster.shard_log, cluster.transactions.participant
+    )
     shards = ClusterShards(server, cluster, node.modules)
     open_slots = OpenSlots(server, cluster, node.migration)
     return [

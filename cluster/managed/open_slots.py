@@ -17,7 +17,7 @@ from sentrio.cluster.managed.protocol.open_slots import MoveStep, Obstacle, choo
 from sentrio.cluster.member.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.member.migration.other_databases import make_migrate
 from sentrio.cluster.member.tasks import TaskComponent
-from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, Locks
+from sentrio.cluster.transactions.protocol.locks import SLOT_MASK, WHOLE_SHARD, Locks
 from sentrio.node.client.codec import Word, encode_requests
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.topology import NotClusterNodes, parse_view
@@ -57,7 +57,7 @@ class OpenSlots(TaskComponent):
         b"" if no such slot is involved.
         """
         migrating = self._cluster.state.migrating
-        slots = [slot for slot in locks if slot in migrating]
+        slots = [lock & SLOT_MASK for lock in locks if lock & SLOT_MASK in migrating]
         if WHOLE_SHARD in locks:
             slots += [slot for slot, target in migrating.items() if not target.slot_count]
         for slot in slots:

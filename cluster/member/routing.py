@@ -199,7 +199,7 @@ class Redirector:
             return _common_slot(argv, 1, kind - EACH + 1)
         if kind == COUNTED and len(argv) > 3 and argv[2] == b"1":
             return key_slot(argv[3])
-        keys = self._keys_of(command, argv)
+        keys = self.list_keys(command, argv)
         return _common_slot(keys, 0, 1) if keys else -1
 
     def _is_settled_here(self, slot: int) -> bool:
@@ -227,7 +227,7 @@ class Redirector:
         # A write to several slots cannot run here if one of them is being exported. The migration
         # forwards the logged commands of its slots, and cannot split a command that spans slots.
         is_logged = command.flags & (WRITE | MAY_REPLICATE) != 0
-        for key in self._keys_of(command, argv):
+        for key in self.list_keys(command, argv):
             slot = key_slot(key)
             if not self._is_settled_here(slot):
                 if not self._is_reserved(session, slot, command.flags):
@@ -354,7 +354,7 @@ class Redirector:
         keys: dict[bytes, None] = {}
         is_migrate = False  # MIGRATE is executed even if the keys are missing here
         for command, argv in requests:
-            for key in self._keys_of(command, argv):
+            for key in self.list_keys(command, argv):
                 keys[key] = None
             is_migrate = is_migrate or command.name == b"migrate"
             asking = asking or command.name == b"restore-asking"
@@ -435,7 +435,7 @@ class Redirector:
                     # Whether the key exists in the other database, on either node, is unknown.
                     self._report_split(session, slot)
                     return TRY_AGAIN
-                for key in self._keys_of(command, argv):
+                for key in self.list_keys(command, argv):
                     if db.peek(key) is None:
                         missing += 1
                     else:
@@ -472,7 +472,8 @@ class Redirector:
         index = parse_integer(number)
         return current if index is None or not 0 <= index < len(databases) else databases[index]
 
-    def _keys_of(self, command: Command, argv: list[bytes]) -> list[bytes]:
+    def list_keys(self, command: Command, argv: list[bytes]) -> list[bytes]:
+        """Return the keys of a request, or its shard channels."""
         kind = self._find_kind(command)
         if kind == NO_KEYS:
             return []
@@ -490,12 +491,12 @@ class Redirector:
         kind = self._kinds.get(command, -1)
         if kind == FIRST or kind >= EACH:
             return key_slot(argv[1])
-        keys = self._keys_of(command, argv)
+        keys = self.list_keys(command, argv)
         return key_slot(keys[0]) if keys else -1
 
     def list_slots(self, command: Command, argv: list[bytes]) -> list[int]:
         """Return the slot of each key of a request."""
-        return [key_slot(key) for key in self._keys_of(command, argv)]
+        return [key_slot(key) for key in self.list_keys(command, argv)]
 
     def redirect(self, session: Session, word: bytes, slot: int, node: ClusterNode) -> Error:
         """Return a ``MOVED`` or ``ASK`` error with the node's address as seen by this client.

@@ -64,7 +64,7 @@ class Client(Sender):
     - ``pool``: the upstream connections for its requests, usually shared with other clients.
     - ``pool_is_current``: ``pool`` matches its user, protocol and database. Enables the fast path.
     - ``own_pool``: private connections for per-connection state, or None until they are needed.
-    - ``watched``: the slots of its watched keys.
+    - ``watched``: its watched keys, by slot.
     - ``watch_lost``: a watching connection broke or a watched slot moved, so EXEC must fail.
     - ``user``, ``password``: its credentials; empty if it has not authenticated.
     - ``is_admitted``: a node has accepted the client, with or without a password.
@@ -128,7 +128,7 @@ class Client(Sender):
         self.pool: Pool = dispatcher.find_pool(Identity(b"", b"", 2, 0))
         self.pool_is_current = False
         self.own_pool: Pool | None = None
-        self.watched: dict[int, None] = {}
+        self.watched: dict[int, set[bytes]] = {}
         self.watch_lost = False
         self.user = b""
         self.password = b""
@@ -279,7 +279,12 @@ class Client(Sender):
             request.may_share = request.may_share and request.is_distributed
         request.earlier = self.last
         self.last = request
-        self.dispatcher.send(self.pool, request)
+        dispatcher = self.dispatcher
+        if request.earlier is None and request.may_share and self.connection.pipeline_length > 1:
+            if not (request.is_distributed or dispatcher.has_one_shard):
+                dispatcher.pipelines.append(request)
+                return
+        dispatcher.send(self.pool, request)
 
     # Postponing requests.
 

@@ -200,6 +200,11 @@ class Propagation(KeyspaceObserver):
         self._dirty_seen = self._keyspace.dirty
         return changes
 
+    def add_to_unit(self, db: int, argv: list[bytes]) -> None:
+        """Log a change that :meth:`clear_unit` has held back, with the running transaction."""
+        assert self._unit is not None
+        self._unit.append((db, argv))
+
     def call_after_unit(self, function: Callable[[], None]) -> None:
         """Call a function when the running transaction has ended, or now if there is none."""
         if self._unit is None:

@@ -130,8 +130,7 @@ VALUE_NOT_REBUILT: Final = (
 )
 NOT_A_STEP: Final = b"REFUSED '%b' cannot be a step of a transaction"
 DECISION_LOST: Final = (
-    b"UNCONFIRMED The reply of the shard that decides the transaction was lost. All of it takes "
-    b"effect, or none."
+    b"UNCONFIRMED A shard's reply to the transaction was lost. All of it takes effect, or none."
 )
 COMMIT_INCOMPLETE: Final = (
     b"UNCONFIRMED The transaction was committed, but a shard has not confirmed its part. It "

@@ -21,7 +21,7 @@ from sentrio.cluster.operator.backup.loader import Loader
 from sentrio.cluster.operator.backup.write_pause import WritePause
 from sentrio.cluster.protocol.slot_moves import SlotMove, SlotMoves
 from sentrio.cluster.router.upstream.recovery import Recovery
-from sentrio.cluster.transactions.protocol.locks import SlotLocks
+from sentrio.cluster.transactions.protocol.locks import LockTable
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.session import Session
@@ -217,7 +217,7 @@ def test_the_workload_finds_a_restore_that_ignores_errors(monkeypatch: pytest.Mo
 
 @pytest.mark.long
 def test_the_workload_finds_transactions_without_locks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(SlotLocks, "find_holder", lambda *_: b"")
+    monkeypatch.setattr(LockTable, "find_holder", lambda *_: b"")
     with pytest.raises(Broken, match=r"not atomic|not strictly serializable"):
         run_cluster(1, [["pause"], ["pause"], ["pause"]])
 

@@ -29,7 +29,8 @@ GROUP: Final = Group("cluster")
 FLAGS: Final = "admin noscript no_multi skip_monitor skip_slowlog"
 SYNTAX: Final = (
     "id:string mode=<TRY | WAIT | MORE> shared:string exclusive:string "
-    "ending=<KEEP | RELEASE | PREPARE | COMMIT> slots:string [step:string [step:string ...]]"
+    "ending=<KEEP | RELEASE | PREPARE | PREPARE_IF_CHANGED | COMMIT> slots:string "
+    "[step:string [step:string ...]]"
 )
 # The coordinator of a transaction across shards needs all rights, because it acts for other users
 # and chooses which of its operations get ACL checks. A request that only takes shared locks, as a
@@ -91,6 +92,8 @@ class TransactionCommands(ManagedFamily):
             obstacle = b""
             if self._mode.state.migrating and self._open_slots is not None:
                 obstacle = self._open_slots.note_request(request.locks)
+            if request.is_durable:
+                self._mode.sync.require_durability(ctx)
             return Encoded(transactions.receive(ctx, request, obstacle))
         except (ValueError, IndexError) as error:
             raise _refuse_malformed(error) from None
@@ -101,12 +104,12 @@ class TransactionCommands(ManagedFamily):
         f"loading stale allow_busy {FLAGS}",
         since="7.4.0",
         complexity="O(N) for N transactions.",
-        summary="Tells the deciding shard that transactions are complete, and that a router lives.",
+        summary="Tells a shard that transactions are complete, and that a router lives.",
         syntax="[id:string [id:string ...]]",
         doc_flags=("syscmd",),
     )
     def forget(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Let this shard drop its commit decisions, since all shards have committed these IDs."""
+        """Drop the outcomes of these IDs, since all participants have fsynced them."""
         participant = self._mode.transactions.participant
         if not ctx.user.unlimited:
             raise ReplyError(NEEDS_ALL_RIGHTS)
@@ -137,6 +140,7 @@ class TransactionCommands(ManagedFamily):
         if len(argv) % 2:
             raise arity_error(b"cluster|transaction_status")
         slots = [parse_slot(word) for word in argv[2::2]]
+        self._mode.sync.require_durability(ctx)
         return [
             transactions.answer(slot, txid).encode()
             for slot, txid in zip(slots, argv[3::2], strict=True)

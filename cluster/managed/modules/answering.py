@@ -113,7 +113,7 @@ class Answering:
         show only a part of a transaction.
         """
         engine, participant = self._cluster.engine, self._cluster.transactions.participant
-        prepared = [txid for txid, part in participant.parts.items() if part.decider >= 0]
+        prepared = [txid for txid, part in participant.parts.items() if part.slots]
         deadline_ns = engine.ended_ns + LONG_WAIT_NS
         while any(txid in participant.parts for txid in prepared):
             if engine.ended_ns > deadline_ns:

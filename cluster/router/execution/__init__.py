@@ -4,6 +4,7 @@
 - :mod:`.batch`: executes a batch's plans atomically, and retries until an attempt has an outcome.
 - :mod:`.interleaving`: lets the plans of a batch share their round trips.
 - :mod:`.masters`: the connections to the masters that transactions use.
+- :mod:`.outcomes`: lets the shards forget committed transactions.
 - :mod:`.key_patterns`: finds the keys that need transactions most often.
 - :mod:`.collector`: collects the replies to a request that was sent unchanged to several nodes.
 """

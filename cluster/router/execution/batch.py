@@ -41,12 +41,14 @@ from sentrio.cluster.transactions.protocol.coordinator import (
     KnownLocks,
     OutcomeUnknown,
 )
+from sentrio.cluster.transactions.protocol.locks import Locks
 from sentrio.cluster.transactions.protocol.messages import NEEDS_LINKS, QUEUED, WAIT, StepRefused
 from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.cluster.transactions.protocol.steps import (
     CLAIM,
     COMMITTING,
     PINNED,
+    PREPARING,
     WATCH_CHECK,
     YIELD,
     Message,
@@ -115,12 +117,14 @@ class TransactionBatch:
 
     def __init__(self, driver: BatchDriver, jobs: list[Job]) -> None:
         self.jobs = jobs
-        self.is_shared = len(jobs) > 1
+        self.is_shared = len(jobs) > 1 or len(jobs[0].followers) > 0
         self.masters = driver.masters
         self.created_ns = driver.masters.dispatcher.engine.ended_ns
         self.attempt: Coordinator | None = None
         self.missing = 0  # the number of outstanding replies in the current round
         self.held_back: list[Job] = []  # later jobs that wait for this batch's locks
+        self.reserved: Locks = {}  # the locks of held jobs that others must not overtake again
+        self.has_conflicted = False
         # The chunks of the long reply to a slow read that a node has run in a child process. Empty
         # until the reply has been fetched.
         self.chunks: list[bytes] = []
@@ -277,7 +281,7 @@ class TransactionBatch:
         masters, first = self.masters, self.jobs[0]
         self._began_ns = self._kept_alive_ns = self._dispatcher.engine.ended_ns
         self._planned = 0
-        attempt = Coordinator(first.context, masters, masters.make_id(), known, masters.tokens)
+        attempt = Coordinator(first.context, masters, masters.make_id(), known)
         attempt.is_shared = self.is_shared
         attempt.may_speculate = self._may_speculate
         attempt.follows_links = self._follows_links
@@ -378,9 +382,9 @@ class TransactionBatch:
     # Sending an attempt's messages.
 
     def _send(self, message: Message) -> None:
-        dispatcher = self._dispatcher
         delivery = _Delivery(self, message)
         if message.delivery == PINNED:
+            self.has_conflicted = self.has_conflicted or message.argv[3] == WAIT
             self.masters.post(message.node, message.argv, delivery)
         elif message.delivery == YIELD:
             self._driver.start(partial(_continue_later, delivery))
@@ -390,11 +394,8 @@ class TransactionBatch:
             self._send_directly(delivery)
         elif not self._commits and self._has_cancelled_job():
             delivery.finish(DROPPED)
-        elif message.delivery == COMMITTING:
-            request = dispatcher.make(message.argv, message.slot, False)
-            request.receiver = delivery
-            self._commits.append(request)
-            dispatcher.send(self.masters.pool, request)
+        elif message.delivery in (PREPARING, COMMITTING):
+            self._commits.append(self.masters.send_logged(message, delivery))
         else:
             self._send_directly(delivery)
 
@@ -457,7 +458,8 @@ class _Delivery(Receiver):
             self.take(request, b"".join(chunks))
 
     def admit(self, size: int) -> bool:
-        return self.batch.admit(size)
+        # Only the reply to a PREPARE or a COMMIT tells whether the transaction has committed.
+        return self.message.delivery in (PREPARING, COMMITTING) or self.batch.admit(size)
 
     def finish(self, wire: bytes) -> None:
         self.message.reply = wire
@@ -468,7 +470,11 @@ class _Delivery(Receiver):
 
 
 def _is_answered_at_once(messages: Round) -> bool:
-    return len(messages) > 0 and messages[0].delivery == PINNED and messages[0].argv[3] != WAIT
+    return (
+        len(messages) > 0
+        and messages[0].delivery in (PINNED, PREPARING)
+        and messages[0].argv[3] != WAIT
+    )
 
 
 async def _continue_later(delivery: _Delivery) -> None:

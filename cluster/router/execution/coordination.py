@@ -1,10 +1,8 @@
 """Groups the requests that need a transaction into batches.
 
-One batch runs at a time, and the jobs that arrive meanwhile form the next batch. So batches grow
-with the load, and a router's own transactions do not compete for locks. A batch that is stalled by
-a fault or a long script delays the next batch only briefly. Only the jobs that need the stalled
-batch's locks are held back for longer, because they would otherwise queue up at a node as many
-small transactions, and make each other time out.
+The jobs that arrive at about the same time form a batch (:mod:`.linger`), and batches overlap. A
+job that needs a running batch's locks is held back until that batch ends. So a router's own
+transactions do not compete for locks, and the batches for a hot key grow with its load.
 """
 
 # Compiled by mypyc with -O2.
@@ -16,22 +14,25 @@ from typing import Final
 
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.execution.batch import MAX_LOCK_WAIT_NS, BatchDriver, TransactionBatch
-from sentrio.cluster.router.execution.job import Job
+from sentrio.cluster.router.execution.job import Follower, Job
 from sentrio.cluster.router.execution.linger import Linger
 from sentrio.cluster.router.execution.masters import Masters
-from sentrio.cluster.router.planning.planner import Planner, is_script
+from sentrio.cluster.router.planning.planner import Planner, is_one_step, is_script
 from sentrio.cluster.router.planning.scripts import identify_script
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import DROPPED
-from sentrio.cluster.router.upstream.request import Callback, Request
-from sentrio.cluster.transactions.protocol.steps import Execution, Plan
-from sentrio.node.engine.command import FAST, MAY_REPLICATE, READONLY, Command
+from sentrio.cluster.router.upstream.request import SCRIPTS, Callback, Request
+from sentrio.cluster.transactions.protocol.locks import add_lock, share_a_lock
+from sentrio.node.engine.command import FAST, MAY_REPLICATE, READONLY, WRITE, Command
 
-MAX_JOBS: Final = 1_024  # the limit for one batch
 # The limit for the arguments of all jobs (requests) in a batch, which runs as one transaction. The
 # last job may exceed the limit.
 MAX_BATCH_BYTES: Final = 512 * 1024
-MAX_DELAY_NS: Final = 20_000_000  # how long a running batch may delay the next batch
+REQUEST_BYTES: Final = 256  # what each request counts besides its arguments
+# Scripts may meet at keys that they do not declare. For this long after such a conflict, each batch
+# waits for the previous one, but at most for MAX_DELAY_NS.
+SERIAL_PERIOD_NS: Final = 1_000_000_000
+MAX_DELAY_NS: Final = 20_000_000
 MAX_HOLD_NS: Final = MAX_LOCK_WAIT_NS  # how long a batch may hold back jobs that need its locks
 # How often a job may join another batch after its batch has failed and was dissolved (see
 # `batch.py`). After that, the job runs alone, since it may be the job that makes the batches fail.
@@ -71,6 +72,7 @@ class Coordination(BatchDriver):
         self._cautious: dict[int, int] = {}
         # The running batch that delays the queued jobs.
         self._current: TransactionBatch | None = None
+        self._serial_until_ns = 0
         self._linger = Linger(dispatcher.hub)
         dispatcher.distribute = self._distribute
 
@@ -79,19 +81,13 @@ class Coordination(BatchDriver):
         return len(self._queue) + sum([len(each.jobs + each.held_back) for each in self.batches])
 
     def submit(
-        self,
-        client: Client,
-        make_plan: Callable[[Execution], Plan],
-        on_end: Callable[[bytes], None],
+        self, client: Client, command: Command, argv: list[bytes], on_end: Callable[[bytes], None]
     ) -> Job:
-        """Execute a plan for a blocked client, and call ``on_end`` with the encoded reply.
-
-        A plan is a generator that executes a request as operations at the shards.
-        """
-        request = self.dispatcher.make([], client.home_slot, False, client)
+        """Execute a command for a blocked client, and call ``on_end`` with the encoded reply."""
+        request = self.dispatcher.make(argv, client.home_slot, False, client)
         request.receiver = Callback(on_end)
         request.is_distributed = request.may_share = True
-        job = Job(client, request, make_plan)
+        job = Job(client, request, self._planner.bind(command, argv))
         self._enqueue(job)
         return job
 
@@ -155,7 +151,7 @@ class Coordination(BatchDriver):
         batch.advance()
 
     def _start_next(self) -> None:
-        """Start the next batch, unless the current one is younger than MAX_DELAY_NS.
+        """Start the next batch, unless it is better to wait for more jobs.
 
         The dispatcher calls this just before it sends its buffered requests to the nodes.
         """
@@ -163,11 +159,12 @@ class Coordination(BatchDriver):
         while self._queue:
             current = self._current
             if current is not None and now_ns - current.created_ns < MAX_DELAY_NS:
-                return
+                if now_ns < self._serial_until_ns or not self._linger.may_overlap(now_ns):
+                    return
             if self._linger.must_wait(len(self._queue), now_ns):
                 return
             jobs = self._take_jobs()
-            if len(jobs) == 1 and not jobs[0].request.is_distributed:
+            if len(jobs) == 1 and not (jobs[0].request.is_distributed or jobs[0].followers):
                 # No other request has joined this one in the batch, so sending it straight to its
                 # node is faster than a transaction.
                 jobs[0].request.may_share = False
@@ -185,49 +182,86 @@ class Coordination(BatchDriver):
         writes only if they are pipelined behind a write.
         """
         queue = self._queue
-        is_read = queue[0].is_read
         jobs: list[Job] = []
         skipped: list[Job] = []
         size = 0
-        while queue and len(jobs) < MAX_JOBS and size < MAX_BATCH_BYTES:
+        while queue and size < MAX_BATCH_BYTES:
             job = queue.popleft()
             if job.is_cancelled:
                 job.finish(DROPPED)
                 continue
-            if job.is_read != is_read:
+            added = self._add_followers(job, MAX_BATCH_BYTES - size)
+            if jobs and job.is_read != jobs[0].is_read:
                 skipped.append(job)
                 continue
             if self._try_to_hold_back(job):
                 continue
             while True:
                 jobs.append(job)
-                size += job.measure()
-                later = job.request.later
-                if later is None or not later.may_share:
+                size += added
+                last = job.followers[-1].request if job.followers else job.request
+                if last.later is None or not last.later.may_share or size >= MAX_BATCH_BYTES:
                     break
-                follower = self._make_job(later)
-                if not follower.is_read if is_read else follower.may_be_slow:
+                job = self._make_job(last.later)
+                added = self._add_followers(job, MAX_BATCH_BYTES - size)
+                is_unfit = not job.is_read if jobs[0].is_read else job.may_be_slow
+                if is_unfit or self._find_conflict(job) is not None:
                     break
-                if len(jobs) >= MAX_JOBS or size >= MAX_BATCH_BYTES:
-                    break
-                job.request.later = None
-                job = follower
+                last.later = None
         queue.extendleft(reversed(skipped))
         return jobs
+
+    def _add_followers(self, job: Job, room: int) -> int:
+        """Give a job the simple requests behind it, up to ``room`` bytes. Return the job's size."""
+        table = self.dispatcher.engine.table
+        size = job.measure() + REQUEST_BYTES
+        followers: list[Follower] = []
+        request = (
+            None
+            if job.may_be_slow or job.request.is_distributed or job.request.name in SCRIPTS
+            else job.request.later
+        )
+        while request is not None and request.may_share and request.group is None and size < room:
+            command = table.find(request.argv)
+            if type(command) is not Command or not is_one_step(command):
+                break
+            is_write = command.flags & WRITE != 0
+            job.is_read = job.is_read and not is_write
+            followers.append(Follower(request, is_write))
+            size += REQUEST_BYTES
+            for word in request.argv:
+                size += len(word)
+            request = request.later
+        job.set_followers(followers)
+        return size
 
     def _may_hold_back(self, batch: TransactionBatch) -> bool:
         age_ns = self.dispatcher.engine.ended_ns - batch.created_ns
         return batch.attempt is not None and age_ns < MAX_HOLD_NS
 
-    def _try_to_hold_back(self, job: Job) -> bool:
-        """Hold a job back if it needs a running batch's locks. Return whether it was held."""
-        for batch in self.batches:
+    def _find_conflict(self, job: Job) -> TransactionBatch | None:
+        """Return a running batch whose locks a job needs."""
+        for batch in reversed(self.batches):
             attempt = batch.attempt
             if attempt is not None and self._may_hold_back(batch):
-                if attempt.conflicts_with(job.find_locks()):
-                    batch.held_back.append(job)
-                    return True
-        return False
+                locks = job.find_locks()
+                if attempt.conflicts_with(locks) or (
+                    batch.reserved and share_a_lock(batch.reserved, locks)
+                ):
+                    return batch
+        return None
+
+    def _try_to_hold_back(self, job: Job) -> bool:
+        """Hold a job back if it needs a running batch's locks. Return whether it was held."""
+        batch = self._find_conflict(job)
+        if batch is None:
+            return False
+        batch.held_back.append(job)
+        job.holds += 1
+        if job.holds > 1:
+            for lock, is_exclusive in job.find_locks().items():
+                add_lock(batch.reserved, lock, is_exclusive)
+        return True
 
     def _release(self, batch: TransactionBatch) -> None:
         """Return the jobs that a batch has held back to the head of the queue."""
@@ -238,19 +272,24 @@ class Coordination(BatchDriver):
 
     def end(self, batch: TransactionBatch, unexecuted: list[Job]) -> None:
         del self.batches[batch]
+        now_ns = self.dispatcher.engine.ended_ns
+        if batch.has_conflicted and any(job.request.name in SCRIPTS for job in batch.jobs):
+            self._serial_until_ns = now_ns + SERIAL_PERIOD_NS
         if self._current is batch:
             self._current = None
             if not unexecuted:
                 clients = len({job.client for job in batch.jobs})
-                now_ns = self.dispatcher.engine.ended_ns
                 self._linger.note_end(clients, len(self._queue), batch.created_ns, now_ns)
         self._release(batch)
         executed = len(batch.jobs) - len(unexecuted)
-        self.executed += executed
+        self.executed += executed + sum([len(job.followers) for job in batch.jobs[:executed]])
         self.committed += executed > 0
         for job in unexecuted:
             request = job.request
             request.may_share = executed > 0
+            for follower in job.followers:
+                follower.request.may_share = executed > 0
+            job.set_followers([])
             if not request.is_distributed or request.find_earlier() is not None:
                 job.client.proceed(request)
             elif executed or job.regroupings >= MAX_REGROUPINGS or not self._try_to_hold_back(job):

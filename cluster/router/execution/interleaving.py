@@ -61,7 +61,7 @@ class RunningPlan:
             attempt.turns.current = self.turn
         if self.plan is None:
             state.begun = 0
-            self.plan = job.make_plan(attempt)
+            self.plan = job.plan(attempt)
         return self.plan
 
 

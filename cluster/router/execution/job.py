@@ -4,16 +4,35 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from sentrio.cluster.router.client import Client
-from sentrio.cluster.router.planning.planner import find_accesses
+from sentrio.cluster.router.planning.planner import choose_lock, find_accesses
 from sentrio.cluster.router.upstream.errors import DISCARDED
 from sentrio.cluster.router.upstream.request import SCRIPT_ERROR, Request
-from sentrio.cluster.transactions.protocol.locks import Locks
-from sentrio.cluster.transactions.protocol.steps import Execution, Plan, ScriptState, StepContext
+from sentrio.cluster.transactions.protocol.locks import Locks, add_lock, key_lock
+from sentrio.cluster.transactions.protocol.messages import READ, WRITE
+from sentrio.cluster.transactions.protocol.steps import (
+    Execution,
+    Finish,
+    Plan,
+    ScriptState,
+    Step,
+    StepContext,
+)
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.protocol.slots import key_slot
+
+
+class Follower:
+    """A pipelined request for one key. It is a single step, so it needs no job or plan."""
+
+    __slots__ = ("request", "lock", "is_write")
+
+    def __init__(self, request: Request, is_write: bool) -> None:
+        self.request = request
+        self.lock = key_lock(request.argv[1])
+        self.is_write = is_write
 
 
 class Job:
@@ -23,6 +42,8 @@ class Job:
     - ``may_be_slow``: it is a read that a node may want to offload to a child process.
     - ``is_optimistic``: it is a script that may be interleaved with other scripts on the same keys.
     - ``regroupings``: how often the job has joined another batch after its own batch failed.
+    - ``holds``: how often the job has waited for the locks of a running batch.
+    - ``followers``: simple requests that are pipelined behind the request, and share its job.
     - ``read_keys``: for a client with tracking, the keys that the last attempt has read.
     - ``commits``: the messages of its transaction that may have changed something.
     """
@@ -37,6 +58,9 @@ class Job:
         "is_optimistic",
         "is_cancelled",
         "regroupings",
+        "holds",
+        "followers",
+        "_replies",
         "read_keys",
         "commits",
         "_locks",
@@ -53,13 +77,44 @@ class Job:
         self.may_be_slow = False
         self.is_optimistic = False
         self.is_cancelled = False
-        self.regroupings = 0
+        self.regroupings = self.holds = 0
+        self.followers: list[Follower] = []
+        self._replies: list[Step] = []  # the steps of the followers, once they are committed
         self.read_keys: list[bytes] | None = None
         self.commits: list[Request] | None = None
         self._locks: Locks | None = None
         if request.script_state is None:  # an earlier job for this request may have set it
             seed = client.session.engine.keyspace.random.getrandbits(30)
             request.script_state = ScriptState(seed)
+
+    def plan(self, execution: Execution) -> Plan:
+        """Return the plan of the request and its followers."""
+        plan = self.make_plan(execution)
+        return self._plan_followers(execution, plan) if self.followers else plan
+
+    def _plan_followers(self, execution: Execution, plan: Plan) -> Plan:
+        finish = yield from plan
+        steps: list[Step] = []
+        for follower in self.followers:
+            request = follower.request
+            step = Step(
+                WRITE if follower.is_write else READ, request.argv, request.slot, self.context
+            )
+            step.is_request = True
+            execution.lock(follower.lock, follower.is_write)
+            execution.defer(step)
+            steps.append(step)
+        return partial(self._keep_replies, steps, finish)
+
+    def _keep_replies(self, steps: list[Step], finish: Finish) -> bytes:
+        self._replies = steps
+        return finish()
+
+    def set_followers(self, followers: list[Follower]) -> None:
+        """Choose the requests that share this job. They stay linked until they are answered."""
+        if followers or self.followers:
+            self.followers = followers
+            self._locks = None
 
     def cancel(self) -> bool:
         """Cancel the job unless it may have committed. Return True if it has had no effect.
@@ -83,8 +138,9 @@ class Job:
                 command = table.find(argv) if argv else None
                 if type(command) is Command:
                     for at, is_exclusive in find_accesses(command, argv):
-                        slot = key_slot(argv[at])
-                        self._locks[slot] = is_exclusive or self._locks.get(slot, False)
+                        add_lock(self._locks, choose_lock(command, argv[at]), is_exclusive)
+            for follower in self.followers:
+                add_lock(self._locks, follower.lock, follower.is_write)
         return self._locks
 
     def measure(self) -> int:
@@ -97,12 +153,18 @@ class Job:
         return size
 
     def finish(self, wire: bytes) -> None:
-        """Answer the request."""
+        """Answer the request. If its batch has failed, the followers get the same error."""
         if wire[0] == ERROR and wire.startswith(SCRIPT_ERROR):
             # This error text happens to begin with the SCRIPT_ERROR marker, which `Request.answer`
             # strips. Add a second marker, so that the client gets the text unchanged.
             wire = SCRIPT_ERROR + wire[1:]
-        self.request.answer(wire if self.client.admit(len(wire)) else DISCARDED)
+        request = self.request
+        for at, follower in enumerate(self.followers):
+            request.later = None
+            request.answer(wire if self.client.admit(len(wire)) else DISCARDED)
+            request = follower.request
+            wire = self._replies[at].reply if self._replies else wire
+        request.answer(wire if self.client.admit(len(wire)) else DISCARDED)
         self._invalidate()
 
     def finish_in_chunks(self, chunks: list[bytes]) -> None:

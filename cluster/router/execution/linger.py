@@ -33,6 +33,7 @@ class Linger:
         self._clients = 0  # how many clients the last batch had; 0 if the next starts at once
         self._until_ns = 0
         self._is_waiting = False
+        self._overlap_ns = 0  # when the next batch may overlap a running one; 0 if none waits
         self._skipped = 0  # how many more batches start without delay
 
     def note_end(self, clients: int, queued: int, began_ns: int, now_ns: int) -> None:
@@ -40,12 +41,29 @@ class Linger:
 
         The next batch may then wait for one more job from each of these clients.
         """
+        self._overlap_ns = 0
         if self._skipped:
             self._skipped -= 1
         elif clients + queued >= MIN_CLIENTS:
             self._clients = clients
             self._queued = queued
             self._until_ns = now_ns + min(now_ns - began_ns, MAX_LINGER_NS)
+
+    def may_overlap(self, now_ns: int) -> bool:
+        """Return whether the next batch should start although the last one is still running.
+
+        While input keeps arriving, the processors are the limit, and larger batches help most. A
+        millisecond of silence means that the running batch waits for the network or for a disk.
+        """
+        hub = self._hub
+        if not self._overlap_ns:
+            self._overlap_ns = now_ns + MAX_LINGER_NS
+            hub.linger()
+        if hub.is_lingering and now_ns < self._overlap_ns:
+            return False
+        self._overlap_ns = 0
+        hub.is_lingering = False
+        return True
 
     def must_wait(self, queued: int, now_ns: int) -> bool:
         """Return whether to wait for more requests to join the next batch.

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from sentrio.cluster.router.execution.outcomes import FORGET, OutcomeCleanup
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import UNBOUND
 from sentrio.cluster.router.upstream.identity import Identity
@@ -17,11 +18,12 @@ from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Receiver, Request
 from sentrio.cluster.transactions.protocol.coordinator import AttemptFailed, CoordinatorDriver
 from sentrio.cluster.transactions.protocol.messages import GRANTED, LOCKED, encode_response
+from sentrio.cluster.transactions.protocol.steps import PREPARING, Message, Round
 
-MAX_FORGOTTEN: Final = 256  # the limit for the IDs in one TRANSACTION_FORGET request
 # The floor for the round-trip estimate, and thus for the timeouts that are counted in round trips.
 MIN_ROUND_TRIP_NS: Final = 500_000
-FORGET: Final = [b"CLUSTER", b"TRANSACTION_FORGET"]
+# A node that has left a request unanswered for this many round trips may have failed.
+MAX_SILENT_ROUND_TRIPS: Final = 40
 
 
 class _LockWait:
@@ -41,23 +43,25 @@ class _LockWait:
 class Masters(CoordinatorDriver):
     """Gives a router's transaction coordinators access to the masters.
 
-    ``tokens`` has each node's last fencing token. ``round_trip_ns`` estimates the median time that
+    ``round_trip_ns`` estimates the median time that
     the nodes take to answer a round of steps.
     """
 
     def __init__(self, dispatcher: Dispatcher) -> None:
+        super().__init__()
         self.dispatcher = dispatcher
         self.pool = dispatcher.open_pool(Identity(b"", b"", 3, 0), on_loss=self._fail_waits)
-        self.tokens: dict[object, bytes] = {}
         self.round_trip_ns = MIN_ROUND_TRIP_NS
         self._waits: dict[bytes, _LockWait] = {}  # by the ID of the transaction's attempt
-        self._forgotten: dict[UpstreamNode, list[bytes]] = {}
+        self._heartbeats: dict[object, None] = {}
+        self._cleanup = OutcomeCleanup(dispatcher)
         self._secret = b"%024x" % dispatcher.engine.keyspace.random.getrandbits(96)
         self._serial = 0
 
     def log_in(self, user: bytes, password: bytes) -> None:
         """Set the router's own login for new connections."""
         self.pool.identity = Identity(user if password else b"", password, 3, 0)
+        self._cleanup.pool.identity = self.pool.identity
 
     def make_id(self) -> bytes:
         """Return a unique transaction ID for a new attempt."""
@@ -84,12 +88,37 @@ class Masters(CoordinatorDriver):
         assert isinstance(node, UpstreamNode)
         return self.dispatcher.owners.count(node)
 
-    def forget(self, node: object, txid: bytes) -> None:
+    def read_clock(self) -> int:
+        return self.dispatcher.engine.keyspace.now
+
+    def is_responsive(self, node: object) -> bool:
         assert isinstance(node, UpstreamNode)
-        ids = self._forgotten.setdefault(node, [])
-        ids.append(txid)
-        if len(ids) >= MAX_FORGOTTEN:
-            self.post(node, FORGET + self._forgotten.pop(node), None)
+        upstream = self.pool.upstreams.get(node)
+        if upstream is None or not upstream.stream:
+            return False
+        silent_ns = self.dispatcher.engine.ended_ns - upstream.last_read_ns
+        return (
+            upstream.get_running() is None
+            or silent_ns < MAX_SILENT_ROUND_TRIPS * self.round_trip_ns
+        )
+
+    def complete(self, txid: bytes, commits: Round) -> None:
+        for message in commits:
+            if not message.reply:
+                self.send_logged(message, None)
+        self._cleanup.add(txid, commits)
+
+    def send_logged(self, message: Message, receiver: Receiver | None) -> Request:
+        """Send a PREPARE or a COMMIT. If its reply is lost, the shard is asked for it."""
+        request = self.dispatcher.make(message.argv, message.slot, False)
+        request.receiver = receiver
+        if message.delivery == PREPARING:
+            assert isinstance(message.node, UpstreamNode)
+            request.pinned = True
+            self.pool.open(message.node).post(request)
+        else:
+            self.dispatcher.send(self.pool, request)
+        return request
 
     def post(self, node: object, argv: list[bytes], receiver: Receiver | None) -> None:
         """Send a request to a node once. If that fails, ``receiver`` gets an error."""
@@ -100,26 +129,22 @@ class Masters(CoordinatorDriver):
         self.pool.open(node).post(request)
 
     def send_heartbeat(self, node: object) -> None:
-        """Schedule a heartbeat to a node for the next tick.
-
-        The heartbeat is a TRANSACTION_FORGET request, which :meth:`tick` sends even without IDs.
-        """
-        assert isinstance(node, UpstreamNode)
-        self._forgotten.setdefault(node, [])
+        """Have the next tick send a node a heartbeat: a TRANSACTION_FORGET without IDs."""
+        self._heartbeats[node] = None
 
     @property
     def has_work(self) -> bool:
         """Whether :meth:`tick` has anything to do."""
-        return bool(self._waits or self._forgotten)
+        return bool(self._waits or self._heartbeats or self._cleanup.questions)
 
     def tick(self, now_ns: int) -> None:
         """End waits for locks that take too long, and send heartbeats."""
         for txid, wait in list(self._waits.items()):
             if now_ns > wait.deadline_ns and self._end_wait(txid) is not None:
-                wait.receiver.take(wait.request, encode_response(LOCKED, 0, 0, b"", []))
-        forgotten, self._forgotten = self._forgotten, {}
-        for master, ids in forgotten.items():
-            self.post(master, FORGET + ids, None)
+                wait.receiver.take(wait.request, encode_response(LOCKED, 0, 0, []))
+        while self._heartbeats:
+            self.post(self._heartbeats.popitem()[0], FORGET, None)
+        self._cleanup.tick()
 
     def wait_for_locks(
         self, node: object, request: Request, receiver: Receiver, timeout_ns: int
@@ -143,6 +168,7 @@ class Masters(CoordinatorDriver):
             self.post(wait.node, wait.request.argv, wait.receiver)
 
     def _fail_waits(self, node: UpstreamNode) -> None:
+        self.tokens.pop(node, None)
         for txid, wait in list(self._waits.items()):
             if wait.node is node and self._end_wait(txid) is not None:
                 wait.receiver.take(wait.request, UNBOUND)

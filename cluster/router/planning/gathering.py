@@ -16,6 +16,7 @@ from typing import Final
 from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text
 from sentrio.cluster.router.planning import transfers
 from sentrio.cluster.router.planning.keys import find_error
+from sentrio.cluster.transactions.protocol.locks import key_lock
 from sentrio.cluster.transactions.protocol.messages import (
     ADOPT,
     APPLY,
@@ -149,7 +150,7 @@ def plan_undeclared(execution: Execution, command: Command, argv: list[bytes]) -
             return (yield from _adopt(execution, export))
         missing = list(dict.fromkeys([read_text(item) for item in items[1:]]))
         for key in missing:
-            execution.lock(key_slot(key), export.is_write)
+            execution.lock(key_lock(key), export.is_write)
         inputs.keys += missing
         foreign = [
             key for key in missing if execution.group(key_slot(key)) != execution.group(slot)
@@ -177,7 +178,7 @@ def plan_sort(
     elements = [read_text(item) for item in read_items(listing.reply)]
     keys = [each.prefix + element + each.suffix for each in patterns for element in elements]
     for key in keys:
-        execution.lock(key_slot(key), False)
+        execution.lock(key_lock(key), False)
     # Pass at least one key as `unnamed` (read, but not named in the arguments). Otherwise the
     # command would run as a plain request, for which cluster mode restricts the BY and GET
     # patterns.

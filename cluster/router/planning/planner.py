@@ -13,6 +13,7 @@ from sentrio.cluster.router.planning.elements import ELEMENT_PLANS
 from sentrio.cluster.router.planning.merging import Merge, take_first
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.transactions.protocol.coordinator import AttemptFailed
+from sentrio.cluster.transactions.protocol.locks import intention_lock, key_lock
 from sentrio.cluster.transactions.protocol.messages import CHECK, DEFER, READ, WRITE, StepRefused
 from sentrio.cluster.transactions.protocol.steps import (
     Execution,
@@ -54,6 +55,15 @@ def is_setting(command: Command) -> bool:
     return command.flags & commands.ADMIN != 0 or command.name.startswith((b"script|", b"acl|"))
 
 
+def is_one_step(command: Command) -> bool:
+    """Return whether a command's plan is always one quick step for the key after its name."""
+    if command.only_key != 1 or command.flags & commands.FOLLOWS_LINKS:
+        return False
+    if command.flags & commands.WRITE:
+        return command.name != b"restore"
+    return command.flags & commands.FAST != 0 and not _may_write(command)
+
+
 def find_positions(command: Command, argv: list[bytes]) -> list[int]:
     """Return the positions of a request's keys, or [] for a malformed request.
 
@@ -81,11 +91,16 @@ def find_accesses(command: Command, argv: list[bytes]) -> list[tuple[int, bool]]
     return [(at, not (has_sources and "RO" in flags)) for at, flags in found]
 
 
+def choose_lock(command: Command, key: bytes) -> int:
+    """Return the lock that a command needs for a key: the slot, if it may use the key's links."""
+    return key_slot(key) if command.flags & commands.FOLLOWS_LINKS else key_lock(key)
+
+
 def lock_keys(execution: Execution, command: Command, argv: list[bytes]) -> list[int]:
-    """Lock the slots of a request's keys, and return the keys' positions."""
+    """Lock a request's keys, and return their positions."""
     positions: list[int] = []
     for at, is_exclusive in find_accesses(command, argv):
-        execution.lock(key_slot(argv[at]), is_exclusive)
+        execution.lock(choose_lock(command, argv[at]), is_exclusive)
         positions.append(at)
     return positions
 
@@ -152,7 +167,6 @@ class Planner:
             # The command runs after the commit, when a denial could no longer abort the
             # transaction. So check the user's rights now.
             slot = execution.find_any_slot()
-            execution.lock(slot, False)
             yield from execution.run([execution.make(CHECK, argv, slot)])
         if not positions:
             return self._plan_keyless(execution, command, argv)
@@ -232,7 +246,7 @@ class Planner:
                 execution.lock_shard(step.slots[0], is_write)
             else:
                 step.has_keys = False
-                execution.lock(step.slots[0], False)
+                execution.lock(intention_lock(step.slots[0]), False)
             execution.defer(step)
         return keys.merge_replies(steps, merge)
 

@@ -10,6 +10,7 @@ from sentrio.cluster.protocol.slots import slot_tag
 from sentrio.cluster.router.encoded import read_number, read_text
 from sentrio.cluster.router.planning.keys import find_error
 from sentrio.cluster.transactions.protocol.coordinator import AttemptFailed
+from sentrio.cluster.transactions.protocol.locks import key_lock
 from sentrio.cluster.transactions.protocol.messages import (
     RECEIVE,
     RECEIVED,
@@ -43,6 +44,7 @@ def stage(execution: Execution, source: bytes, source_slot: int, key: bytes, db:
     # after a failover.
     execution.staged_values += 1
     name = b"%b{%b}:%d" % (STAGED_PREFIX, slot_tag(slot), execution.staged_values)
+    execution.lock(key_lock(name), True)
     return _transfer(execution, source, source_slot, STAGE, [name, db], slot)
 
 

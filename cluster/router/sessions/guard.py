@@ -205,6 +205,8 @@ class RouterGuard:
             if call.command.flags & MODULE:
                 return self._blocking.forward_alone(client, call)
         request = client.make_request(call.command, call.argv, call.slot)
-        request.may_share = call.slot != NO_SLOT and may_share(call.command)
+        request.may_share = (
+            call.command.name == b"publish" if call.slot == NO_SLOT else may_share(call.command)
+        )
         client.send(request)
         return NO_REPLY

@@ -5,7 +5,7 @@ commands there unchanged. Otherwise the commands become one plan (a sequence of 
 shards), which runs as a distributed transaction.
 
 Nodes watch keys per connection, so a client uses private connections from WATCH until EXEC. A plan
-first locks all slots, including the watched ones. It then asks over these connections whether a
+first locks all keys, including the watched ones. It then asks over these connections whether a
 watched key has changed.
 """
 
@@ -30,6 +30,7 @@ from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_sh
 from sentrio.cluster.router.sessions.unsupported import CLUSTER_COMMANDS, UNSHAREABLE, find_refusal
 from sentrio.cluster.router.upstream.dispatcher import NEEDS_TRANSACTION
 from sentrio.cluster.router.upstream.request import ABORTED, Receiver, Request, RequestGroup
+from sentrio.cluster.transactions.protocol.locks import key_lock
 from sentrio.cluster.transactions.protocol.steps import (
     WATCH_CHECK,
     Execution,
@@ -117,7 +118,7 @@ class TransactionRouter:
         keys: dict[int, list[bytes]] = {}
         for key in call.argv[1:]:
             keys.setdefault(key_slot(key), []).append(key)
-        client.watched |= dict.fromkeys(keys)
+            client.watched.setdefault(key_slot(key), set()).add(key)
         batch, index = client.add()
 
         def finish(wire: bytes) -> None:
@@ -347,8 +348,9 @@ class _TransactionPlan:
             null = reply_with(encode(NULL_ARRAY, execution.context.protocol))
             if self.has_checked_watches:
                 return null  # an earlier attempt has ended the watches, so assume a change
-            for slot in client.watched:
-                execution.lock(slot, False)
+            for keys in client.watched.values():
+                for key in sorted(keys):
+                    execution.lock(key_lock(key), False)
             yield from execution.run([])
             owners = client.dispatcher.owners
             slots = {owners[slot]: slot for slot in client.watched}.values()

@@ -60,11 +60,14 @@ ACK_IDLE_NS: Final = 1_000_000_000
 class Transport:
     """State that all connections share: the event loop, and the connections to be flushed."""
 
-    __slots__ = ("engine", "hub", "to_flush", "before_flush", "origin")
+    __slots__ = ("engine", "hub", "pipelines", "to_flush", "before_flush", "origin")
 
     def __init__(self, engine: Engine, hub: Hub) -> None:
         self.engine = engine
         self.hub = hub
+        # The first requests of new pipelines. They wait until the rest has been read, so that all
+        # can share one transaction (:mod:`.sequence`).
+        self.pipelines: list[Request] = []
         self.to_flush: list[PipelinedConnection] = []
         self.before_flush: Callable[[], None] | None = None  # a callback that may queue requests
         self.origin = UNKNOWN  # the server whose replies are being passed on
@@ -72,6 +75,8 @@ class Transport:
 
     def flush(self) -> None:
         """Send what is queued. The :class:`Hub` calls this before it sends replies to clients."""
+        if self.pipelines:
+            self._start_pipelines()
         if self.before_flush is not None:
             self.before_flush()
         if self.to_flush:
@@ -79,6 +84,16 @@ class Transport:
             self.to_flush = []
             for connection in to_flush:
                 connection.flush()
+
+    def _start_pipelines(self) -> None:
+        pipelines, self.pipelines = self.pipelines, []
+        for request in pipelines:
+            sender = request.sender
+            assert sender is not None
+            if sender.connection.is_runnable and sender.count < FLUSH_THRESHOLD:
+                self.pipelines.append(request)
+            else:
+                sender.proceed(request)
 
     def report_bug(self) -> None:
         """Count and log the exception that is being handled."""

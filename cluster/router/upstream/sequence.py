@@ -7,7 +7,7 @@ waits for the previous request's reply. The dispatcher applies this rule wheneve
 request, so the rule also holds for retries.
 
 Under this rule, a pipeline that keeps changing shards would take a round trip per request. To avoid
-that, its waiting requests are executed as one transaction, which takes three round trips.
+that, its waiting requests are executed as one transaction, which takes one round trip.
 """
 
 # Compiled by mypyc with -O2.
@@ -20,7 +20,7 @@ from sentrio.cluster.router.upstream.request import Request
 
 # Running a pipeline as one distributed transaction is worthwhile if its next LOOKAHEAD requests
 # change shards this often.
-MIN_SHARD_CHANGES: Final = 3
+MIN_SHARD_CHANGES: Final = 2
 LOOKAHEAD: Final = 32
 
 

@@ -5,19 +5,16 @@ the next attempt waits for the locks, shard by shard in a fixed order. A lock th
 needed later is only tried, never waited for, and the next attempt requests it from the start. So no
 cycle of waiting transactions can form.
 
-**The commit** begins when all locks are held. One of the changed shards is the *decider*.
+**The commit** sends each shard one request, with its remaining locks and steps, that prepares it.
+Once all shards are prepared, the transaction is committed, and its clients can be answered while
+the COMMITs are on their way. The coordinator may therefore abort only if it knows that some shard
+is not prepared. These are Sinfonia's minitransactions, or CockroachDB's parallel commits.
 
-1. Shards that were only read release their locks. Their replies prove that they held the locks
-   until then. All changed shards except the decider are prepared.
-2. The decider commits.
-3. The prepared shards commit.
+A transaction that changes nothing logs nothing. Instead, the replies to its RELEASEs prove that all
+shards held their locks together. So MULTI over several shards takes one round trip, and MGET two.
 
-**The time** of a transaction is the latest time at which one of its shards granted its first locks.
-Steps that read data wait until this time is known. So no key that was alive at that time has been
-deleted by expiry.
-
-A shard can be prepared in the request that takes its first locks, and a transaction within one
-shard needs only one request. So MULTI over two shards takes three round trips, and MGET two.
+**The time** of a transaction is the coordinator's. A shard whose clock is further from it than
+MAX_CLOCK_SKEW_MS refuses the first request, and uses its own time from then on.
 
 A node may answer a step of a **slow read** with a ticket, and compute the reply in a child process.
 The child has a snapshot of the data, so the reply can be claimed after the locks have been
@@ -33,37 +30,49 @@ from typing import Final
 from mypy_extensions import mypyc_attr
 
 from sentrio.cluster.protocol.checking import CHECKS_INVARIANTS
-from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, Locks
+from sentrio.cluster.transactions.protocol.locks import (
+    SLOT_MASK,
+    WHOLE_SHARD,
+    Locks,
+    add_lock,
+    intention_lock,
+    share_a_lock,
+)
 from sentrio.cluster.transactions.protocol.messages import (
-    ADMIT,
-    CHECK,
     COMMIT,
     CONTEXT,
     DEFER,
     DONE,
+    DURABLE,
     ENDING_INDEX,
+    EXPORT,
     FIRST_REPLY,
     GIVE,
     KEEP,
+    LATER,
     LOCKED,
-    LSN_INDEX,
-    LSNS,
+    LOGGED_ENDINGS,
+    MAX_CLOCK_SKEW_MS,
     MORE,
+    NEEDS_COMMIT,
     OFFLOAD,
     OOM_CONTEXT,
-    PERMIT,
     PREPARE,
+    PREPARE_IF_CHANGED,
     QUICK,
     READ,
     REFUSED,
     RELEASE,
     SLOT_COUNT,
     STAGE,
+    STALE,
     STEP_CROWDED,
     STEP_TICKET,
     TIME,
+    TOKEN,
     TRY,
     UNAVAILABLE,
+    UNCHANGED,
     USE,
     WAIT,
     WRITE,
@@ -76,10 +85,12 @@ from sentrio.cluster.transactions.protocol.steps import (
     CLAIM,
     COMMITTING,
     PINNED,
+    PREPARING,
     Execution,
     Message,
     Round,
     Rounds,
+    ScriptState,
     Step,
     StepContext,
 )
@@ -88,14 +99,31 @@ from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_error
 
 # Errors with which a node refuses every write before executing it.
-WRITES_REFUSED: Final = (b"-NOREPLICAS ", b"-MISCONF ")
+WRITES_REFUSED: Final = (b"-NOSYNCREPLICAS ", b"-NOREPLICAS ", b"-MISCONF ")
 # Errors with which a node refuses a whole request, and that a retry would not avoid.
-REFUSALS: Final = (
-    *(b"-NOSYNCREPLICAS ", *WRITES_REFUSED, b"-BUSY "),
-    *(b"-" + refusals.REFUSED, b"-" + refusals.NOREPLY),
+REFUSALS: Final = (*WRITES_REFUSED, retries.BUSY, b"-" + refusals.REFUSED)
+FINAL_ERRORS: Final = (*REFUSALS, b"-ERR ", b"-" + refusals.NOREPLY)
+# Errors that prove that a request was not executed.
+NOT_EXECUTED: Final = (*retries.NOT_EXECUTED, *retries.DENIALS, *REFUSALS)
+# Commands that always have an effect. A transaction with one of them prepares all its shards at
+# once, and any other spends a second round trip on the shards that turn out to be unchanged.
+UNCONDITIONAL_WRITES: Final = frozenset(
+    (
+        *(
+            b"SETEX",
+            b"PSETEX",
+            b"MSET",
+            b"GETSET",
+            b"APPEND",
+            b"HSET",
+            b"HMSET",
+            b"LPUSH",
+            b"RPUSH",
+        ),
+        *(b"INCR", b"INCRBY", b"INCRBYFLOAT", b"DECR", b"DECRBY", b"HINCRBY", b"HINCRBYFLOAT"),
+        *(b"ZINCRBY", b"XADD", b"PUBLISH"),
+    )
 )
-# Errors that prove that a COMMIT was not executed.
-NOT_COMMITTED: Final = (*retries.OUTAGES, retries.READ_ONLY)
 CLAIM_LOST: Final = (retries.UNCONFIRMED, retries.CLUSTER_DOWN)
 UNDECIDED: Final = encode_error(refusals.DECISION_LOST)
 INCOMPLETE: Final = encode_error(refusals.COMMIT_INCOMPLETE)
@@ -125,7 +153,22 @@ class OutcomeUnknown(Exception):
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class CoordinatorDriver:
-    """The coordinator's interface to its router. Nodes are opaque, hashable objects."""
+    """The coordinator's interface to its router. Nodes are opaque, hashable objects.
+
+    ``tokens`` has each node's last fencing token, and ``skewed`` the nodes whose clocks disagree.
+    """
+
+    def __init__(self) -> None:
+        self.tokens: dict[object, bytes] = {}
+        self.skewed: set[object] = set()
+
+    def read_clock(self) -> int:
+        """Return the time in Unix milliseconds."""
+        raise NotImplementedError
+
+    def is_responsive(self, node: object) -> bool:
+        """Return whether a node is likely to answer the next request."""
+        raise NotImplementedError
 
     def find_master(self, slot: int) -> object:
         """Return the node that serves a slot. Raises AttemptFailed."""
@@ -139,24 +182,27 @@ class CoordinatorDriver:
         """Return how many slots a node owns."""
         raise NotImplementedError
 
-    def forget(self, node: object, txid: bytes) -> None:
-        """Tell the node that logged the commit decision that all shards have committed.
+    def complete(self, txid: bytes, commits: Round) -> None:
+        """Send the COMMITs that have no reply, and have the shards forget the outcome afterwards.
 
-        The node can then drop the decision. The message need not be sent at once.
+        They may forget it only when all have answered TRANSACTION_STATUS with "committed".
         """
+        raise NotImplementedError
 
 
 class KnownLocks:
     """The locks that a request's attempts have asked for so far.
 
     ``shards`` has the locks on whole shards. Each shard is identified by any one of its slots.
+    ``has_read_only_shard`` is set if a shard that is only read has refused to log its locks.
     """
 
-    __slots__ = ("slots", "shards")
+    __slots__ = ("slots", "shards", "has_read_only_shard")
 
     def __init__(self) -> None:
         self.slots: Locks = {}
         self.shards: Locks = {}
+        self.has_read_only_shard = False
 
 
 class _Shard:
@@ -171,7 +217,7 @@ class _Shard:
         "sent",
         "deferred",
         "writes",
-        "lsn",
+        "is_skewed",
         "is_open",
         "is_started",
         "is_prepared",
@@ -186,12 +232,10 @@ class _Shard:
         self.sent: list[Step] = []  # the steps whose replies the last request returns
         self.deferred: list[Step] = []  # the steps whose replies come with the commit
         self.writes = 0  # how many steps may change the shard, not counting refused steps
-        # The log sequence number of the shard's prepare record or commit decision, once there is
-        # one.
-        self.lsn = b""
+        self.is_skewed = False  # the shard uses its own time
         self.is_open = False  # the shard may hold state for the transaction
         self.is_started = False  # the shard has granted the transaction's first locks
-        self.is_prepared = False  # PREPARE has been sent, so the shard may be prepared
+        self.is_prepared = False  # PREPARE has been sent, and is not known to have failed
 
     @property
     def is_changed(self) -> bool:
@@ -201,8 +245,8 @@ class _Shard:
 class Coordinator(Execution):
     """The coordinator of one attempt to run a transaction across shards.
 
-    ``txid`` must be unique to the attempt. ``tokens`` has the last fencing token received from each
-    node. After any exception, the caller must send the messages of :meth:`abort`. The callback
+    ``txid`` must be unique to the attempt.
+    After any exception, the caller must send the messages of :meth:`abort`. The callback
     ``before_first_round`` may ask for further locks. It runs only if a plan (the generator that
     executes a command as steps) needs a reply before the commit.
 
@@ -217,22 +261,24 @@ class Coordinator(Execution):
         driver: CoordinatorDriver,
         txid: bytes,
         known: KnownLocks,
-        tokens: dict[object, bytes],
     ) -> None:
         super().__init__(context)
         self.txid = txid
         self.shards: dict[object, _Shard] = {}  # by node
         self.before_first_round: Callable[[], None] | None = None
         self.collects_steps = False
-        self._time = 0  # the transaction's time in Unix ms: the latest shard clock seen so far
-        self._is_time_fixed = False
+        self._time = 0  # the transaction's time in Unix ms, once a request has needed it
+        self._sent_at = 0  # the clock when the current round began; 0 between rounds
         self._driver = driver
         self._known = known
-        self._tokens = tokens
         # Each slot's shard is cached, so that a change of the slot map does not affect this attempt
         # at the transaction.
         self._by_slot: dict[int, _Shard] = {}
-        self._may_be_committed = False
+        self._written: dict[ScriptState, _Shard] = {}  # the first shard that each request writes on
+        self._participants: list[_Shard] = []  # the shards that have been asked to prepare
+        self._is_durable = False  # a request writes on several shards
+        self._has_effect = False  # some step is certain to change its shard
+        self._awaits_commit = False  # the clients are answered only after the COMMITs
 
     # Locks.
 
@@ -243,7 +289,8 @@ class Coordinator(Execution):
             shard = self.shards.get(node)
             if shard is None:
                 shard = self.shards[node] = _Shard(node, slot)
-                _want(shard, slot, False)
+                shard.is_skewed = node in self._driver.skewed
+                _want(shard, intention_lock(slot), False)
             self._by_slot[slot] = shard
         return shard
 
@@ -262,44 +309,55 @@ class Coordinator(Execution):
     def keep_alive(self) -> Round:
         """Return messages that keep the shards from timing out the undecided transaction.
 
-        The messages need no reply.
+        The messages need no reply. They also tell prepared shards that no client has been answered,
+        so that one shard's outage does not hold up SCAN or DBSIZE on the others.
         """
+        self._awaits_commit = True
         messages: Round = []
         for shard in self.shards.values():
-            if shard.is_started and shard.is_open and not self._may_be_committed:
+            if shard.is_open and (shard.is_started or shard.is_prepared):
                 argv = make_request(self.txid, MORE, {}, KEEP, [], False)
                 messages.append(Message(PINNED, shard.node, shard.slot, argv))
         return messages
 
-    def lock(self, slot: int, is_exclusive: bool) -> None:
-        _merge(self._known.slots, slot, is_exclusive)
-        _want(self._find_shard(slot), slot, is_exclusive)
+    def lock(self, lock: int, is_exclusive: bool) -> None:
+        add_lock(self._known.slots, lock, is_exclusive)
+        _want(self._find_shard(lock & SLOT_MASK), lock, is_exclusive)
 
     def lock_shard(self, slot: int, is_exclusive: bool) -> None:
-        _merge(self._known.shards, slot, is_exclusive)
+        add_lock(self._known.shards, slot, is_exclusive)
         _want(self._find_shard(slot), WHOLE_SHARD, is_exclusive)
 
     def conflicts_with(self, locks: Locks) -> bool:
-        """Return whether any of ``locks`` conflicts with a slot lock requested so far."""
-        own = self._known.slots
-        for slot, is_exclusive in locks.items():
-            if slot in own and (is_exclusive or own[slot]):
-                return True
-        return False
+        """Return whether any of ``locks`` has been requested so far in a conflicting mode."""
+        return share_a_lock(self._known.slots, locks)
 
     def wait_for_locks(self) -> Rounds:
         """Acquire the locks that earlier attempts asked for, waiting until they are free."""
-        for slot, is_exclusive in list(self._known.slots.items()):
-            self.lock(slot, is_exclusive)
+        for lock, is_exclusive in list(self._known.slots.items()):
+            self.lock(lock, is_exclusive)
         for slot, is_exclusive in list(self._known.shards.items()):
             self.lock_shard(slot, is_exclusive)
+        latest = 0
         for node in sorted(self.shards, key=self._driver.rank):
             shard = self.shards[node]
             message = self._make_message(shard, KEEP, [], WAIT)
-            yield [message]
-            self._check(shard, message)
+            yield from self._exchange([shard], [message])
+            shard.is_skewed = node in self._driver.skewed
+            if not shard.is_skewed:
+                latest = max(latest, int(split_response(message.reply)[2][1:-2]))
+        # No locked key has been deleted by expiry after this time.
+        self._time = max(latest, self._driver.read_clock())
 
     # Steps.
+
+    def note_step(self, step: Step) -> None:
+        super().note_step(step)
+        if step.is_write:
+            self._has_effect = self._has_effect or _is_unconditional(step)
+            if not (self._is_durable or step.is_request) and (step.has_keys or step.kind != WRITE):
+                shard = self._find_shard(step.slots[0])
+                self._is_durable = self._written.setdefault(self.script_state, shard) is not shard
 
     def run(self, steps: list[Step]) -> Rounds:
         for step in steps:
@@ -329,21 +387,8 @@ class Coordinator(Execution):
             shards = [shard for shard in self.shards.values() if shard.steps or shard.missing]
             if not shards:
                 return
-            self._try_to_fix_time()
             messages = [self._make_message(each, KEEP, []) for each in shards]
             yield from self._exchange(shards, messages)
-
-    def _try_to_fix_time(self) -> None:
-        """Choose the transaction's timestamp, which operations need before they can read data.
-
-        With several shards, it cannot be chosen until the first locks have been granted.
-        """
-        if not self._is_time_fixed:
-            if self._time or not any(shard.missing for shard in self.shards.values()):
-                self._is_time_fixed = True
-            elif len(self.shards) == 1:
-                self._is_time_fixed = True
-                self._time = 0  # the shard uses its own clock, and replies with the time
 
     def _advance_deferred(self, steps: list[Step]) -> None:
         """Queue the deferred operations that must run before ``steps``, to be sent next."""
@@ -374,93 +419,91 @@ class Coordinator(Execution):
         self.deferred = []
         shards = list(self.shards.values())
         changed = [shard for shard in shards if shard.is_changed]
-        for shard in changed:
-            for step in shard.steps:
-                if step.kind in (READ, WRITE):
-                    step.kind = DEFER
-                    step.may_offload = False
-        decider = changed[-1] if changed else None
-        if len(shards) > 1 and any(shard.missing for shard in shards):
-            yield from self._lock_rest(shards, decider)
-        self._try_to_fix_time()
-        others = [shard for shard in shards if shard is not decider and not shard.is_prepared]
-        if others:
-            yield from self._exchange(others, [self._make_vote(each, decider) for each in others])
-        if decider is not None:
-            yield from self._decide(decider, changed[:-1])
+        if len(shards) > 1 and (not changed or self._known.has_read_only_shard):
+            yield from self._lock_rest(shards)
+            yield from self._release([shard for shard in shards if not shard.is_changed])
+            shards = changed
+        if not changed:
+            yield from self._release(shards)
+        elif len(shards) == 1:
+            yield from self._commit_alone(shards[0])
+        else:
+            yield from self._commit_together(shards)
 
-    def _lock_rest(self, shards: list[_Shard], decider: _Shard | None) -> Rounds:
-        """Acquire the missing locks, and prepare shards in the same request if that is safe."""
-        token = b"" if decider is None or decider.is_open else self._tokens.get(decider.node, b"")
-        may_prepare = decider is not None and (decider.is_open or bool(token))
-        asked: list[_Shard] = []
+    def _lock_rest(self, shards: list[_Shard]) -> Rounds:
+        """Acquire the missing locks, without executing steps."""
+        asked = [shard for shard in shards if shard.missing]
         messages: Round = []
-        for shard in shards:
-            is_ready = self._is_time_fixed or not _needs_time(shard.steps)
-            if may_prepare and is_ready and shard.is_changed and shard is not decider:
-                asked.append(shard)
-                messages.append(self._make_vote(shard, decider))
-            elif shard.missing:
-                asked.append(shard)
-                messages.append(self._make_message(shard, KEEP, []))
-        yield from self._exchange(asked, messages)
-        if decider is not None and token and any(shard.is_prepared for shard in shards):
-            if self._tokens[decider.node] != token:
-                # The decider (the shard that logs the commit decision) changes its fencing token
-                # whenever it tells another shard that it does not know a transaction. So a prepared
-                # shard may have asked before this transaction reached the decider, and then
-                # aborted. Committing would be unsafe.
-                raise AttemptFailed(True)
+        for shard in asked:
+            steps, shard.steps = shard.steps, []
+            messages.append(self._make_message(shard, KEEP, []))
+            shard.steps = steps
+        return self._exchange(asked, messages)
 
-    def _make_vote(self, shard: _Shard, decider: _Shard | None) -> Message:
-        if decider is None or not shard.is_changed:
-            return self._make_message(shard, RELEASE, [])
-        shard.is_prepared = True
-        return self._make_message(shard, PREPARE, [decider.slot])
+    def _release(self, shards: list[_Shard]) -> Rounds:
+        return self._exchange(shards, [self._make_message(each, RELEASE, []) for each in shards])
 
-    def _decide(self, decider: _Shard, prepared: list[_Shard]) -> Rounds:
-        assert self._is_time_fixed
-        assert not (prepared and decider.missing), "all locks are held before the commit point"
-        for shard in self.shards.values():
-            assert shard is decider or shard.is_prepared == shard.is_changed == shard.is_open
-        slots = [shard.slot for shard in [decider, *prepared]] if prepared else []
-        message = self._make_message(decider, COMMIT, slots)
-        if prepared:
-            add_step(message.argv, LSNS, [b" ".join([shard.lsn for shard in prepared])])
-        self._may_be_committed = True
+    def _commit_alone(self, shard: _Shard) -> Rounds:
+        _defer_commands(shard)
+        message = self._make_message(shard, COMMIT, [])
         yield [message]
-        wire = message.reply
-        if wire[0] == ERROR and not wire.startswith((*NOT_COMMITTED, *retries.DENIALS, *REFUSALS)):
+        if _is_uncertain(message.reply):
             raise OutcomeUnknown(UNDECIDED)
-        self._may_be_committed = False
-        self._check(decider, message)
-        self._may_be_committed = True
-        if not prepared:
+        self._check(shard, message)
+
+    def _commit_together(self, shards: list[_Shard]) -> Rounds:
+        driver = self._driver
+        for shard in shards:
+            if shard.deferred or (shard.is_changed and any(step.is_global for step in shard.steps)):
+                _defer_commands(shard)
+        # If a shard never answers its PREPARE, the others keep their locks until it has failed
+        # over. So a doubtful shard must first answer a request that can be aborted.
+        if not all(
+            each.node in driver.tokens and driver.is_responsive(each.node) for each in shards
+        ):
+            yield from self._lock_rest(shards)
+        yield from self._prepare(shards, PREPARE if self._has_effect else PREPARE_IF_CHANGED)
+        if not any(shard.is_prepared for shard in shards):
+            self._is_durable = False
+            yield from self._release(shards)
             return
-        for shard in prepared:
-            # Name a slot that the shard has locked. If the COMMIT reaches another shard of the same
-            # transaction by mistake, that shard then rejects it.
-            shard.missing = {shard.slot: False}
-        messages = [self._make_message(shard, COMMIT, []) for shard in prepared]
-        for each in messages:
-            add_step(each.argv, LSNS, [decider.lsn])
-        yield messages
-        for shard, each in zip(prepared, messages, strict=True):
-            if not each.reply.startswith(DONE, each.reply.find(b"\n") + 1):
-                raise OutcomeUnknown(INCOMPLETE)
-            self._check(shard, each)
-        if CHECKS_INVARIANTS:
-            self._assert_all_ended()
-        self._driver.forget(decider.node, self.txid)
+        if not all(shard.is_prepared for shard in shards):
+            yield from self._prepare(shards, PREPARE)
+        commits = [self._make_message(shard, COMMIT, [shard.slot]) for shard in shards]
+        if self._awaits_commit:
+            yield commits
+        driver.complete(self.txid, commits)
+        if self._awaits_commit:
+            for shard, message in zip(shards, commits, strict=True):
+                _take_deferred(shard, message)
+
+    def _prepare(self, shards: list[_Shard], ending: bytes) -> Rounds:
+        """Ask those of the participants to prepare that have not done so."""
+        asked = [shard for shard in shards if not shard.is_prepared]
+        messages: Round = []
+        for shard in asked:
+            others = [each.slot for each in shards if each is not shard]
+            messages.append(self._make_message(shard, ending, [shard.slot, *others]))
+            shard.is_prepared = True
+        self._participants = shards
+        try:
+            yield from self._exchange(asked, messages)
+        except (StepRefused, AttemptFailed):
+            if self._may_be_committed():
+                raise OutcomeUnknown(UNDECIDED) from None
+            raise
+
+    def _may_be_committed(self) -> bool:
+        return len(self._participants) > 0 and all(each.is_prepared for each in self._participants)
 
     def abort(self) -> Round:
         messages: Round = []
-        for shard in self.shards.values():
-            # Do not abort a prepared shard if the transaction may have committed. That shard asks
-            # the shard that logs the commit decision for the outcome.
-            if shard.is_open and not (shard.is_prepared and self._may_be_committed):
-                argv = make_request(self.txid, MORE, {}, RELEASE, [], shard.is_prepared)
-                messages.append(Message(PINNED, shard.node, shard.slot, argv))
+        # If all shards may be prepared, they find the outcome by asking each other.
+        if not self._may_be_committed():
+            for shard in self.shards.values():
+                if shard.is_open:
+                    argv = make_request(self.txid, MORE, {}, RELEASE, [], shard.is_prepared)
+                    messages.append(Message(PINNED, shard.node, shard.slot, argv))
         return messages
 
     # Messages.
@@ -471,18 +514,27 @@ class Coordinator(Execution):
         if CHECKS_INVARIANTS:
             self._assert_may_send(shard, ending, slots)
         mode = MORE if shard.is_open else first_mode
-        is_logged = ending in (PREPARE, COMMIT) or any(step.kind == STAGE for step in shard.steps)
+        prepares = ending in (PREPARE, PREPARE_IF_CHANGED)
+        is_logged = ending in LOGGED_ENDINGS or any(step.kind == STAGE for step in shard.steps)
         argv = make_request(self.txid, mode, shard.missing, ending, slots, is_logged)
-        if self._is_time_fixed and self._time:
-            add_step(argv, TIME, [b"%d" % self._time])
+        self._sent_at = self._sent_at or self._driver.read_clock()
+        if mode != WAIT and not shard.is_skewed and (shard.steps or shard.missing):
+            self._time = self._time or self._sent_at
+            add_step(argv, TIME, [b"%d" % self._time, b"%d" % self._sent_at])
+        if prepares and not shard.is_open:
+            add_step(argv, TOKEN, [self._driver.tokens[shard.node]])
+        if self._is_durable and (prepares or ending == RELEASE):
+            add_step(argv, DURABLE, [])
         if WHOLE_SHARD in shard.missing:
             add_step(argv, SLOT_COUNT, [b"%d" % self._driver.count_slots(shard.node)])
-        steps = shard.steps
-        if self._is_time_fixed or not _needs_time(steps):
-            shard.steps = []
-        else:
-            assert ending == KEEP
-            steps = []
+        self._add_steps(argv, shard)
+        shard.missing = {}
+        shard.is_open = True
+        delivery = COMMITTING if ending == COMMIT else PREPARING if prepares else PINNED
+        return Message(delivery, shard.node, shard.slot, argv)
+
+    def _add_steps(self, argv: list[bytes], shard: _Shard) -> None:
+        steps, shard.steps = shard.steps, []
         context: list[bytes] = []
         shard.sent = []
         for step in steps:
@@ -494,15 +546,8 @@ class Coordinator(Execution):
                 add_step(argv, QUICK if self.is_shared else OFFLOAD, [step.kind, *step.argv])
             else:
                 add_step(argv, step.kind, step.argv)
-            if step.kind == DEFER:
-                shard.deferred.append(step)
-            elif step.kind not in (GIVE, USE):
+            if step.kind not in (GIVE, USE):
                 shard.sent.append(step)
-        if ending == COMMIT:
-            shard.sent += shard.deferred
-        shard.missing = {}
-        shard.is_open = True
-        return Message(COMMITTING if ending == COMMIT else PINNED, shard.node, shard.slot, argv)
 
     def _exchange(self, shards: list[_Shard], messages: Round) -> Rounds:
         if messages:
@@ -518,6 +563,7 @@ class Coordinator(Execution):
                     isinstance(failure, StepRefused) and not isinstance(error, StepRefused)
                 ):
                     failure = error
+        self._sent_at = 0
         if self.may_offload:
             # Fetch the replies of slow reads even after a failure. Otherwise the child processes
             # that hold those replies would keep running.
@@ -555,94 +601,103 @@ class Coordinator(Execution):
         """Give the sent operations their replies, or raise the exception for a failed request."""
         wire = message.reply
         if wire[0] == ERROR:
+            shard.is_prepared = shard.is_prepared and _is_uncertain(wire)
             if wire.startswith(retries.DENIALS):
                 raise StepRefused(encode_error(refusals.ROUTER_LACKS_RIGHTS % wire[1:-2]))
-            if wire.startswith(WRITES_REFUSED) and message.argv[ENDING_INDEX] == PREPARE:
-                # The abort of a prepared part is a write too, and would leave the slots locked.
-                shard.is_prepared = False
-            if wire.startswith((*REFUSALS, b"-ERR ")):
-                raise StepRefused(wire)
-            raise AttemptFailed(False)
+            if not wire.startswith(FINAL_ERRORS):
+                raise AttemptFailed(False)
+            if wire.startswith(WRITES_REFUSED) and not shard.is_changed:
+                if not self._known.has_read_only_shard:
+                    self._known.has_read_only_shard = True
+                    raise AttemptFailed(True)
+            raise StepRefused(wire)
         items = split_response(wire)
         status = items[0]
-        self._tokens[shard.node] = items[1]
-        if status in (DONE, REFUSED):
-            shard.is_started = True
-            if not self._is_time_fixed or not self._time:
-                self._time = max(self._time, int(items[2][1:-2]))
-        if status == REFUSED:
-            # Do not count the writes that did not run. A script may continue after the refusal. If
-            # the shard still counted as changed, it would need a commit, which its node might
-            # refuse too.
-            for step in shard.sent[len(items) - FIRST_REPLY - 1 :]:
-                shard.writes -= step.is_write
-            raise StepRefused(items[-1])
+        self._note_node(shard.node, items[1][1:-2], int(items[2][1:-2]))
+        shard.is_prepared = shard.is_prepared and status in (DONE, NEEDS_COMMIT)
         if status == UNAVAILABLE:
             raise AttemptFailed(False, b"".join(items[FIRST_REPLY:]))
-        if status != DONE:
-            raise AttemptFailed(status == LOCKED)
-        at = FIRST_REPLY
+        if status not in (DONE, NEEDS_COMMIT, UNCHANGED, REFUSED):
+            raise AttemptFailed(status in (LOCKED, STALE))
+        shard.is_started = True
+        self._awaits_commit = self._awaits_commit or status == NEEDS_COMMIT
+        at, end = FIRST_REPLY, len(items) - (status == REFUSED)
         for step in shard.sent:
-            step.reply = items[at]
-            step.origin = message.origin
+            if at == end:
+                # Do not count the writes that did not run. A script may continue after the refusal,
+                # and a changed shard would need a commit, which its node might refuse too.
+                shard.writes -= step.is_write
+                continue
+            if items[at] == LATER:
+                shard.deferred.append(step)
+            elif status != REFUSED:
+                step.reply = items[at]
+                step.origin = message.origin
             at += 1
-        ending = message.argv[ENDING_INDEX]
-        if ending in (PREPARE, COMMIT):
-            shard.lsn = items[LSN_INDEX][1:-2]
-        if ending in (RELEASE, COMMIT):
+        if status == REFUSED:
+            raise StepRefused(items[-1])
+        if message.delivery == COMMITTING:
+            _take_deferred(shard, message)
+        if message.argv[ENDING_INDEX] in (RELEASE, COMMIT):
             shard.is_open = False
 
-    # Invariants. Names in capitals refer to bugs that `tests/models/commit.pml` can inject.
+    def _note_node(self, node: object, token: bytes, clock: int) -> None:
+        driver = self._driver
+        if clock:  # a timeout has none
+            driver.tokens[node] = token
+            if max(self._sent_at - clock, clock - driver.read_clock()) > MAX_CLOCK_SKEW_MS:
+                driver.skewed.add(node)
+            else:
+                driver.skewed.discard(node)
 
     def _assert_may_send(self, shard: _Shard, ending: bytes, slots: list[int]) -> None:
         """Raise AssertionError if a request could make one shard commit and another abort."""
-        others = [each for each in self.shards.values() if each is not shard]
-        if ending == PREPARE:
-            decider = self._by_slot[slots[0]]
-            assert decider is not shard, "a part is prepared to ask itself"
-            assert decider.is_changed, "the decider will log no decision"
-            assert not decider.is_prepared, "the decider waits for another's decision"
-            assert slots[0] in decider.locks, "the decider's slot may move"
-        elif ending == RELEASE:
-            assert not shard.is_changed, "one shard's changes are discarded"
-        if ending != COMMIT:
-            assert not self._may_be_committed, "a part changes after the commit point"
-        elif shard.is_prepared:
-            assert self._may_be_committed, "a prepared part commits before the decision"
-            for each in others:
-                assert each.is_prepared or not each.is_open, "the decider has not confirmed"
-        else:
-            for each in others:
-                assert not each.steps, "a step is left out of the commit"
-                assert not each.missing, "a lock is missing at the commit point"
-                # Catches the EARLY_FORGET bug of `tests/models/commit.pml`. If the coordinator is
-                # lost, the decider checks only the shards named in its decision before it discards
-                # that decision.
-                assert each.is_prepared == (each.slot in slots), "the decision omits a shard"
-
-    def _assert_all_ended(self) -> None:
-        """Raise AssertionError if a shard may still ask whether the transaction has committed.
-
-        This catches the EARLY_FORGET bug of `tests/models/commit.pml`.
-        """
-        for shard in self.shards.values():
-            assert not shard.is_open, "the decider forgets while a shard is prepared"
+        assert shard.is_prepared == self._may_be_committed(), "a part ends before all have prepared"
+        assert ending == COMMIT or not shard.is_prepared, "a part changes after the commit point"
+        for each in self.shards.values():
+            if each is shard:
+                continue
+            if ending in (PREPARE, PREPARE_IF_CHANGED):
+                assert each.slot in slots or not each.is_changed, "a participant is omitted"
+            elif ending != KEEP:
+                assert not each.missing, "a lock is released before all have been taken"
 
 
-def _needs_time(steps: list[Step]) -> bool:
-    """Return whether any operation reads data before the commit, and so needs a timestamp."""
-    return any(step.kind not in (DEFER, CHECK, ADMIT, PERMIT) for step in steps)
+def _is_uncertain(wire: bytes) -> bool:
+    """Return whether a reply is an error that leaves open whether its request was executed."""
+    return wire[0] == ERROR and not wire.startswith(NOT_EXECUTED)
 
 
-def _want(shard: _Shard, slot: int, is_exclusive: bool) -> None:
-    if _merge(shard.locks, slot, is_exclusive):
-        shard.missing[slot] = is_exclusive
+def _is_unconditional(step: Step) -> bool:
+    """Return whether a write is expected to change its shard, whatever the data are."""
+    if step.kind != WRITE or not step.is_checked:
+        return step.kind != EXPORT  # a plan derives such a step from what it has read
+    name = step.argv[0].upper()
+    if name == b"SET":
+        return len(step.argv) == 3 or (len(step.argv) == 5 and step.argv[4].isdigit())
+    return name in UNCONDITIONAL_WRITES
 
 
-def _merge(locks: Locks, slot: int, is_exclusive: bool) -> bool:
-    """Add a lock to ``locks``, or upgrade it to exclusive. Return whether ``locks`` changed."""
-    had = locks.get(slot)
-    if had is not None and (had or not is_exclusive):
-        return False
-    locks[slot] = is_exclusive
-    return True
+def _defer_commands(shard: _Shard) -> None:
+    """Have a shard's remaining commands run at the commit, where they need no undo log."""
+    for step in shard.steps:
+        if step.kind in (READ, WRITE):
+            step.kind = DEFER
+            step.may_offload = False
+
+
+def _take_deferred(shard: _Shard, commit: Message) -> None:
+    """Give a shard's deferred steps their replies. Raises OutcomeUnknown."""
+    items = [UNAVAILABLE] if commit.reply[0] == ERROR else split_response(commit.reply)
+    first = len(items) - len(shard.deferred)
+    # With the status LOST, the shard has learned of the commit from the others, and forgotten it.
+    if items[0] == UNAVAILABLE or first < FIRST_REPLY:
+        raise OutcomeUnknown(INCOMPLETE)
+    for step, reply in zip(shard.deferred, items[first:], strict=True):
+        step.reply = reply
+        step.origin = commit.origin
+
+
+def _want(shard: _Shard, lock: int, is_exclusive: bool) -> None:
+    if add_lock(shard.locks, lock, is_exclusive):
+        shard.missing[lock] = is_exclusive

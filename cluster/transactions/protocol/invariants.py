@@ -12,11 +12,12 @@ from __future__ import annotations
 from sentrio.cluster.transactions.protocol.messages import (
     COMMIT,
     DONE,
-    PREPARE,
+    NEEDS_COMMIT,
     QUEUED,
     RELEASE,
     TransactionRequest,
     parse_locks,
+    parse_numbers,
 )
 from sentrio.cluster.transactions.protocol.state import ParticipantState, TransactionPart
 
@@ -42,7 +43,7 @@ def _check_part(participant: ParticipantState, part: TransactionPart) -> None:
     assert is_waiting != (part.txid in locks.held), "a part must either hold locks or wait"
     assert not (is_waiting and part.is_started), "a part has run without its locks"
     is_logged = part.txid in participant.prepared
-    assert is_logged == (part.decider >= 0), "the log and a part disagree on whether it is prepared"
+    assert is_logged == bool(part.slots), "the log and a part disagree on whether it is prepared"
 
 
 def check_request(
@@ -61,48 +62,49 @@ def check_request(
         assert request.ending in (COMMIT, RELEASE), "a prepared part has ended without a decision"
     if status == QUEUED:
         assert txid in participant.locks.waiting, "a coordinator waits for a grant in vain"
-    if status != DONE:
+    if status not in (DONE, NEEDS_COMMIT):
+        assert was_prepared or record is None, "a coordinator would abort a committed transaction"
         return
     if request.ending in (COMMIT, RELEASE):
         assert part is None, "a part outlives its end"
         assert record is None, "a successor would restore a part that has ended"
-        if request.ending == COMMIT and request.slots:
-            assert txid in participant.outcomes, "the decider has not kept its decision"
+        if request.ending == COMMIT and was_prepared:
+            assert txid in participant.outcomes, "the outcome is not kept"
         return
     held = participant.locks.held[txid]
-    for slot, is_exclusive in request.locks.items():
-        assert slot in held, "a lock is confirmed, but not held"
-        assert was_prepared or held[slot] or not is_exclusive, "an exclusive lock is shared"
-    if request.ending == PREPARE:
+    for lock, is_exclusive in request.locks.items():
+        assert lock in held, "a lock is confirmed, but not held"
+        assert held[lock] or not is_exclusive, "an exclusive lock is shared"
+    if request.prepares:
         # Catches the UNLOGGED_PREPARE bug of `tests/models/commit.pml`.
         assert record is not None, "a part is confirmed as prepared, but not logged"
-        assert int(record[2]) == request.slots[0], "a successor would ask the wrong decider"
+        assert parse_numbers(record[2]) == request.slots, "a successor would ask other shards"
         assert parse_locks(record[4], record[5]) == held, "a successor would restore other locks"
 
 
 def check_absent(participant: ParticipantState, txid: bytes, old_token: int) -> None:
     """Raise AssertionError if a transaction that is reported as absent could still commit."""
     # Catches the QUERY_KEEPS_LOCKS bug of `tests/models/commit.pml`.
-    assert txid not in participant.parts, "an absent transaction may still commit"
-    assert txid not in participant.locks.held, "an absent transaction keeps its locks"
+    is_open = txid in participant.parts and txid not in participant.prepared
+    assert not is_open, "an absent transaction may still commit"
     assert txid not in participant.outcomes, "a committed transaction is reported as absent"
     assert participant.token != old_token, "a late request could open an absent transaction"
 
 
 def list_obligations(participant: ParticipantState) -> set[bytes]:
-    """Return the IDs of prepared transactions, and of decisions that shards may still ask for."""
+    """Return the IDs of prepared transactions, and of outcomes that shards may still ask for."""
     obligations = set(participant.prepared)
     for txid, outcome in participant.outcomes.items():
-        if outcome.slots and not outcome.is_obsolete:
+        if outcome.is_needed:
             obligations.add(txid)
     return obligations
 
 
 def check_obligations(participant: ParticipantState, earlier: set[bytes]) -> None:
-    """Assert that no timeout or disconnect has dropped a prepared transaction or a decision.
+    """Assert that no timeout or disconnect has dropped a prepared transaction or an outcome.
 
     ``earlier`` is the result of :func:`list_obligations` before the event.
     """
     # Catches the EARLY_FORGET and UNLOGGED_PREPARE bugs of `tests/models/commit.pml`.
-    assert earlier <= list_obligations(participant), "a decision or a prepared part has timed out"
+    assert earlier <= list_obligations(participant), "an outcome or a prepared part has timed out"
     check_state(participant)

@@ -1,84 +1,138 @@
-"""A master's locks on slots, shared or exclusive.
+"""A master's locks on keys, slots or the whole shard, shared or exclusive.
+
+A lock is named by a number: a slot, WHOLE_SHARD, or the result of :func:`key_lock`. Each lock
+implies an *intention* lock on the levels above it (Gray et al., 1976), so a locked key keeps its
+slot from being flushed or moved.
 
 Transactions hold locks. An ordinary request holds none, since it runs in one step, but it waits
 while a lock conflicts with it. Transactions and ordinary requests do not starve each other:
 
 - Waiting transactions get their locks in the order of arrival. Each gets all its locks at once.
-- A waiting request *reserves* its slot, which keeps new transactions out until the request has run.
+- A waiting request *reserves* its key, which keeps new transactions out until the request has run.
 """
 
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from typing import Final
+from zlib import crc32
 
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.protocol.slots import SLOTS, key_slot
 
 WHOLE_SHARD: Final = SLOTS
 """The pseudo slot whose lock covers all slots of the shard."""
+SLOT_BITS: Final = 15
+SLOT_MASK: Final = (1 << SLOT_BITS) - 1
+"""Extracts the slot from a lock. Only the locks of keys are greater than the mask."""
+# An exclusive lock adds this to a counter, and a shared lock adds 1.
+EXCLUSIVE_WEIGHT: Final = 1 << 32
 
 Locks = dict[int, bool]
-"""Maps each slot to whether its lock is exclusive."""
-
-RECOVERY_PREFIX: Final = b"recovery"
-"""The ID prefix of a transaction that rolls back incomplete transactions (:mod:`.rollback`)."""
+"""Maps each lock to whether it is exclusive."""
 
 
-class SlotLocks:
+def key_lock(key: bytes) -> int:
+    """Return the lock for a key in all databases: its slot, and a checksum of its name.
+
+    >>> key_lock(b"{a}1") == key_lock(b"{a}2"), key_lock(b"{a}1") & SLOT_MASK == key_slot(b"a")
+    (False, True)
+    """
+    checksum: int = crc32(key)
+    return key_slot(key) | (checksum + 2) << SLOT_BITS
+
+
+def intention_lock(slot: int) -> int:
+    """Return a lock that keeps a slot on its shard, and belongs to none of its keys."""
+    return slot | 1 << SLOT_BITS
+
+
+def add_lock(locks: Locks, lock: int, is_exclusive: bool) -> bool:
+    """Add a lock to ``locks``, or upgrade it to exclusive. Return whether ``locks`` changed."""
+    had = locks.get(lock)
+    if had is not None and (had or not is_exclusive):
+        return False
+    locks[lock] = is_exclusive
+    return True
+
+
+def share_a_lock(one: Locks, other: Locks) -> bool:
+    """Return whether both have the same lock, and at least one of them has it exclusively."""
+    return any(one[lock] or other[lock] for lock in one.keys() & other.keys())
+
+
+class _LockCounts:
+    """A multiset of locks, which tells in constant time whether another lock conflicts."""
+
+    __slots__ = ("total", "by_lock", "by_slot")
+
+    def __init__(self) -> None:
+        self.total = 0
+        self.by_lock: dict[int, int] = {}
+        self.by_slot: dict[int, int] = {}  # includes the locks on the slot's keys
+
+    def count(self, lock: int, is_exclusive: bool, sign: int) -> None:
+        change = sign * EXCLUSIVE_WEIGHT if is_exclusive else sign
+        self.total += change
+        _count(self.by_lock, lock, change)
+        _count(self.by_slot, lock & SLOT_MASK, change)
+
+    def count_all(self, locks: Locks, sign: int) -> None:
+        for lock, is_exclusive in locks.items():
+            self.count(lock, is_exclusive, sign)
+
+    def conflicts(self, lock: int, is_exclusive: bool) -> bool:
+        weight = self.total
+        if weight and lock != WHOLE_SHARD:
+            weight = self.by_slot.get(lock & SLOT_MASK, 0)
+            if weight and lock > SLOT_MASK:
+                weight = self.by_lock.get(lock, 0) + self.by_lock.get(lock & SLOT_MASK, 0)
+            weight += self.by_lock.get(WHOLE_SHARD, 0)
+        return weight >= (1 if is_exclusive else EXCLUSIVE_WEIGHT)
+
+    def conflicts_with_any(self, locks: Locks) -> bool:
+        return self.total > 0 and any(self.conflicts(lock, mode) for lock, mode in locks.items())
+
+
+class LockTable:
     """The locks that transactions hold or wait for. A transaction is known by its ID.
 
-    While ``is_closed`` is set, all slots count as locked. The shard is then waiting for the
-    transaction that rolls back incomplete transactions (:mod:`.rollback`).
-
-    >>> locks = SlotLocks()
-    >>> locks.acquire(b"reader", {7: False}), locks.acquire(b"writer", {7: True, 8: True})
+    >>> locks, key = LockTable(), key_lock(b"a")
+    >>> locks.acquire(b"reader", {key: False}), locks.acquire(b"flush", {WHOLE_SHARD: True})
     (True, False)
-    >>> locks.enqueue(b"writer", {7: True, 8: True})
+    >>> locks.enqueue(b"flush", {WHOLE_SHARD: True})
     >>> locks.release(b"reader")
     >>> locks.grant()
-    [b'writer']
+    [b'flush']
     """
 
-    __slots__ = ("held", "waiting", "is_closed", "_holders", "_queued", "_reserved")
+    __slots__ = ("held", "waiting", "_taken", "_queued", "_reserved")
 
     def __init__(self) -> None:
         self.held: dict[bytes, Locks] = {}  # the locks held, by transaction ID
         self.waiting: dict[bytes, Locks] = {}  # the locks awaited, by ID in order of arrival
-        self.is_closed = False
-        self._holders: dict[int, dict[bytes, bool]] = {}  # `held` indexed by slot; no empty entries
-        # How many transactions, and how many ordinary requests, wait for each slot; never 0.
-        self._queued: dict[int, int] = {}
-        self._reserved: dict[int, int] = {}
+        self._taken = _LockCounts()
+        self._queued = _LockCounts()
+        self._reserved = _LockCounts()
 
-    def find_holder(self, slot: int, is_exclusive: bool, asker: bytes = b"") -> bytes:
-        """Return a transaction other than ``asker`` with a conflicting lock on a slot, or b""."""
-        return RECOVERY_PREFIX if self.is_closed else self._find_holder(slot, is_exclusive, asker)
-
-    def _find_holder(self, slot: int, is_exclusive: bool, asker: bytes) -> bytes:
-        holders = self._holders
-        if slot != WHOLE_SHARD:
-            found = _find_conflict(holders.get(slot), is_exclusive, asker)
-            return found or _find_conflict(holders.get(WHOLE_SHARD), is_exclusive, asker)
-        for each in holders.values():
-            found = _find_conflict(each, is_exclusive, asker)
-            if found:
-                return found
+    def find_holder(self, lock: int, is_exclusive: bool, asker: bytes = b"") -> bytes:
+        """Return a transaction other than ``asker`` that holds a conflicting lock, or b""."""
+        if self._taken.conflicts(lock, is_exclusive):
+            for txid, locks in self.held.items():
+                if txid != asker and _has_conflict(locks, lock, is_exclusive):
+                    return txid
         return b""
 
     def has_holders(self) -> bool:
-        """Return whether any transaction holds a lock, or ``is_closed`` locks all slots."""
-        return self.is_closed or len(self._holders) > 0
+        """Return whether any transaction holds a lock."""
+        return self._taken.total > 0
 
     def is_shard_exclusive(self) -> bool:
         """Return whether a transaction holds an exclusive lock on the whole shard."""
-        holders = self._holders.get(WHOLE_SHARD)
-        return holders is not None and any(holders.values())
+        return self._taken.by_lock.get(WHOLE_SHARD, 0) >= EXCLUSIVE_WEIGHT
 
     def is_any_held(self, slots: int) -> bool:
-        """Return whether a transaction holds a lock on any of these slots, as bits."""
-        return self.is_closed or any(
-            slot == WHOLE_SHARD or slots >> slot & 1 for slot in self._holders
-        )
+        """Return whether a transaction holds a lock in any of these slots, as bits."""
+        return any(slot == WHOLE_SHARD or slots >> slot & 1 for slot in self._taken.by_slot)
 
     def acquire(self, txid: bytes, locks: Locks) -> bool:
         """Take all these locks or none. Return whether they were taken.
@@ -86,111 +140,96 @@ class SlotLocks:
         A transaction that already holds locks skips the queue, because the queued transactions may
         be waiting for those locks, and queueing behind them would deadlock.
         """
-        if txid not in self.held and (
-            _meets(locks, self._queued) or (_meets(locks, self._reserved) and not self.is_closed)
-        ):
+        if txid not in self.held and self._must_queue(locks, self._queued):
             return False
-        if not self._are_free(txid, locks):
-            return False
-        self._take(txid, locks)
-        return True
+        return self._try_to_take(txid, locks)
+
+    def restore(self, txid: bytes, locks: Locks) -> None:
+        """Give a prepared transaction the locks that it held at the previous master."""
+        self.held[txid] = locks
+        self._taken.count_all(locks, 1)
 
     def enqueue(self, txid: bytes, locks: Locks) -> None:
         """Queue a transaction that holds no locks, until :meth:`grant` gives it ``locks``."""
         self.waiting[txid] = locks
-        for slot in locks:
-            _count(self._queued, slot, 1)
+        self._queued.count_all(locks, 1)
 
     def release(self, txid: bytes) -> None:
         """Give up a transaction's locks, or its place in the queue."""
-        self._dequeue(txid)
-        locks = self.held.pop(txid, None)
-        if locks is not None:
-            for slot in locks:
-                holders = self._holders[slot]
-                del holders[txid]
-                if not holders:
-                    del self._holders[slot]
+        self._queued.count_all(self.waiting.pop(txid, {}), -1)
+        locks = self.held.pop(txid, {})
+        if self.held:
+            self._taken.count_all(locks, -1)
+        else:
+            self._taken = _LockCounts()
 
     def grant(self) -> list[bytes]:
         """Give waiting transactions their locks where possible, and return their IDs."""
         granted: list[bytes] = []
-        # The slots that earlier waiters need, starting with those reserved by ordinary requests.
-        # Ignore the reservations while `is_closed` is set, because those requests are then waiting
-        # for the transaction that rolls back incomplete commits after a power cut.
-        taken = {} if self.is_closed else self._reserved.copy()
+        earlier = _LockCounts()
         for txid, locks in list(self.waiting.items()):
-            if not _meets(locks, taken) and self._are_free(txid, locks):
-                self._dequeue(txid)
-                self._take(txid, locks)
+            if not self._must_queue(locks, earlier) and self._try_to_take(txid, locks):
+                self._queued.count_all(self.waiting.pop(txid), -1)
                 granted.append(txid)
             else:
-                for slot in locks:
-                    taken[slot] = 1
+                earlier.count_all(locks, 1)
         return granted
 
-    def reserve(self, slot: int) -> None:
-        """Keep new transactions away from a slot for which an ordinary request waits."""
-        _count(self._reserved, slot, 1)
+    def reserve(self, lock: int) -> None:
+        """Keep new transactions away from a lock for which an ordinary request waits."""
+        self._reserved.count(lock, True, 1)
 
-    def unreserve(self, slot: int) -> None:
+    def unreserve(self, lock: int) -> None:
         """Undo one call of :meth:`reserve`."""
-        _count(self._reserved, slot, -1)
+        self._reserved.count(lock, True, -1)
 
     def check(self) -> None:
-        """Raise AssertionError if two locks conflict, or an index differs from the locks."""
-        holders: dict[int, dict[bytes, bool]] = {}
-        for txid, locks in self.held.items():
-            assert self._are_free(txid, locks), "two transactions hold conflicting locks"
-            for slot, is_exclusive in locks.items():
-                holders.setdefault(slot, {})[txid] = is_exclusive
-        assert holders == self._holders, "the index of holders is outdated"
-        queued: dict[int, int] = {}
+        """Raise AssertionError if two locks conflict, or a count differs from the locks."""
+        taken, queued = _LockCounts(), _LockCounts()
+        for locks in self.held.values():
+            assert not taken.conflicts_with_any(locks), "two transactions hold conflicting locks"
+            taken.count_all(locks, 1)
+        assert taken.by_lock == self._taken.by_lock, "the index of holders is outdated"
         for txid, locks in self.waiting.items():
             assert txid not in self.held, "a transaction waits while it holds locks"
-            for slot in locks:
-                _count(queued, slot, 1)
-        assert queued == self._queued, "the index of waiting transactions is outdated"
-        assert all(count > 0 for count in self._reserved.values()), "a reservation has ended twice"
+            queued.count_all(locks, 1)
+        assert queued.by_lock == self._queued.by_lock, (
+            "the index of waiting transactions is outdated"
+        )
+        assert min(self._reserved.by_lock.values(), default=1) > 0, "a reservation has ended twice"
 
-    def _are_free(self, txid: bytes, locks: Locks) -> bool:
-        for slot, is_exclusive in locks.items():
-            if self._find_holder(slot, is_exclusive, txid):
-                return False
+    def _must_queue(self, locks: Locks, earlier: _LockCounts) -> bool:
+        return earlier.conflicts_with_any(locks) or self._reserved.conflicts_with_any(locks)
+
+    def _try_to_take(self, txid: bytes, locks: Locks) -> bool:
+        if self.held and any(self.find_holder(lock, mode, txid) for lock, mode in locks.items()):
+            return False
+        held = self.held.get(txid)
+        if held is None:
+            self.restore(txid, locks.copy())
+            return True
+        for lock, is_exclusive in locks.items():
+            is_upgrade = lock in held
+            if add_lock(held, lock, is_exclusive):
+                self._taken.count(lock, is_exclusive, 1)
+                if is_upgrade:
+                    self._taken.count(lock, False, -1)
         return True
 
-    def _take(self, txid: bytes, locks: Locks) -> None:
-        held = self.held.setdefault(txid, {})
-        for slot, is_exclusive in locks.items():
-            held[slot] = is_exclusive or held.get(slot, False)
-            holders = self._holders.setdefault(slot, {})
-            holders[txid] = held[slot]
-            assert len(holders) == 1 or not held[slot], "an exclusive lock has one holder"
 
-    def _dequeue(self, txid: bytes) -> None:
-        locks = self.waiting.pop(txid, None)
-        if locks is not None:
-            for slot in locks:
-                _count(self._queued, slot, -1)
+def _has_conflict(locks: Locks, lock: int, is_exclusive: bool) -> bool:
+    for covering in [lock, lock & SLOT_MASK, WHOLE_SHARD]:
+        if covering in locks and (is_exclusive or locks[covering]):
+            return True
+    return lock <= SLOT_MASK and any(
+        (is_exclusive or mode) and lock in (WHOLE_SHARD, each & SLOT_MASK)
+        for each, mode in locks.items()
+    )
 
 
-def _find_conflict(holders: dict[bytes, bool] | None, is_exclusive: bool, asker: bytes) -> bytes:
-    if holders is not None:
-        for txid, is_theirs_exclusive in holders.items():
-            if txid != asker:
-                # Checking one other holder is enough: a slot has either one exclusive holder or
-                # only shared holders.
-                return txid if is_exclusive or is_theirs_exclusive else b""
-    return b""
-
-
-def _meets(locks: Locks, slots: dict[int, int]) -> bool:
-    if not slots:
-        return False
-    return WHOLE_SHARD in slots or WHOLE_SHARD in locks or not slots.keys().isdisjoint(locks)
-
-
-def _count(counts: dict[int, int], slot: int, change: int) -> None:
-    counts[slot] = counts.get(slot, 0) + change
-    if not counts[slot]:
-        del counts[slot]
+def _count(counts: dict[int, int], lock: int, change: int) -> None:
+    count = counts.get(lock, 0) + change
+    if count:
+        counts[lock] = count
+    else:
+        del counts[lock]

@@ -1,16 +1,16 @@
 """The messages that a coordinator and a participant send each other.
 
-A request locks slots, executes steps, and may end the transaction, in that order::
+A request takes locks, executes steps, and may end the transaction, in that order::
 
-    CLUSTER TRANSACTION <id> <mode> <shared slots> <exclusive slots> <ending> <its slots> <step> ...
+    CLUSTER TRANSACTION <id> <mode> <shared locks> <exclusive locks> <ending> <its slots> <step> ...
 
-Lists of slots are numbers separated by spaces. A step consists of its kind, the number of its
+Locks and slots are numbers separated by spaces. A step consists of its kind, the number of its
 words, and the words. ``TRANSACTION_RO`` is the same command for requests that log nothing.
 
-The reply is an array: a status, the participant's fencing token, the part's time, the shard's
-latest LSN (:mod:`.dependencies`), and the replies of the steps in the client's protocol. The reply
-to a COMMIT also has the replies of all deferred steps. With the status UNAVAILABLE there are no
-step replies, but there may be an error that gives the reason.
+The reply is an array: a status, the participant's fencing token, its clock in Unix milliseconds,
+and the replies of the steps in the client's protocol. The reply to a COMMIT also has the replies of
+all deferred steps. With the status UNAVAILABLE there are no step replies, but there may be an error
+that gives the reason.
 """
 
 # Compiled by mypyc with -O2.
@@ -32,14 +32,21 @@ MORE: Final = b"MORE"  # a later request; fails if an additional lock is not fre
 # (steps).
 KEEP: Final = b"KEEP"
 RELEASE: Final = b"RELEASE"  # discard the changes, and release the locks
-PREPARE: Final = b"PREPARE"  # log the changes; the argument is a slot of the deciding shard
-# Apply the changes. At the deciding shard, the arguments are a slot of that shard and a slot of
-# each prepared shard.
-COMMIT: Final = b"COMMIT"
+# Log the locks and the changes. The arguments are a slot of each participant, the receiver's first.
+PREPARE: Final = b"PREPARE"
+PREPARE_IF_CHANGED: Final = b"PREPARE_IF_CHANGED"  # like KEEP for a part without changes
+COMMIT: Final = b"COMMIT"  # apply the changes; for a prepared part, the argument is its slot
+LOGGED_ENDINGS: Final = (PREPARE, PREPARE_IF_CHANGED, COMMIT)
+
+MAX_CLOCK_SKEW_MS: Final = 250
+"""A shard whose clock differs from the coordinator's by more than this uses its own time."""
 
 # Steps (the operations in a request) that have no reply.
-TIME: Final = b"AT"  # the transaction's time in Unix ms; the default is the node's clock
-LSNS: Final = b"AFTER"  # with COMMIT: the LSNs of the prepared parts, or of the decision
+#
+# The transaction's time and the coordinator's clock, in Unix ms. The default is the node's clock.
+TIME: Final = b"AT"
+TOKEN: Final = b"TOKEN"  # the fencing token, which a first request needs in order to prepare
+DURABLE: Final = b"DURABLE"  # has no words; the reply waits until the shard has fsynced its log
 # Sets the database and RESP version of the following steps. If ACLs apply to these steps, the user,
 # the password and the context for ACL LOG follow.
 CONTEXT: Final = b"AS"
@@ -93,6 +100,8 @@ STAGE: Final = b"STAGE"
 LINKED: Final = b"LINKED"
 UNLINKED: Final = b"UNLINKED"  # refused with NEEDS_LINKS if its only word, a key, has links
 DEFER: Final = b"DEFER"  # a command that is executed at the commit
+# Stands in for the reply to a deferred step. A node may also defer the commands of a PREPARE.
+LATER: Final = b">0\r\n"
 # Wraps the kind and the words of a read-only step. If the step is slow, a child process executes
 # it, and the reply is a ticket with which the result is fetched later, or an error if all children
 # are busy (`node/engine/proxies.py`).
@@ -119,6 +128,11 @@ STEP_CROWDED: Final = retries.TRY_AGAIN
 
 # The statuses with which a shard's reply to CLUSTER TRANSACTION begins.
 DONE: Final = b"+DONE\r\n"
+# The part is prepared, but its messages, metadata or deferred commands take effect only with the
+# COMMIT, and no lock hides that. So the clients must not be answered earlier.
+NEEDS_COMMIT: Final = b"+NEEDS_COMMIT\r\n"
+UNCHANGED: Final = b"+UNCHANGED\r\n"  # PREPARE_IF_CHANGED has not prepared the part
+STALE: Final = b"+STALE\r\n"  # the request's fencing token or time is out of date
 QUEUED: Final = b"+QUEUED\r\n"
 LOCKED: Final = b"+LOCKED\r\n"  # a lock is not free
 UNAVAILABLE: Final = b"+UNAVAILABLE\r\n"  # the node does not serve a slot, or not at the moment
@@ -127,9 +141,8 @@ REFUSED: Final = b"+REFUSED\r\n"  # a step was refused; its error follows the ea
 
 # Answers to CLUSTER TRANSACTION_STATUS, with which shards ask each other about a transaction.
 IS_PREPARED: Final = "prepared"
-IS_COMMITTED: Final = "committed"  # followed by a space and the transaction's time
-IS_ABSENT: Final = "absent"  # the transaction has ended, or will never commit here
-IS_UNDECIDED: Final = "undecided"  # a rollback transaction is still in progress: ask again
+IS_COMMITTED: Final = "committed"
+IS_ABSENT: Final = "absent"  # the transaction is forgotten, or will never be prepared here
 IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
 
 # The push message that grants queued locks. The transaction's ID and CRLF follow.
@@ -149,8 +162,7 @@ MOVING_COMMANDS: Final = (b"rename", b"renamenx", b"copy")
 # Positions in a request's arguments.
 ENDING_INDEX: Final = 6
 FIRST_STEP: Final = 8
-LSN_INDEX: Final = 3  # the position of the LSN in a response
-FIRST_REPLY: Final = 4  # the position of the first step's reply in a response
+FIRST_REPLY: Final = 3  # the position of the first step's reply in a response
 
 
 class StepRefused(Exception):
@@ -166,9 +178,12 @@ class TransferFailed(Exception):
 
 
 class TransactionRequest:
-    """A parsed request. ``steps`` has (kind, words) for each step except TIME and LSNS."""
+    """A parsed request. ``steps`` has (kind, words) for each step but TIME, TOKEN and DURABLE."""
 
-    __slots__ = ("txid", "mode", "locks", "ending", "slots", "time", "lsns", "steps")
+    __slots__ = (
+        *("txid", "mode", "locks", "ending", "slots"),
+        *("time", "clock", "token", "is_durable", "steps"),
+    )
 
     def __init__(self, argv: list[bytes]) -> None:
         """Parse the arguments of CLUSTER TRANSACTION. Raises ValueError."""
@@ -177,34 +192,48 @@ class TransactionRequest:
         self.locks = parse_locks(argv[4], argv[5])
         self.ending = argv[ENDING_INDEX]
         self.slots = parse_numbers(argv[7])
-        self.time = 0
-        self.lsns = b""
+        self.time = self.clock = 0
+        self.token = -1
+        self.is_durable = False
         self.steps: list[tuple[bytes, list[bytes]]] = []
         if not self.txid.isalnum() or self.mode not in (TRY, WAIT, MORE):
             raise ValueError("the ID or the mode is invalid")
-        if self.ending not in (KEEP, RELEASE, PREPARE, COMMIT) or WHOLE_SHARD in self.slots:
+        if self.ending not in (KEEP, RELEASE) and self.ending not in LOGGED_ENDINGS:
             raise ValueError("the ending is invalid")
-        if self.ending == PREPARE and len(self.slots) != 1:
-            raise ValueError("PREPARE needs one slot")
+        if any(slot >= WHOLE_SHARD for slot in self.slots) or (self.prepares and not self.slots):
+            raise ValueError("the ending's slots are invalid")
         at = FIRST_STEP
         while at < len(argv):
+            kind = argv[at]
             end = at + 2 + (int(argv[at + 1]) if at + 1 < len(argv) else 0)
-            if not at + 2 < end <= len(argv):
+            if not (at + 2 < end <= len(argv) or (kind == DURABLE and end == at + 2)):
                 raise ValueError("a step is incomplete")
-            if at == FIRST_STEP and argv[at] == TIME:
-                self.time = int(argv[at + 2])
-                if not 0 < self.time < 1 << 62:
-                    raise ValueError("the time is invalid")
-            elif argv[at] == LSNS:
-                self.lsns = argv[at + 2]
-            else:
-                self.steps.append((argv[at], argv[at + 2 : end]))
+            if self.steps or not self._read_option(kind, argv[at + 2 : end]):
+                self.steps.append((kind, argv[at + 2 : end]))
             at = end
+
+    def _read_option(self, kind: bytes, words: list[bytes]) -> bool:
+        if kind == TIME:
+            self.time, self.clock = int(words[0]), int(words[-1])
+            if not 0 < self.time < 1 << 62:
+                raise ValueError("the time is invalid")
+        elif kind == TOKEN:
+            self.token = int(words[0])
+        elif kind == DURABLE:
+            self.is_durable = True
+        else:
+            return False
+        return True
+
+    @property
+    def prepares(self) -> bool:
+        """Whether the request may prepare its part."""
+        return self.ending in (PREPARE, PREPARE_IF_CHANGED)
 
     @property
     def may_log(self) -> bool:
         """Whether the receiving shard may have to write to its log for this request."""
-        return self.ending in (PREPARE, COMMIT) or any(kind == STAGE for kind, _ in self.steps)
+        return self.ending in LOGGED_ENDINGS or any(kind == STAGE for kind, _ in self.steps)
 
     @property
     def only_locks(self) -> bool:
@@ -242,58 +271,49 @@ def add_step(request: list[bytes], kind: bytes, words: list[bytes]) -> None:
     request.extend(words)
 
 
-def encode_response(
-    status: bytes, token: int, time: int, lsn: bytes, replies: list[bytes]
-) -> bytes:
+def encode_response(status: bytes, token: int, clock: int, replies: list[bytes]) -> bytes:
     """Return a shard's reply to CLUSTER TRANSACTION. ``replies`` are encoded."""
     count = len(replies) + FIRST_REPLY
-    return b"*%d\r\n%b:%d\r\n:%d\r\n+%b\r\n%b" % (
-        count,
-        status,
-        token,
-        time,
-        lsn,
-        b"".join(replies),
-    )
+    return b"*%d\r\n%b:%d\r\n:%d\r\n%b" % (count, status, token, clock, b"".join(replies))
 
 
 def split_response(wire: bytes) -> list[bytes]:
     r"""Return the encoded elements of a participant's reply.
 
-    >>> split_response(encode_response(DONE, 7, 1000, b"5fe1:9", [b"_\r\n"]))
-    [b'+DONE\r\n', b':7\r\n', b':1000\r\n', b'+5fe1:9\r\n', b'_\r\n']
+    >>> split_response(encode_response(DONE, 7, 1000, [b"_\r\n"]))
+    [b'+DONE\r\n', b':7\r\n', b':1000\r\n', b'_\r\n']
     """
     return ReplySplitter().feed(wire[wire.find(b"\n") + 1 :])
 
 
 def format_locks(locks: Locks) -> tuple[bytes, bytes]:
-    """Return the slots with shared locks and the slots with exclusive locks, as text."""
+    """Return the shared locks and the exclusive locks, as text."""
     if not locks:
         return b"", b""
-    shared = [slot for slot, is_exclusive in locks.items() if not is_exclusive]
-    exclusive = [slot for slot, is_exclusive in locks.items() if is_exclusive]
+    shared = [lock for lock, is_exclusive in locks.items() if not is_exclusive]
+    exclusive = [lock for lock, is_exclusive in locks.items() if is_exclusive]
     return format_numbers(shared), format_numbers(exclusive)
 
 
 def parse_locks(shared: bytes, exclusive: bytes) -> Locks:
     """Reverse :func:`format_locks`. Raises ValueError."""
     locks: Locks = {}
-    for slot in parse_numbers(shared):
-        locks[slot] = False
-    for slot in parse_numbers(exclusive):
-        locks[slot] = True
+    for lock in parse_numbers(shared):
+        locks[lock] = False
+    for lock in parse_numbers(exclusive):
+        locks[lock] = True
     return locks
 
 
-def format_numbers(slots: list[int]) -> bytes:
-    """Return a list of slots as text."""
-    return b" ".join([b"%d" % slot for slot in slots]) if slots else b""
+def format_numbers(numbers: list[int]) -> bytes:
+    """Return slots or locks as text."""
+    return (b" %d" * len(numbers))[1:] % tuple(numbers) if numbers else b""
 
 
 def parse_numbers(text: bytes) -> list[int]:
-    """Parse space-separated slots, which may include WHOLE_SHARD. Raises ValueError."""
-    slots = [int(word) for word in text.split()] if text else []
-    for slot in slots:
-        if not 0 <= slot <= WHOLE_SHARD:
-            raise ValueError(f"there is no slot {slot}")
-    return slots
+    """Parse space-separated slots or locks. Raises ValueError."""
+    numbers = [int(word) for word in text.split()] if text else []
+    for number in numbers:
+        if number < 0 or (number & WHOLE_SHARD and number != WHOLE_SHARD):
+            raise ValueError(f"there is no slot {number}")
+    return numbers

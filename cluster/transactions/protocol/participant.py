@@ -2,27 +2,20 @@
 
 A transaction's *part* at a shard is **open** at first: it holds locks and collects changes, only in
 the master's memory. The master may abort an open part at any time, and a failover always aborts it.
+A **prepared** part has its locks and changes in the log.
 
-One of the shards that the transaction changes is the *decider*. The other changed shards are
-**prepared**: their locks and changes are in the log. The transaction commits when the decider
-executes its own changes, and logs the decision with them. A prepared part never ends without the
-decision. It learns the decision from the coordinator, or else by asking the decider.
+**A transaction is committed exactly if all its parts have been prepared.** Nobody logs a decision.
+A prepared part learns the outcome from the coordinator, or else by asking all participants.
 
 Invariants:
 
-- The decider commits only an open part, and aborts an open part when another shard asks about it.
-  So it answers "absent" only for a transaction that can never commit, and need not log aborts. The
-  exception is a recovery transaction (:mod:`.rollback`). It stays open, and the other shard has to
-  ask again.
-- If another shard asks before the request that opens the part has arrived, the decider changes its
-  ``token``. The coordinator notices the changed token, and aborts.
-- A decision is kept until no shard is prepared for it any more.
-- Shards are addressed by a slot, which does not move while it is locked or has a decision. So if a
-  prepared shard owns the decider's slot, the decider has lost its part without committing.
-- A part that has committed without the coordinator frees its slots, and a freed slot may move to
-  another prepared shard. So the coordinator's COMMIT names a slot that the part must have held.
-- All parts execute their commands as of the same time. The coordinator chooses that time, and the
-  decision records it. A slot in which a key has expired since then cannot be locked any more.
+- A shard that has answered "absent" never prepares the transaction afterwards. It aborts an open
+  part, and changes its ``token``, so that it refuses a first request that is still on its way.
+- A shard remembers that it has committed until all other participants have fsynced their commits.
+- Shards are addressed by a slot, which does not move while it is locked or its outcome is needed.
+  So if the slot's owner has neither, that participant is absent, even if the owner is another
+  participant of the same transaction.
+- A part executes all its commands as of one time. A key that has expired since cannot be locked.
 
 :mod:`.invariants` asserts the parts of these rules that a single participant can check.
 """
@@ -36,7 +29,7 @@ from typing import Final, Protocol
 from sentrio.cluster.protocol.checking import CHECKS_INVARIANTS
 from sentrio.cluster.transactions.protocol import invariants
 from sentrio.cluster.transactions.protocol.locks import (
-    RECOVERY_PREFIX,
+    SLOT_MASK,
     WHOLE_SHARD,
     Locks,
 )
@@ -46,16 +39,19 @@ from sentrio.cluster.transactions.protocol.messages import (
     IS_ABSENT,
     IS_COMMITTED,
     IS_PREPARED,
-    IS_UNDECIDED,
     KEEP,
     LOCKED,
     LOST,
+    MAX_CLOCK_SKEW_MS,
     MORE,
-    PREPARE,
+    NEEDS_COMMIT,
+    PREPARE_IF_CHANGED,
     QUEUED,
     REFUSED,
     RELEASE,
+    STALE,
     UNAVAILABLE,
+    UNCHANGED,
     WAIT,
     StepRefused,
     TransactionRequest,
@@ -72,26 +68,22 @@ from sentrio.cluster.transactions.protocol.state import (
 from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_request, take_requests
 from sentrio.node.protocol.retries import MIXED_RELEASES
 
-# How long a transaction's coordinator may be silent, or leave a shard's prepared changes or its
-# commit decision unresolved.
+# How long a transaction's coordinator may be silent, or leave a part or an outcome unresolved.
 COORDINATOR_TIMEOUT_MS: Final = 1_000
-# A transaction that is not prepared is aborted after this long without a request. The timeout frees
-# the locks of a recovery transaction (:mod:`.rollback`) whose coordinator has died, and any locks
-# leaked by a bug.
+# An open part is aborted after this long without a request, in case a bug has leaked its locks.
 MAX_OPEN_MS: Final = 10 * COORDINATOR_TIMEOUT_MS
 RETENTION_MS: Final = 120_000  # how long replies are kept for the coordinator to fetch
-MAX_RETAINED_BYTES: Final = 64 * 1024 * 1024  # the limit for unfetched replies and decisions
+MAX_RETAINED_BYTES: Final = 64 * 1024 * 1024  # the limit for outcomes and their replies
 
-# The record types. Each record in a log entry begins with one of these words.
-PREPARE_RECORD: Final = b"prepare"
-END_RECORD: Final = b"end"
-OUTCOME_RECORD: Final = b"committed"
-FORGET_RECORD: Final = b"forget"
-DECISION_LSN_RECORD: Final = b"lsn"  # follows the outcome that it belongs to
-
-# The first word of an entry of `TransactionPart.changes` that is not a command. From its fourth
-# word on, the entry is a record of `Dependencies`, which the commit applies and logs.
-RECORD_CHANGE: Final = b"record"
+# The types of the records in a log entry, and the words that follow them.
+PREPARE_RECORD: Final = b"prepare"  # ID, slots, time, shared locks, exclusive locks, changes
+ABORT_RECORD: Final = b"end"  # ID
+OUTCOME_RECORD: Final = b"outcome"  # ID, slots, replies
+FORGET_RECORD: Final = b"forget"  # IDs
+# Only in the files of builds with a deciding shard: the decision (ID, time, slots), and records
+# that no longer have a meaning.
+DECISION_RECORD: Final = b"committed"
+RETIRED_RECORDS: Final = (b"lsn", b"seen", b"commit", b"gap", b"loss", b"close")
 
 
 class ParticipantDriver(Protocol):
@@ -104,7 +96,7 @@ class ParticipantDriver(Protocol):
         """Return the current time, as used for key expiry, in Unix milliseconds."""
 
     def has_expired_keys(self, locks: Locks, time: int) -> bool:
-        """Return whether a key in these slots may have been deleted by expiry after ``time``."""
+        """Return whether a key under these locks may have been deleted by expiry after ``time``."""
 
     def may_log(self) -> bool:
         """Return whether the node may write to its log now, outside of any client's request."""
@@ -120,17 +112,14 @@ class ParticipantDriver(Protocol):
     def commit(
         self, part: TransactionPart, make_entry: Callable[[list[bytes]], bytes]
     ) -> list[bytes]:
-        """Execute the part's changes, and return the replies of its deferred commands.
+        """Make the part's changes final, and return the replies of its deferred commands.
 
         ``make_entry`` takes these replies, and returns an entry to log atomically with the changes,
         or b"".
         """
 
     def discard(self, part: TransactionPart) -> None:
-        """Undo the uncommitted writes that ``part`` has made to the dataset.
-
-        ``part.changes`` is kept, so the transaction can still commit.
-        """
+        """Undo the uncommitted writes that ``part`` has made to the dataset."""
 
     def append(self, entry: bytes) -> None:
         """Append an entry to the shard's log."""
@@ -162,21 +151,22 @@ class Participant(ParticipantState):
         for txid, record in self.prepared.items():
             part = self.parts[txid] = TransactionPart(txid, 0, now)
             part.is_started = True
-            part.decider, part.time, part.size = int(record[2]), int(record[3]), len(record[6])
+            part.time, part.size = int(record[3]), len(record[6])
             take_requests(record[6], MAX_LOGGED_BULK_BYTES, part.changes)
-            self.locks.acquire(txid, parse_locks(record[4], record[5]))
+            self.locks.restore(txid, parse_locks(record[4], record[5]))
+            self._mark_prepared(part, parse_numbers(record[2]))
 
     def end(self) -> None:
         """Stop acting as the master: drop all transactions and locks, but keep the logged state."""
         self.is_active = False
         for part in list(self.parts.values()):
             self._remove(part)
+            self._driver.discard(part)
 
     def note_new_slots(self) -> None:
         """Change the fencing token, because the node has gained slots.
 
-        The slots' previous owner may have told another shard that a transaction will never commit.
-        The new token makes that transaction's coordinator abort instead of committing here.
+        The slots' previous owner may have told another shard that a transaction is absent.
         """
         self.token += 1
 
@@ -202,21 +192,21 @@ class Participant(ParticipantState):
         if not self.is_active:
             return UNAVAILABLE
         part = self.parts.get(request.txid)
-        if request.time and request.locks and self._is_too_late(request, part):
-            return LOCKED
-        if request.mode != MORE:
+        if part is None and request.mode == MORE:
+            return self._recall(request, replies)
+        if part is not None and part.slots:
+            part.heard = now
+            return self._end_prepared(part, request, replies)
+        if self._is_stale(request, part):
+            return STALE
+        if request.mode != MORE or part is None:
             status = self._open(request, part, link, now)
             if status != DONE:
                 return status
             part = self.parts[request.txid]
-        elif part is None:
-            return self._recall(request, replies)
         elif not part.is_started:
             self._abort(part)
             return LOST
-        elif part.decider >= 0:
-            part.heard = now
-            return self._end_prepared(part, request, replies)
         elif request.locks:
             if not self._driver.may_lock(request.locks):
                 return UNAVAILABLE
@@ -224,10 +214,13 @@ class Participant(ParticipantState):
                 return LOCKED
         part.is_started = True
         part.heard = now
-        if request.time:
-            part.time = request.time
-        elif request.locks or not part.time:
-            part.time = self._driver.read_clock()
+        part.time = request.time or part.time or self._driver.read_clock()
+        return self._execute(part, request, now, replies)
+
+    def _execute(
+        self, part: TransactionPart, request: TransactionRequest, now: int, replies: list[bytes]
+    ) -> bytes:
+        part.is_preparing = request.prepares
         try:
             if request.steps and not self._driver.execute(part, request.steps, replies):
                 return UNAVAILABLE
@@ -239,32 +232,32 @@ class Participant(ParticipantState):
             return REFUSED
         if request.ending == RELEASE:
             self._abort(part)
-        elif request.ending == PREPARE:
-            self._prepare(part, request.slots[0], now)
         elif request.ending == COMMIT:
-            part.lsns = request.lsns
-            replies += self._commit(part, request.slots, False, now)
+            replies += self._commit(part, False, now)
+        elif request.ending == PREPARE_IF_CHANGED and not part.changes:
+            return UNCHANGED
+        elif request.prepares:
+            self._prepare(part, request.slots, now)
+            return NEEDS_COMMIT if part.needs_commit else DONE
         return DONE
 
-    def _is_too_late(self, request: TransactionRequest, part: TransactionPart | None) -> bool:
-        """Return whether a key in the slots to lock may have expired after ``request.time``.
-
-        The transaction could then no longer see the data as of that time.
-        """
-        if part is None:
-            if request.mode == MORE:
-                return False
-        elif part.decider >= 0 or WHOLE_SHARD in self.locks.held.get(part.txid, ()):
+    def _is_stale(self, request: TransactionRequest, part: TransactionPart | None) -> bool:
+        """Return whether the request's token, clock or time cannot be accepted any more."""
+        if request.mode != MORE:
+            if request.prepares and request.token != self.token:
+                return True
+            if request.time and abs(request.clock - self._driver.read_clock()) > MAX_CLOCK_SKEW_MS:
+                return True
+        time = request.time or (0 if part is None else part.time)
+        if not time or not request.locks or WHOLE_SHARD in self.locks.held.get(request.txid, ()):
             return False
-        return self._driver.has_expired_keys(request.locks, request.time)
+        return self._driver.has_expired_keys(request.locks, time)
 
     def _open(
         self, request: TransactionRequest, part: TransactionPart | None, link: int, now: int
     ) -> bytes:
         if part is not None and part.is_started:
             return UNAVAILABLE  # the coordinator mistakes this node for two different shards
-        if self.locks.is_closed and not request.txid.startswith(RECOVERY_PREFIX):
-            return UNAVAILABLE
         if self.retained > 2 * MAX_RETAINED_BYTES or not self._driver.may_lock(request.locks):
             return UNAVAILABLE
         if part is not None:
@@ -283,32 +276,41 @@ class Participant(ParticipantState):
     def _recall(self, request: TransactionRequest, replies: list[bytes]) -> bytes:
         """Answer a late COMMIT for a transaction that this shard has already committed.
 
-        That happens if this shard has learned the outcome by asking the deciding shard.
+        That happens if this shard has learned the outcome by asking the other shards.
         """
         outcome = self.outcomes.get(request.txid)
-        if outcome is None or outcome.slots or request.ending != COMMIT:
+        if outcome is None or request.ending != COMMIT or request.slots != outcome.slots[:1]:
             return LOST
-        if any(slot not in outcome.held for slot in request.locks):
-            return LOST
-        outcome.is_obsolete = True
         replies += outcome.replies
+        outcome.replies = []
         return DONE
 
     def _end_prepared(
         self, part: TransactionPart, request: TransactionRequest, replies: list[bytes]
     ) -> bytes:
-        if any(slot not in self.locks.held[part.txid] for slot in request.locks):
+        if request.mode != MORE or request.steps or request.locks:
             return LOST
-        # Only the deciding shard's COMMIT has slots.
-        if request.ending == COMMIT and not request.slots:
-            part.time = request.time or part.time
-            part.lsns = request.lsns
-            replies += self._commit(part, [], False, part.since)
+        if request.ending == COMMIT and request.slots == part.slots[:1]:
+            replies += self._commit(part, False, part.heard)
         elif request.ending == RELEASE:
             self._abort(part)
-        elif request.ending != KEEP or request.steps:
+        elif request.ending == KEEP:
+            # A coordinator that has sent a keep-alive answers its clients only after the COMMIT.
+            part.serial = 0
+        else:
             return LOST
         return DONE
+
+    def find_unapplied(self, serial: int) -> TransactionPart | None:
+        """Return a part that was prepared by ``serial``, and whose clients may have their replies.
+
+        Whatever sees data without passing the locks must wait for such a part, or it would miss an
+        acknowledged write.
+        """
+        for part in self.parts.values():
+            if 0 < part.serial <= serial:
+                return part
+        return None
 
     def grant(self, now: int) -> list[TransactionPart]:
         """Grant locks to waiting transactions where possible, and return those transactions.
@@ -321,10 +323,10 @@ class Participant(ParticipantState):
         return parts
 
     def forget(self, txid: bytes) -> None:
-        """Note that all shards have committed a transaction that this shard has decided."""
+        """Note that all shards have fsynced their commits of a transaction."""
         outcome = self.outcomes.get(txid)
         if outcome is not None:
-            outcome.is_obsolete = True
+            del outcome.slots[1:]
 
     def note_release(self, txid: bytes) -> None:
         """Note a RELEASE, so that the next tick aborts the transaction unless it is prepared.
@@ -341,50 +343,43 @@ class Participant(ParticipantState):
         obligations = invariants.list_obligations(self) if CHECKS_INVARIANTS else None
         for part in [part for part in self.parts.values() if part.link == link]:
             part.link = 0
-            if part.decider < 0:
+            if not part.slots:
                 self._abort(part)
         if obligations is not None:
             invariants.check_obligations(self, obligations)
 
     # Preparing, committing and aborting a part.
 
-    def _prepare(self, part: TransactionPart, decider: int, now: int) -> None:
+    def _prepare(self, part: TransactionPart, slots: list[int], now: int) -> None:
         assert part.is_started
-        assert part.decider < 0
-        assert part.txid in self.locks.held
-        self._driver.discard(part)
-        part.decider = decider
+        assert not part.slots
         part.since = now
+        self._mark_prepared(part, slots)
         shared, exclusive = format_locks(self.locks.held[part.txid])
         changes = b"".join([encode_request(change) for change in part.changes])
-        numbers = [b"%d" % decider, b"%d" % part.time]
+        numbers = [format_numbers(slots), b"%d" % part.time]
         record = [PREPARE_RECORD, part.txid, *numbers, shared, exclusive, changes]
         self.prepared[part.txid] = record
-        entry = encode_request(record)
-        self._driver.append(entry)
+        self._driver.append(encode_request(record))
 
-    def _commit(
-        self, part: TransactionPart, slots: list[int], keeps_replies: bool, now: int
-    ) -> list[bytes]:
+    def _mark_prepared(self, part: TransactionPart, slots: list[int]) -> None:
+        part.slots = slots
+        # The shard asks itself too, since only an answer proves that its own part is on disk.
+        part.unknown = slots.copy()
+        if part.changes and not part.needs_commit:
+            self.serial += 1
+            part.serial = self.serial
+
+    def _commit(self, part: TransactionPart, keeps_replies: bool, now: int) -> list[bytes]:
         assert part.is_started
-        assert part.txid not in self.locks.waiting
-        assert (part.decider >= 0) == (part.txid in self.prepared)
-        assert not (slots and part.decider >= 0), "a prepared part cannot decide"
-        held = list(self.locks.held[part.txid]) if keeps_replies else []
-        records: list[list[bytes]] = []
-        if part.changes and part.changes[-1][0] == RECORD_CHANGE:
-            records.append(part.changes.pop())
+        assert bool(part.slots) == (part.txid in self.prepared)
 
         def make_entry(replies: list[bytes]) -> bytes:
-            entry = b""
-            if self.prepared.pop(part.txid, None) is not None:
-                entry = encode_request([END_RECORD, part.txid])
-            if slots or keeps_replies:
-                kept = replies if keeps_replies else []
-                outcome = CommitOutcome(slots, held, kept, part.time, now)
-                self._keep(part.txid, outcome)
-                entry += _encode_outcome(part.txid, outcome)
-            return entry
+            if self.prepared.pop(part.txid, None) is None:
+                return b""
+            outcome = CommitOutcome(part.slots, replies if keeps_replies else [], now)
+            self._keep(part.txid, outcome)
+            return _encode_outcome(part.txid, outcome)
 
         # Release the locks first, so that the commit can serve clients that are blocked on its
         # keys.
@@ -393,17 +388,17 @@ class Participant(ParticipantState):
         return self._driver.commit(part, make_entry)
 
     def _abort(self, part: TransactionPart) -> None:
-        assert (part.decider >= 0) == (part.txid in self.prepared)
+        assert bool(part.slots) == (part.txid in self.prepared)
         self._remove(part)
+        self._driver.discard(part)
         if part.changes:
             self.aborted += 1
         if self.prepared.pop(part.txid, None) is not None:
-            self._driver.append(encode_request([END_RECORD, part.txid]))
+            self._driver.append(encode_request([ABORT_RECORD, part.txid]))
 
     def _remove(self, part: TransactionPart) -> None:
         del self.parts[part.txid]
         self.locks.release(part.txid)
-        self._driver.discard(part)
 
     def _keep(self, txid: bytes, outcome: CommitOutcome) -> None:
         self._drop(txid)
@@ -424,28 +419,24 @@ class Participant(ParticipantState):
         obligations = invariants.list_obligations(self) if CHECKS_INVARIANTS else None
         questions: list[tuple[int, bytes]] = []
         for part in list(self.parts.values()):
-            if part.decider >= 0:
+            if part.slots:
                 if not part.link or now - part.heard >= COORDINATOR_TIMEOUT_MS:
-                    questions.append((part.decider, part.txid))
+                    questions += [(slot, part.txid) for slot in part.unknown]
             elif (
                 part.is_released
                 or now - part.heard >= MAX_OPEN_MS
-                # The transaction that rolls back incomplete commits after a power cut is exempt
-                # from the silence check, because its coordinator can be silent for seconds while it
-                # restores a large key.
-                or (self._driver.is_silent(part.link) and not part.txid.startswith(RECOVERY_PREFIX))
+                or self._driver.is_silent(part.link)
             ):
                 self._abort(part)
         excess = self.retained - MAX_RETAINED_BYTES
         obsolete: list[bytes] = []
         for txid, outcome in self.outcomes.items():
-            if not outcome.slots and (excess > 0 or now - outcome.since >= RETENTION_MS):
-                outcome.is_obsolete = True
-            if outcome.is_obsolete:
+            if outcome.is_needed:
+                if now - outcome.since >= COORDINATOR_TIMEOUT_MS:
+                    questions += [(slot, txid) for slot in outcome.slots[1:]]
+            elif not outcome.replies or excess > 0 or now - outcome.since >= RETENTION_MS:
                 obsolete.append(txid)
                 excess -= outcome.size
-            elif now - outcome.since >= COORDINATOR_TIMEOUT_MS:
-                questions += [(slot, txid) for slot in outcome.slots[1:]]
         if obsolete and self._driver.may_log():
             for txid in obsolete:
                 self._drop(txid)
@@ -455,53 +446,44 @@ class Participant(ParticipantState):
         if questions:
             self._driver.ask(questions)
 
-    def answer(self, txid: bytes) -> str:
-        """Return the state of a transaction for another shard. IS_ABSENT means it cannot commit.
+    def answer(self, slot: int, txid: bytes) -> str:
+        """Return the state of the part that ``slot`` addresses. After IS_ABSENT, it cannot prepare.
 
-        Like the reply to a read, the answer must not be sent before the log is committed.
+        The answer must not be sent before the log is replicated and fsynced.
         """
-        if txid in self.prepared:
-            return IS_PREPARED
         if txid in self.outcomes:
-            outcome = self.outcomes[txid]
-            return f"{IS_COMMITTED} {outcome.time} {outcome.lsn.decode()}".rstrip()
+            return IS_COMMITTED
         part, token = self.parts.get(txid), self.token
         if part is not None:
-            if txid.startswith(RECOVERY_PREFIX):
-                # Do not abort the transaction that rolls back incomplete commits after a power cut.
-                # Preparing large keys can take more than a second, so an already prepared shard
-                # would ask in every attempt, and no attempt would ever commit. Waiting is safe,
-                # because this node is also the coordinator.
-                return IS_UNDECIDED
-            self._abort(part)
+            if not part.slots:
+                self._abort(part)
+            elif any(lock & SLOT_MASK == slot for lock in self.locks.held[txid]):
+                return IS_PREPARED
         self.token += 1
         if CHECKS_INVARIANTS:
             invariants.check_absent(self, txid, token)
         return IS_ABSENT
 
-    def learn(self, slot: int, txid: bytes, answer: str, now: int) -> None:
+    def learn(self, slot: int, txid: bytes, state: str, now: int) -> None:
         """Process what the owner of a slot has answered about a transaction."""
-        state, time, lsn = [*answer.split(" "), "", ""][:3]
         if state not in (IS_COMMITTED, IS_ABSENT, IS_PREPARED):
             return
+        part = self.parts.get(txid)
+        if part is not None and slot in part.unknown and self._driver.may_log():
+            part.unknown.remove(slot)
+            if state == IS_ABSENT:
+                self._abort(part)
+            elif state == IS_COMMITTED or not part.unknown:
+                self._commit(part, True, now)
+            self.resolved += txid not in self.parts
         outcome = self.outcomes.get(txid)
         if outcome is not None and state != IS_PREPARED and slot in outcome.slots[1:]:
             outcome.slots.remove(slot)
-            outcome.is_obsolete |= len(outcome.slots) == 1
-        part = self.parts.get(txid)
-        if part is not None and part.decider == slot and self._driver.may_log():
-            self.resolved += 1
-            if state == IS_COMMITTED:
-                part.time = int(time or 0) or part.time
-                part.lsns = lsn.encode()
-                self._commit(part, [], True, now)
-            else:
-                self._abort(part)
 
     def is_using(self, slots: int) -> bool:
-        """Return whether a lock or a decision keeps any of these slots, as bits, from moving."""
+        """Return whether a lock or an outcome keeps any of these slots, as bits, from moving."""
         return self.locks.is_any_held(slots) or any(
-            outcome.slots and not outcome.is_obsolete and slots >> outcome.slots[0] & 1
+            outcome.is_needed and slots >> outcome.slots[0] & 1
             for outcome in self.outcomes.values()
         )
 
@@ -525,24 +507,23 @@ class Participant(ParticipantState):
         take_requests(entry, MAX_LOGGED_BULK_BYTES, records)
         for record in records:
             kind = record[0]
-            if kind == PREPARE_RECORD and len(record) >= 7 and (record[2] + record[3]).isdigit():
+            if kind == PREPARE_RECORD and len(record) >= 7 and record[3].isdigit():
+                if not parse_numbers(record[2]):
+                    raise ValueError("a prepared part has no participants")
                 self.prepared[record[1]] = record
-            elif kind == END_RECORD and len(record) == 2:
+            elif kind == ABORT_RECORD and len(record) == 2:
                 self.prepared.pop(record[1], None)
-            elif kind == OUTCOME_RECORD and len(record) >= 5:
-                slots, held = parse_numbers(record[3]), parse_numbers(record[4])
-                self._keep(record[1], CommitOutcome(slots, held, record[5:], int(record[2]), now))
+            elif kind == OUTCOME_RECORD and len(record) >= 3:
+                self.prepared.pop(record[1], None)
+                self._keep(record[1], CommitOutcome(parse_numbers(record[2]), record[3:], now))
             elif kind == FORGET_RECORD:
                 for txid in record[1:]:
                     self._drop(txid)
-            elif kind == DECISION_LSN_RECORD and len(record) == 3 and record[1] in self.outcomes:
-                self.outcomes[record[1]].lsn = record[2]
+            elif kind == DECISION_RECORD and len(record) >= 4:
+                self._keep(record[1], CommitOutcome(parse_numbers(record[3]), [], now))
+            elif kind not in RETIRED_RECORDS:
+                raise ValueError(f"the record {kind!r} is unknown or incomplete")
 
 
 def _encode_outcome(txid: bytes, outcome: CommitOutcome) -> bytes:
-    slots, held = format_numbers(outcome.slots), format_numbers(outcome.held)
-    time = b"%d" % outcome.time
-    entry = encode_request([OUTCOME_RECORD, txid, time, slots, held, *outcome.replies])
-    if outcome.lsn:
-        entry += encode_request([DECISION_LSN_RECORD, txid, outcome.lsn])
-    return entry
+    return encode_request([OUTCOME_RECORD, txid, format_numbers(outcome.slots), *outcome.replies])

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.transactions.protocol.locks import SlotLocks
+from sentrio.cluster.transactions.protocol.locks import LockTable
 
 OUTCOME_BYTES: Final = 256  # the memory that an outcome takes, excluding its replies
 
@@ -17,24 +17,16 @@ class TransactionPart:
     since     when the part got its locks, or was prepared
     heard     when the last request for the part arrived
     time      the current time for the part's commands, in Unix milliseconds
-    changes   what the commit executes. Except for RECORD_CHANGE, only the driver interprets them
+    changes   what the commit executes. Only the driver interprets them
     size      the bytes of memory that the changes take
-    decider   a slot of the deciding shard, once the part is prepared; otherwise -1
-    lsns      the log sequence numbers of other shards that the part's commit relies on
+    slots     a slot of each participant, this shard's first. Empty until the part is prepared
+    unknown   those of ``slots`` whose shards have not said that they are prepared
+    serial    counts the prepared parts whose clients may already have a reply; otherwise 0
     """
 
     __slots__ = (
-        "txid",
-        "link",
-        "since",
-        "heard",
-        "is_started",
-        "is_released",
-        "time",
-        "changes",
-        "size",
-        "decider",
-        "lsns",
+        *("txid", "link", "since", "heard", "is_started", "is_released", "is_preparing"),
+        *("needs_commit", "time", "changes", "size", "slots", "unknown", "serial"),
     )
 
     def __init__(self, txid: bytes, link: int, since: int) -> None:
@@ -44,42 +36,36 @@ class TransactionPart:
         self.heard = since
         self.is_started = False  # whether a request has acquired its locks and begun to run
         self.is_released = False  # whether a RELEASE has arrived, even if it was refused
+        self.is_preparing = False  # whether the running request is a PREPARE
+        self.needs_commit = False  # set by the driver; see NEEDS_COMMIT
         self.time = 0
         self.changes: list[list[bytes]] = []
         self.size = 0
-        self.decider = -1
-        self.lsns = b""
+        self.slots: list[int] = []
+        self.unknown: list[int] = []
+        self.serial = 0
 
 
 class CommitOutcome:
-    """What a shard remembers of a transaction that it has committed.
+    """What a shard remembers of a prepared transaction that it has committed.
 
-    At the decider (the shard that logs the commit decision), ``slots`` has one of its own slots,
-    followed by a slot of each shard that may still be prepared. A prepared shard that has committed
-    without hearing from the coordinator instead keeps its ``replies``, and in ``held`` the slots
-    that it had locked. ``time`` is the transaction's time in Unix milliseconds, and ``lsn`` is the
-    decision's log sequence number.
+    ``slots`` has one of its own slots, followed by a slot of each shard that may still be prepared,
+    or become so again after a power cut. A shard that has committed without hearing from the
+    coordinator also keeps the ``replies`` of its deferred commands.
     """
 
-    __slots__ = ("slots", "held", "replies", "time", "lsn", "since", "is_obsolete")
+    __slots__ = ("slots", "replies", "size", "since")
 
-    def __init__(
-        self, slots: list[int], held: list[int], replies: list[bytes], time: int, since: int
-    ) -> None:
+    def __init__(self, slots: list[int], replies: list[bytes], since: int) -> None:
         self.slots = slots
-        self.held = held
         self.replies = replies
-        self.time = time
-        self.lsn = b""
+        self.size = OUTCOME_BYTES + sum([len(wire) for wire in replies])
         self.since = since
-        # An obsolete outcome is dropped as soon as the drop can be logged. If `slots` has only the
-        # decider's own slot, no shard is still prepared, so the decision is already obsolete. That
-        # can happen when it is loaded from a snapshot.
-        self.is_obsolete = len(slots) == 1
 
     @property
-    def size(self) -> int:
-        return OUTCOME_BYTES + 8 * len(self.held) + sum([len(wire) for wire in self.replies])
+    def is_needed(self) -> bool:
+        """Whether another shard may still ask for the outcome."""
+        return len(self.slots) > 1
 
 
 class ParticipantState:
@@ -88,10 +74,11 @@ class ParticipantState:
     def __init__(self, token: int) -> None:
         self.is_active = False
         # The fencing token, which must differ between processes. It changes when another shard may
-        # have been told that a transaction will never commit.
+        # have been told that a transaction will never be prepared here.
         self.token = token
-        self.locks = SlotLocks()
+        self.locks = LockTable()
         self.parts: dict[bytes, TransactionPart] = {}  # by transaction ID; empty on a replica
         self.prepared: dict[bytes, list[bytes]] = {}  # the log record of each prepared transaction
         self.outcomes: dict[bytes, CommitOutcome] = {}  # oldest first
         self.retained = 0  # the total size of `outcomes` in bytes
+        self.serial = 0  # the highest `TransactionPart.serial` so far

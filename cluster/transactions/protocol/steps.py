@@ -1,12 +1,12 @@
 """The interface between a request's plan and whatever executes it.
 
-A *plan* is a generator that locks slots and runs steps, and returns a function that makes the
+A *plan* is a generator that locks keys and runs steps, and returns a function that makes the
 client's reply. That function is called after the commit, when the deferred steps have their
 replies. A plan may be started several times, so it must have no other effects::
 
     def increment_both(transaction: Execution) -> Plan:
-        transaction.lock(key_slot(b"a"), True)
-        transaction.lock(key_slot(b"b"), True)
+        transaction.lock(key_lock(b"a"), True)
+        transaction.lock(key_lock(b"b"), True)
         first = transaction.make(WRITE, [b"INCR", b"a"], key_slot(b"a"))
         yield from transaction.run([first])
         second = transaction.make(WRITE, [b"SET", b"b", first.reply[1:-2]], key_slot(b"b"))
@@ -39,6 +39,7 @@ from sentrio.cluster.transactions.protocol.turns import MESSAGES, OutOfTurn, Tur
 PINNED: Final = 0  # to `Message.node`, without retries; if that fails, the reply is an error
 COMMITTING: Final = 1  # to the owner of its slot, exactly once
 DIRECT: Final = 2  # as an ordinary request of the client, to the owner of its slot
+PREPARING: Final = 3  # to `Message.node`, at most once; a lost reply is fetched from the shard
 WATCH_CHECK: Final = 4  # as an empty transaction on the client's watching connection
 YIELD: Final = 5  # nothing is sent; the generator resumes after `delay_ns`, letting other work run
 # Fetches the reply of a slow read that a node computes in a child process, on a separate
@@ -96,6 +97,7 @@ class Step:
     is_checked   the user's ACLs apply. False for steps derived from an already checked command
     is_global    the step concerns all keys of the shard, as DBSIZE does
     has_keys     False if the slot only selects a shard
+    is_request   the step is a whole request, so it need not be atomic with any other
     is_awaited   a script needs the reply before it can continue
     may_offload  a node may run the step in a child process. Its reply is the client's reply
     reply        the encoded reply; empty until it has arrived
@@ -112,6 +114,7 @@ class Step:
         "is_checked",
         "is_global",
         "has_keys",
+        "is_request",
         "is_awaited",
         "may_offload",
         "reply",
@@ -128,6 +131,7 @@ class Step:
         self.is_checked = True
         self.is_global = False
         self.has_keys = kind not in (CHECK, GIVE, ADMIT, PERMIT)
+        self.is_request = False
         self.is_awaited = True
         self.may_offload = False
         self.reply = b""
@@ -255,8 +259,8 @@ class Execution(ABC):
         return self.home_slot
 
     @abstractmethod
-    def lock(self, slot: int, is_exclusive: bool) -> None:
-        """Lock a slot before the transaction's next operation (:class:`Step`) runs."""
+    def lock(self, lock: int, is_exclusive: bool) -> None:
+        """Lock a key or a slot before the transaction's next operation (:class:`Step`) runs."""
 
     @abstractmethod
     def lock_shard(self, slot: int, is_exclusive: bool) -> None:

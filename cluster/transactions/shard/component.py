@@ -9,7 +9,12 @@ import trio
 
 from sentrio.cluster.member.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.member.tasks import TaskComponent
-from sentrio.cluster.transactions.protocol.locks import RECOVERY_PREFIX, WHOLE_SHARD, Locks
+from sentrio.cluster.transactions.protocol.locks import (
+    SLOT_MASK,
+    WHOLE_SHARD,
+    Locks,
+    key_lock,
+)
 from sentrio.cluster.transactions.protocol.messages import (
     GRANTED,
     IS_ELSEWHERE,
@@ -35,7 +40,6 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.protocol.resp import Reply, encode_request
 from sentrio.node.protocol.retries import MIXED_RELEASES
-from sentrio.node.protocol.slots import key_slot
 from sentrio.node.replication.sync.availability import SyncState
 from sentrio.node.server.barriers import BARRIER_SLOT_LOCKS
 from sentrio.node.server.waiting import wait_for_script
@@ -151,13 +155,11 @@ class ShardTransactions(TaskComponent):
             reasons = [each for each in replies[-1:] if each.startswith(MIXED_RELEASES)]
             replies = [obstacle] if obstacle else reasons
         part = self.participant.parts.get(request.txid)
-        time = 0
         if part is not None:
-            time = part.time
             # The time spent on the request's operations does not count as the coordinator's
             # silence.
             part.heard = self._now()
-        return encode_response(status, self.participant.token, time, b"", replies)
+        return encode_response(status, self.participant.token, self.read_clock(), replies)
 
     def answer(self, slot: int, txid: bytes) -> str:
         """Return a transaction's state to a node that believes this node owns ``slot``."""
@@ -169,7 +171,7 @@ class ShardTransactions(TaskComponent):
             or machine.slot_moves.withheld >> slot & 1
         ):
             return IS_ELSEWHERE
-        return self.participant.answer(txid)
+        return self.participant.answer(slot, txid)
 
     def session_closed(self, session: Session) -> None:
         if self._is_guarding:
@@ -197,7 +199,7 @@ class ShardTransactions(TaskComponent):
         if self._may_be_committing and key.startswith(STAGED_PREFIX):
             return True
         writer = self.workspace.in_place.writer
-        return bool(self.participant.locks.find_holder(key_slot(key), True, writer))
+        return bool(self.participant.locks.find_holder(key_lock(key), True, writer))
 
     def _pass_locks_on(self) -> None:
         """Resume the requests and transactions for which slots have become free."""
@@ -205,10 +207,7 @@ class ShardTransactions(TaskComponent):
             return
         self._guard.resume()
         for part in self.participant.grant(self._now()):
-            # Tell the coordinator that it has the locks. The coordinator of a recovery transaction
-            # (see RECOVERY_PREFIX) polls for its locks instead.
-            if not part.txid.startswith(RECOVERY_PREFIX):
-                self.engine.sessions[part.link].send(b"%b%b\r\n" % (GRANTED, part.txid))
+            self.engine.sessions[part.link].send(b"%b%b\r\n" % (GRANTED, part.txid))
 
     # Periodic work.
 
@@ -228,7 +227,7 @@ class ShardTransactions(TaskComponent):
         self._guard.tick()
         self._pass_locks_on()
         is_needed = participant.is_active and (participant.parts or participant.outcomes)
-        if not is_needed and not self._guard.waiting and not participant.locks.is_closed:
+        if not is_needed and not self._guard.waiting:
             self._stop_guarding()
 
     def idle_time(self) -> float:
@@ -246,7 +245,8 @@ class ShardTransactions(TaskComponent):
         # because a transaction may publish a message that those subscribers would miss.
         leaving |= self._migration.subscribers.slots
         shrinking = self._migration.list_shrinking_slots()
-        for slot in locks:
+        for lock in locks:
+            slot = lock & SLOT_MASK
             if slot == WHOLE_SHARD:
                 # Refuse a lock on the whole shard while slots are being handed over, or while keys
                 # are migrating to a master without slots. Coordinators find masters by their slots,
@@ -287,6 +287,7 @@ class ShardTransactions(TaskComponent):
     def commit(
         self, part: TransactionPart, make_entry: Callable[[list[bytes]], bytes]
     ) -> list[bytes]:
+        self._guard.is_due = True
         return self.workspace.commit(part, make_entry)
 
     def discard(self, part: TransactionPart) -> None:
@@ -392,10 +393,10 @@ class ShardTransactions(TaskComponent):
         size = participant.retained + self.workspace.in_place.measure()
         size += self.workspace.transfers.measure()
         return [
-            ("cluster_transactions_open", sum(part.decider < 0 for part in parts)),
+            ("cluster_transactions_open", sum(not part.slots for part in parts)),
             ("cluster_transactions_prepared", len(participant.prepared)),
             ("cluster_transactions_outcomes", len(participant.outcomes)),
-            ("cluster_transactions_decisions", sum(bool(each.slots) for each in outcomes)),
+            ("cluster_transactions_decisions", sum(each.is_needed for each in outcomes)),
             ("cluster_transactions_bytes", size + sum(part.size for part in parts)),
             ("cluster_transactions_committed", participant.committed),
             ("cluster_transactions_aborted", participant.aborted),

@@ -1,4 +1,4 @@
-"""Makes ordinary requests wait while a transaction has locked their slots."""
+"""Makes ordinary requests wait while a transaction has locked their keys."""
 
 # Compiled by mypyc with -O2.
 from __future__ import annotations
@@ -7,17 +7,26 @@ from typing import Final
 
 from sentrio.cluster.member.migration.grant_guard import list_requests
 from sentrio.cluster.member.routing import SHARD_CHANNEL_COMMANDS, Redirector
-from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD
+from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, key_lock
 from sentrio.cluster.transactions.protocol.messages import ENDING_INDEX, FIRST_STEP, RELEASE
 from sentrio.cluster.transactions.protocol.participant import Participant
+from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.in_place import InPlaceWrites
 from sentrio.node.engine.blocking import Wait
-from sentrio.node.engine.command import MODULE, NO_MANDATORY_KEYS, READONLY, WRITE, Command
+from sentrio.node.engine.command import (
+    FOLLOWS_LINKS,
+    MODULE,
+    NO_MANDATORY_KEYS,
+    READONLY,
+    TOUCHES_ARBITRARY_KEYS,
+    WRITE,
+    Command,
+)
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.protocol.slots import SLOTS, key_slot
 
 # A lock is usually held for a millisecond. After this long, its holder has probably hit a failure.
 LONG_WAIT_NS: Final = 50_000_000
@@ -26,15 +35,11 @@ IS_LOCKED: Final = Error(
     b"TRYAGAIN The slot is locked by a transaction over several slots. If this lasts, a shard of "
     b"that transaction has no master."
 )
-IS_CLOSED: Final = Error(
-    b"TRYAGAIN The shard has lost its last writes, and waits for the other masters to check its "
-    b"transactions. See sync_last_rollback in INFO."
-)
 SLOT_COMMANDS: Final = (b"cluster|setslot", b"cluster|flushslot")
 UNLOCKED_COMMANDS: Final = frozenset(
     (
         *(b"cluster|transaction", b"cluster|transaction_ro", b"cluster|transaction_status"),
-        *(b"cluster|transaction_recovery", *SHARD_CHANNEL_COMMANDS),
+        *SHARD_CHANNEL_COMMANDS,
     )
 )
 # Commands that see data, although they neither name keys nor are flagged as reads.
@@ -44,23 +49,34 @@ INSPECTING_COMMANDS: Final = frozenset(
         *(b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|slot-stats"),
     )
 )
+# Commands that vouch for all acknowledged writes, without looking at keys.
+SYNCING_COMMANDS: Final = frozenset((b"wait", b"waitaof", b"save", b"bgsave"))
+# What a request may wait for, other than a lock.
+NOTHING: Final = -1
+COMMITS: Final = -2  # the ends of the parts that were prepared when the request arrived
+# LONG_WAIT_NS for COMMITS. It is longer, since a request that is resent has to wait for newer
+# parts.
+LONG_COMMIT_WAIT_NS: Final = 5 * LONG_WAIT_NS
 
 
 class _Reservation:
-    """A request that has been waiting since ``began_ns`` for a lock on ``slot`` to be released."""
+    """A request that has been waiting since ``began_ns`` for ``lock`` to be released."""
 
-    __slots__ = ("slot", "is_exclusive", "began_ns", "wait", "is_stale")
+    __slots__ = ("lock", "is_exclusive", "began_ns", "serial", "wait", "is_stale")
 
-    def __init__(self, slot: int, is_exclusive: bool, began_ns: int, wait: Wait) -> None:
-        self.slot = slot
+    def __init__(
+        self, lock: int, is_exclusive: bool, began_ns: int, serial: int, wait: Wait
+    ) -> None:
+        self.lock = lock
         self.is_exclusive = is_exclusive
         self.began_ns = began_ns
+        self.serial = serial  # the participant's, when the request arrived
         self.wait = wait
         self.is_stale = False  # at the last tick, the request was no longer postponed
 
 
 class LockGuard:
-    """Postpones requests that conflict with the slot locks of transactions.
+    """Postpones requests that conflict with the locks of transactions.
 
     The guard must be installed while locks are held. ``is_due`` is set when :meth:`resume` should
     be called.
@@ -93,45 +109,67 @@ class LockGuard:
             # BUSY.
             if argv[ENDING_INDEX] == RELEASE:
                 self._participant.note_release(argv[2])
-        if self._participant.parts or self._participant.outcomes or self._locks.is_closed:
+        if self._participant.parts or self._participant.outcomes:
             for each, words in list_requests(session, command, argv):
-                slot = self._find_conflict(session, each, words)
-                if slot >= 0:
-                    return self._postpone(session, command, argv, slot, not each.flags & READONLY)
+                lock = self._find_conflict(session, each, words)
+                if lock != NOTHING:
+                    return self._postpone(session, command, argv, lock, not each.flags & READONLY)
+            if command.name == b"exec" and (lock := self._find_watched_lock(session)) != NOTHING:
+                return self._postpone(session, command, argv, lock, False)
         if self.waiting:
             self.forget(session)
         return None
 
     def _find_conflict(self, session: Session, command: Command, argv: list[bytes]) -> int:
-        """Return the slot (or WHOLE_SHARD) that a command must wait for, or -1 if it may run."""
+        """Return the lock that a command must wait for, or else COMMITS or NOTHING."""
         name = command.name
         if name in SLOT_COMMANDS:
             number = parse_integer(argv[2])
             if number is None or not 0 <= number < SLOTS:
-                return -1
-            return number if self._participant.is_using(1 << number) else -1
+                return NOTHING
+            return number if self._participant.is_using(1 << number) else NOTHING
         if not self._locks.has_holders() or name in UNLOCKED_COMMANDS:
-            return -1
+            return NOTHING
         is_exclusive = not command.flags & READONLY
-        slots = self._redirector.list_slots(command, argv)
-        for slot in slots:
+        keys = self._redirector.list_keys(command, argv)
+        needs_slot = _may_use_whole_slot(session, command)
+        for key in keys:
+            lock = key_slot(key) if needs_slot else key_lock(key)
             # A module's function may use the keys that its own transaction has locked.
-            if self._locks.find_holder(slot, is_exclusive, self._in_place.writer):
-                return slot
-        if slots:
-            return -1
+            if self._locks.find_holder(lock, is_exclusive, self._in_place.writer):
+                return lock
+        if keys:
+            return NOTHING
         if command.flags & NO_MANDATORY_KEYS:
             # A script that declares no keys may use any key, so it must wait for all locks. A
-            # router's script need not wait, because it is rolled back if it uses a locked slot.
+            # router's script need not wait, because it is rolled back if it uses a locked key.
             if session.is_proxy:
-                return -1
+                return NOTHING
         elif not command.flags & WRITE:
             if self._awaits_metadata(command):
                 return WHOLE_SHARD
-            if command.flags & READONLY or name in INSPECTING_COMMANDS:
+            sees_data = command.flags & READONLY != 0 or name in INSPECTING_COMMANDS
+            if (sees_data or name in SYNCING_COMMANDS) and self._find_unapplied(session):
+                return COMMITS
+            if sees_data:
                 self._engine.keyspace.hide_uncommitted()
-            return -1
-        return WHOLE_SHARD if self._locks.find_holder(WHOLE_SHARD, is_exclusive) else -1
+            return NOTHING
+        return WHOLE_SHARD if self._locks.find_holder(WHOLE_SHARD, is_exclusive) else NOTHING
+
+    def _find_unapplied(self, session: Session) -> TransactionPart | None:
+        """Return a part that may have been acknowledged before a client's request arrived."""
+        if session.wake is None and not self._engine.tentative.is_open:
+            return None  # a script or a module is calling, and cannot wait
+        earlier, participant = self.waiting.get(session), self._participant
+        return participant.find_unapplied(participant.serial if earlier is None else earlier.serial)
+
+    def _find_watched_lock(self, session: Session) -> int:
+        """Return the lock of a watched key that a prepared part may have changed, or NOTHING."""
+        for watch in session.watched.watches:
+            part = self._participant.parts.get(self._locks.find_holder(key_lock(watch.key), False))
+            if part is not None and part.slots:
+                return key_lock(watch.key)
+        return NOTHING
 
     def _awaits_metadata(self, command: Command) -> bool:
         """Return whether a keyless read must wait, because the modules' metadata may be changing.
@@ -144,47 +182,56 @@ class LockGuard:
         return self._locks.is_shard_exclusive() and not self._in_place.writer
 
     def _postpone(
-        self, session: Session, command: Command, argv: list[bytes], slot: int, is_exclusive: bool
+        self, session: Session, command: Command, argv: list[bytes], lock: int, is_exclusive: bool
     ) -> Reply:
         now_ns = self._engine.ended_ns
         earlier = self.waiting.get(session)
         began_ns = now_ns if earlier is None else earlier.began_ns
-        if session.wake is None or now_ns - began_ns > self._find_limit(session, slot):
+        serial = self._participant.serial if earlier is None else earlier.serial
+        if session.wake is None or now_ns - began_ns > self._find_limit(session, lock):
             self.forget(session)
-            error = IS_CLOSED if self._locks.is_closed else IS_LOCKED
-            return self._redirector.refuse(session, command, error)
-        # Keep an existing reservation for the same slot. Renewing it would set `is_due`, and the
+            return self._redirector.refuse(session, command, IS_LOCKED)
+        # Keep an existing reservation for the same lock. Renewing it would set `is_due`, and the
         # request would be retried in an endless loop.
-        if earlier is None or earlier.slot != slot:
+        if earlier is None or earlier.lock != lock:
             self.forget(session)
-            self._locks.reserve(slot)
+            if lock != COMMITS:
+                self._locks.reserve(lock)
         wait = self._engine.blocking.postpone(session, command, argv)
         wait.is_paused = now_ns - began_ns > LONG_WAIT_NS
-        self.waiting[session] = _Reservation(slot, is_exclusive, began_ns, wait)
+        self.waiting[session] = _Reservation(lock, is_exclusive, began_ns, serial, wait)
         return NO_REPLY
 
-    def _find_limit(self, session: Session, slot: int) -> int:
+    def _find_limit(self, session: Session, lock: int) -> int:
         if not session.is_proxy:
             return MAX_WAIT_NS
-        holder = self._participant.parts.get(self._locks.find_holder(slot, True))
+        if lock == COMMITS:
+            holder, limit_ns = self._find_unapplied(session), LONG_COMMIT_WAIT_NS
+        else:
+            holder = self._participant.parts.get(self._locks.find_holder(lock, True))
+            limit_ns = LONG_WAIT_NS
         age_ns = 0 if holder is None else self._engine.ended_ns - holder.since * 1_000_000
-        return -1 if age_ns > LONG_WAIT_NS else LONG_WAIT_NS
+        return -1 if age_ns > limit_ns else limit_ns
 
     def forget(self, session: Session) -> None:
-        """Drop a client's slot reservation, if it has one."""
+        """Drop a client's reservation, if it has one."""
         reservation = self.waiting.pop(session, None)
         if reservation is not None:
-            self._locks.unreserve(reservation.slot)
+            if reservation.lock != COMMITS:
+                self._locks.unreserve(reservation.lock)
             self.is_due = True
 
     def resume(self) -> None:
-        """Retry the requests whose slots are no longer locked.
+        """Retry the requests whose locks have been released.
 
-        Each slot stays reserved until its request runs.
+        Each lock stays reserved until its request runs.
         """
         self.is_due = False
         for reservation in list(self.waiting.values()):
-            if not self._locks.find_holder(reservation.slot, reservation.is_exclusive):
+            if reservation.lock == COMMITS:
+                if self._participant.find_unapplied(reservation.serial) is None:
+                    self._retry(reservation.wait)
+            elif not self._locks.find_holder(reservation.lock, reservation.is_exclusive):
                 self._retry(reservation.wait)
 
     def tick(self) -> None:
@@ -202,3 +249,11 @@ class LockGuard:
         self._engine.blocking.cancel(wait)
         session.retry(wait.argv)
         return True
+
+
+def _may_use_whole_slot(session: Session, command: Command) -> bool:
+    """Return whether a command may use other keys in the slots of those that it names."""
+    if command.flags & NO_MANDATORY_KEYS:
+        return not session.is_proxy  # a router's script is rolled back at a locked key
+    has_more_keys = command.flags & (FOLLOWS_LINKS | TOUCHES_ARBITRARY_KEYS) != 0
+    return has_more_keys or command.name in (b"sort", b"sort_ro")

@@ -1,13 +1,13 @@
 """Lets open transactions see their own changes, at a cost proportional to what they touch.
 
-A write whose reply is needed before the commit runs on the real key, under an undo log. The key's
-slot is locked, so no other request sees the change. The commands that the write would have logged,
+A write whose reply is needed before the commit runs on the real key, under an undo log. The key
+is locked, so no other request sees the change. The commands that the write would have logged,
 and the events that it would have emitted, become the *changes* of this shard's part of the
 transaction.
 
 The list of changes is authoritative, and the in-place writes are only a cache of it. The writes are
-undone before the part is prepared or committed, and whenever something needs the committed data of
-the whole shard, as a snapshot does. The part's next step then applies its changes again.
+undone whenever something needs the committed data of the whole shard, as a snapshot does. The
+part's next step, or its commit, then applies its changes again.
 """
 
 # Compiled by mypyc with -O2.
@@ -46,7 +46,9 @@ def add_change(
     """Append a change to this shard's part of a transaction, and count the change's memory."""
     for word in words:
         part.size += len(word) + WORD_BYTES
-    part.changes.append([kind, b"%d" % db, b"3" if protocol == 3 else b"2", *words])
+    if kind not in (EFFECT, EVENT):
+        part.needs_commit = True
+    part.changes.append([kind, b"%d" % db if db else b"0", b"3" if protocol == 3 else b"2", *words])
 
 
 def add_event(part: TransactionPart, event: KeyspaceEvent) -> None:
@@ -201,6 +203,19 @@ class InPlaceWrites:
             engine.propagation.settle(session, argv)
         session.running = None
         return is_done
+
+    def commit(self, part: TransactionPart) -> int:
+        """Make a part's writes final, and return how many of its changes they cover.
+
+        The caller must log those changes, and execute the others.
+        """
+        if part.needs_commit and any(each[0] in (DEFERRED, METADATA) for each in part.changes):
+            self.undo(part.txid)  # these changes must run now, and so must all after them
+        applied = self._applied.pop(part.txid, None)
+        if applied is None:
+            return 0
+        applied.undo.commit()
+        return applied.count
 
     def undo(self, txid: bytes) -> None:
         """Undo the uncommitted changes that one transaction has applied to the keys."""

@@ -9,7 +9,7 @@ at once. The commit is then only a RENAME of that key, which is fast for any siz
 on its replicas.
 
 A staged key has a deadline in the past from the start. So it is invisible to clients, here and on
-all replicas, but replayed commands still find it because they ignore expiry. The lock on its slot
+all replicas, but replayed commands still find it because they ignore expiry. Its lock
 keeps it from being deleted. Without that lock, it disappears like any expired key, so no failure
 can leave it behind. Unlike other expired keys, it is left out of key counts such as DBSIZE
 (:mod:`sentrio.node.keyspace.listing`).
@@ -306,7 +306,7 @@ class Transfers:
                 self._engine.keyspace.trash.discard(value)
 
     def delete_leftovers(self) -> None:
-        """Delete transactions' temporary keys in unlocked slots, even those of a former master.
+        """Delete transactions' temporary keys that are not locked, even those of a former master.
 
         These keys always have an expiry time in the past, so looking one up deletes it. Waiting for
         active expiry could take much longer, and a slot cannot be given away while it has a key.

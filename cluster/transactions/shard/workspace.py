@@ -1,7 +1,7 @@
 """Executes the steps of transactions over several slots, and their changes at the commit.
 
-Writes whose replies can wait are deferred until the commit. The others run in place
-(:mod:`.in_place`), or with the keys of other shards (:mod:`.gathered`). Each change is for one
+Writes run in place (:mod:`.in_place`), or with the keys of other shards (:mod:`.gathered`). Those
+that cannot be undone cheaply are deferred until the commit. Each change is for one
 slot, because a slot migration may begin before the commit, and cannot forward only a part of a
 multi-slot command.
 
@@ -25,6 +25,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     EXPORT,
     FETCH,
     GIVE,
+    LATER,
     LINKED,
     MODULE_START,
     NEEDS_LINKS,
@@ -73,6 +74,7 @@ from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError, encode, enc
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.scripting.runner import OOM
 from sentrio.node.services.clients.connection import WRONG_PASSWORD
+from sentrio.node.structures.module_value import ModuleValue
 
 StepHandler = Callable[[TransactionPart, Session, list[bytes]], Reply]
 
@@ -139,18 +141,19 @@ class Workspace:
         now = keyspace.now
         keyspace.now = part.time
         gathered = self.gathered
+        has_deferred = False
         try:
             for kind, words in steps:
-                if kind == DEFER:
+                if kind in (READ, WRITE, DEFER):
                     command = self._admit(part, words)
-                    # At the commit, it would be too late to reach another slot. The writes that a
-                    # command has sent are not checked steps, and follow no further links.
-                    if self._is_checked and command.flags & commands.FOLLOWS_LINKS:
-                        if self._engine.links.may_leave_slot(self._session.db, command, words):
-                            raise StepRefused(NEEDS_LINKS)
-                    add_change(
-                        part, DEFERRED, self._session.db.index, self._session.protocol, words
-                    )
+                    if kind == DEFER or (
+                        part.is_preparing and (has_deferred or self._needs_copy(command, words))
+                    ):
+                        has_deferred = True
+                        self._defer(part, command, words)
+                        replies.append(LATER)
+                    else:
+                        replies.append(self._encode(self._run_command(part, kind, command, words)))
                 elif kind in (CONTEXT, OOM_CONTEXT):
                     self._set_context(words)
                     self._allows_oom = kind == OOM_CONTEXT
@@ -168,6 +171,31 @@ class Workspace:
             if gathered.given or gathered.used:
                 gathered.given = {}
                 gathered.used = []
+
+    def _needs_copy(self, command: Command, argv: list[bytes]) -> bool:
+        """Return whether the undo log would have to copy a module's value, which may be large."""
+        if not command.flags & commands.WRITE or len(argv) < 2:
+            return False
+        value = self._session.db.stored(argv[1])
+        return isinstance(value, ModuleValue) and value.make_journal() is None
+
+    def _defer(self, part: TransactionPart, command: Command, argv: list[bytes]) -> None:
+        session = self._session
+        # At the commit, it would be too late to reach another slot. The writes that a command has
+        # sent are not checked steps, and follow no further links.
+        if self._is_checked and command.flags & commands.FOLLOWS_LINKS:
+            if self._engine.links.may_leave_slot(session.db, command, argv):
+                raise StepRefused(NEEDS_LINKS)
+        add_change(part, DEFERRED, session.db.index, session.protocol, argv)
+
+    def _run_command(
+        self, part: TransactionPart, kind: bytes, command: Command, argv: list[bytes]
+    ) -> Reply:
+        if kind == READ:
+            self.in_place.catch_up(part)
+        if command.flags & commands.FOLLOWS_LINKS:
+            return self._run_unlinked(part, kind == WRITE, command, argv)
+        return self._call(part, kind == WRITE, command, argv)
 
     def _run(self, part: TransactionPart, kind: bytes, argv: list[bytes]) -> Reply:
         session = self._session
@@ -196,10 +224,8 @@ class Workspace:
                 raise StepRefused(NEEDS_LINKS)
             return OK
         command = self._admit(part, argv)
-        if kind in (READ, WRITE):
-            if command.flags & commands.FOLLOWS_LINKS:
-                return self._run_unlinked(part, kind == WRITE, command, argv)
-            return self._call(part, kind == WRITE, command, argv)
+        if kind == READ:
+            return self._run_command(part, kind, command, argv)
         if kind == TRIAL:
             return self.in_place.try_write(session, command, argv)
         if kind == APPLY:
@@ -466,10 +492,16 @@ class Workspace:
         now = keyspace.now
         keyspace.now = part.time or now
         self._session.gate = 0
+        applied = self.in_place.commit(part)
+        self.transfers.discard(part)
         engine.propagation.begin_unit()
         try:
-            for change in part.changes:
-                self._execute_change(change, replies)
+            for at, change in enumerate(part.changes):
+                if at < applied and change[0] == EFFECT:
+                    db = 0 if change[1] == b"0" else int(change[1])
+                    engine.propagation.add_to_unit(db, change[3:])
+                else:
+                    self._execute_change(change, replies)
             entry = make_entry(replies)
             if entry:
                 engine.propagation.log_entry(LOG_NAME, entry)

@@ -12,8 +12,15 @@ from sentrio.cluster.transactions.protocol.coordinator import (
     KnownLocks,
     OutcomeUnknown,
 )
-from sentrio.cluster.transactions.protocol.messages import QUEUED, READ, WRITE
-from sentrio.cluster.transactions.protocol.steps import COMMITTING, Message, Rounds, StepContext
+from sentrio.cluster.transactions.protocol.locks import SLOT_BITS
+from sentrio.cluster.transactions.protocol.messages import IS_COMMITTED, QUEUED, READ, WRITE
+from sentrio.cluster.transactions.protocol.steps import (
+    COMMITTING,
+    Message,
+    Round,
+    Rounds,
+    StepContext,
+)
 from tests.simulation.cross_slot.shard import Shard
 from tests.simulation.timeline import Action
 from tests.workload.ledger import Outcome
@@ -32,11 +39,11 @@ class Router(CoordinatorDriver):
     """The driver of coordinators. ``link`` stands for its connections."""
 
     def __init__(self, world: CrossSlotWorld, link: int) -> None:
+        super().__init__()
         self.link = link
         self.is_alive = True
         self._world = world
         self._owners = list(world.owners)
-        self._tokens: dict[object, bytes] = {}
 
     # The coordinators' driver.
 
@@ -50,9 +57,26 @@ class Router(CoordinatorDriver):
     def count_slots(self, node: object) -> int:
         return sum(owner is node for owner in self._owners)
 
-    def forget(self, node: object, txid: bytes) -> None:
-        assert isinstance(node, Shard)
-        self._world.send(lambda: node.participant.forget(txid))
+    def read_clock(self) -> int:
+        return self._world.now_ms + 1
+
+    def is_responsive(self, node: object) -> bool:
+        return True
+
+    def complete(self, txid: bytes, commits: Round) -> None:
+        world, states = self._world, []
+        shards = [message.node for message in commits if isinstance(message.node, Shard)]
+
+        def learn(state: str) -> None:
+            states.append(state)
+            if states.count(IS_COMMITTED) == len(shards):
+                for shard in shards:
+                    world.send(partial(shard.participant.forget, txid))
+
+        for shard, message in zip(shards, commits, strict=True):
+            self._send(
+                message, partial(world.send, partial(shard.answer, message.slot, txid, learn))
+            )
 
     # Requests.
 
@@ -63,11 +87,12 @@ class Router(CoordinatorDriver):
     def _run(self, transaction: Transaction, keys: list[bytes], on_end: Action) -> Rounds:
         world = self._world
         known = KnownLocks()
+        known.has_read_only_shard = world.draw.random() < 0.1
         has_conflicted = False
         outcome = Outcome.REFUSED
         for number in range(MAX_ATTEMPTS):
             txid = b"%bx%d" % (transaction.token, number)
-            attempt = Coordinator(CONTEXT, self, txid, known, self._tokens)
+            attempt = Coordinator(CONTEXT, self, txid, known)
             try:
                 if has_conflicted:
                     yield from attempt.wait_for_locks()
@@ -95,12 +120,18 @@ class Router(CoordinatorDriver):
             attempt.lock_shard(int(keys[0]), draw.random() < 0.5)
         for key in keys:
             slot, is_write = int(key), key in each.appends
+            lock = slot if draw.random() < 0.2 else slot | 2 << SLOT_BITS
             if each.source == "script":
-                attempt.lock(slot, False)
+                attempt.lock(lock, False)
                 steps[key] = attempt.make(READ, [b"LLEN", key], slot)
                 yield from attempt.run([steps[key]])
-            attempt.lock(slot, is_write)
-            argv = [b"RPUSH", key, each.token] if is_write else [b"LLEN", key]
+            attempt.lock(lock, is_write)
+            # The coordinator does not know that RPUSHX has an effect.
+            argv = (
+                [draw.choice([b"RPUSH", b"RPUSHX"]), key, each.token]
+                if is_write
+                else [b"LLEN", key]
+            )
             step = attempt.make(WRITE if is_write else READ, argv, slot)
             if steps.setdefault(key, step) is step or is_write:
                 attempt.defer(step)

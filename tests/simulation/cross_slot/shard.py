@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sentrio.cluster.transactions.protocol import messages
-from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, Locks
+from sentrio.cluster.transactions.protocol.locks import SLOT_MASK, WHOLE_SHARD, Locks
 from sentrio.cluster.transactions.protocol.messages import TransactionRequest, encode_response
 from sentrio.cluster.transactions.protocol.participant import Participant
 from sentrio.cluster.transactions.protocol.state import TransactionPart
@@ -59,13 +59,7 @@ class Shard:
 
     def encode(self, request: TransactionRequest, status: bytes, replies: list[bytes]) -> bytes:
         """Return the reply to a request."""
-        time = self.find_time(request)
-        return encode_response(status, self.participant.token, time, b"", replies)
-
-    def find_time(self, request: TransactionRequest) -> int:
-        """Return the time of a request's part, or 0 if that has ended."""
-        part = self.participant.parts.get(request.txid)
-        return 0 if part is None else part.time
+        return encode_response(status, self.participant.token, self.read_clock(), replies)
 
     def push(self, slot: int, token: bytes) -> int:
         """Execute an ordinary request, and return the former length. -1: the slot is locked."""
@@ -131,7 +125,9 @@ class Shard:
     # The participant's driver.
 
     def may_lock(self, locks: Locks) -> bool:
-        return all(slot == WHOLE_SHARD or self._world.owners[slot] is self for slot in locks)
+        return all(
+            lock == WHOLE_SHARD or self._world.owners[lock & SLOT_MASK] is self for lock in locks
+        )
 
     def read_clock(self) -> int:
         return self._world.now_ms + 1 + ord(self.name[-1])  # the shards' clocks differ
@@ -149,8 +145,11 @@ class Shard:
             if kind == messages.SLOT_COUNT and int(words[0]) != self._world.owners.count(self):
                 return False
             if kind in (messages.READ, messages.WRITE):
-                own = sum(change[1:3] == [b"RPUSH", words[1]] for change in part.changes)
+                own = sum(change[2] == words[1] and change[1] != b"LLEN" for change in part.changes)
                 replies.append(b":%d\r\n" % (len(self.lists[int(words[1])]) + own))
+            if kind == messages.DEFER:
+                replies.append(messages.LATER)
+                part.needs_commit = True
             if kind in (messages.WRITE, messages.DEFER):
                 part.changes.append([kind, *words])
         return True
@@ -158,7 +157,7 @@ class Shard:
     def commit(
         self, part: TransactionPart, make_entry: Callable[[list[bytes]], bytes]
     ) -> list[bytes]:
-        if self._world.commit_times.setdefault(part.txid, part.time) != part.time:
+        if part.changes and self._world.commit_times.setdefault(part.txid, part.time) != part.time:
             raise Broken(f"{self.name} commits {part.txid!r} at another time than other shards")
         replies = []
         lists: dict[int, tuple[bytes, ...]] = {}
@@ -179,9 +178,6 @@ class Shard:
     def append(self, entry: bytes) -> None:
         self.write({}, entry)
 
-    def logged(self, part: TransactionPart) -> None:
-        return None  # this world has no power cuts
-
     def is_silent(self, link: int) -> bool:
         return link in self._world.silent_links
 
@@ -193,7 +189,7 @@ class Shard:
     def answer(self, slot: int, txid: bytes, learn: Callable[[str], None]) -> None:
         """Answer another shard's question."""
         if self._world.owners[slot] is self:
-            state = self.participant.answer(txid)
+            state = self.participant.answer(slot, txid)
             self._world.note(self.name, f"says that {txid.decode()} is {state}")
             self.hold(partial(self._world.send, partial(learn, state)))
 
@@ -201,5 +197,4 @@ class Shard:
         if asker is self.participant:
             resolved = asker.resolved
             asker.learn(slot, txid, state, self._world.now_ms)
-            outcome = state.partition(" ")[0]
-            self._world.counts[f"resolved as {outcome}"] += asker.resolved - resolved
+            self._world.counts[f"resolved as {state}"] += asker.resolved - resolved

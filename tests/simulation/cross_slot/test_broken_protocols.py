@@ -24,14 +24,15 @@ from tests.simulation.cross_slot.world import CrossSlotWorld
 from tests.workload.platform import Broken
 
 MAX_SEEDS: Final = 300
+ANSWER: Final = Shard.answer
 TORN: Final = "not atomic"
 
 
-def hide_token(
-    shard: Shard, request: TransactionRequest, status: bytes, replies: list[bytes]
-) -> bytes:
-    """The coordinator does not notice that a question has overtaken its locks."""
-    return encode_response(status, 1, shard.find_time(request), b"", replies)
+def keep_token(shard: Shard, slot: int, txid: bytes, learn: Callable[[str], None]) -> None:
+    """A shard prepares although a question has overtaken the request."""
+    token = shard.participant.token
+    ANSWER(shard, slot, txid, learn)
+    shard.participant.token = token
 
 
 def trust_readers(
@@ -40,7 +41,7 @@ def trust_readers(
     """A shard that was only read need not have kept its locks."""
     if status == LOST and request.ending == RELEASE and not request.steps:
         status = DONE
-    return encode_response(status, shard.participant.token, shard.find_time(request), b"", replies)
+    return encode_response(status, shard.participant.token, shard.read_clock(), replies)
 
 
 def abort_alone(shard: Shard, questions: list[tuple[int, bytes]]) -> None:
@@ -49,7 +50,7 @@ def abort_alone(shard: Shard, questions: list[tuple[int, bytes]]) -> None:
         shard.participant.learn(slot, txid, IS_ABSENT, 0)
 
 
-def move_with_decision(shard: Shard, slot: int) -> bool:
+def move_with_outcome(shard: Shard, slot: int) -> bool:
     """A slot moves although prepared shards will ask its owner."""
     return not shard.participant.locks.is_any_held(1 << slot)
 
@@ -70,10 +71,10 @@ def never_ask(shard: Shard, questions: list[tuple[int, bytes]]) -> None:
 
 # With the first seed that has shown each bug. If the world changes, later ones are tried.
 BUGS: Final = [
-    (Shard, "encode", hide_token, TORN, 129),
+    (Shard, "answer", keep_token, TORN, 129),
     (Shard, "encode", trust_readers, "not strictly serializable", 452),
     (Shard, "ask", abort_alone, TORN, 2),
-    (Shard, "may_give_away", move_with_decision, TORN, 17),
+    (Shard, "may_give_away", move_with_outcome, TORN, 17),
     (Shard, "hold", reply_at_once, "not atomic|is lost", 1),
     (Shard, "ask", never_ask, "is left with", 1),
     (Router, "rank", rank_differently, "deadlock", 1),

@@ -78,7 +78,7 @@ class CrossSlotWorld:
         self._pass_time(FAULT_SECONDS + RECOVERY_SECONDS)
         for shard in self.shards:
             participant = shard.participant
-            decisions = [txid for txid, each in participant.outcomes.items() if each.slots]
+            decisions = [txid for txid, each in participant.outcomes.items() if each.is_needed]
             locks = participant.locks
             if left := [*participant.parts, *participant.prepared, *locks.held, *decisions]:
                 raise Broken(f"{shard.name} is left with {left}")

@@ -208,9 +208,11 @@ class Waiter(QueueMember):
     def _attempt_in_transaction(self, depth: int) -> None:
         self._state, self._depth = ATTEMPTING, depth
         cross_slot = self._context.cross_slot
-        make_plan = cross_slot.planner.bind(self._command, self._arguments.make_attempt(depth))
+        argv = self._arguments.make_attempt(depth)
         self._job = None
-        job = cross_slot.coordination.submit(self._client, make_plan, self._take_transaction)
+        job = cross_slot.coordination.submit(
+            self._client, self._command, argv, self._take_transaction
+        )
         if self._state == ATTEMPTING and self._job is None:  # unless the job has already finished
             self._job = job
 

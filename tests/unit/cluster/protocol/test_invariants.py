@@ -28,6 +28,7 @@ def test_the_checks_run_in_tests_and_not_by_default() -> None:
 def test_a_tick_finds_a_prepared_part_that_is_not_logged() -> None:
     participant = CrossSlotWorld(1, None).owners[0].participant
     request = m.TransactionRequest(m.make_request(b"t", m.TRY, {0: True}, m.PREPARE, [1], True))
+    request.token = participant.token
     participant.receive(request, 1, 0, [])
     participant.prepared.clear()
     with pytest.raises(AssertionError, match="whether it is prepared"):
@@ -50,11 +51,12 @@ def test_no_requests_or_answers_break_a_participant(seed: int) -> None:
         ending = draw.choice([m.KEEP, m.PREPARE, m.COMMIT, m.RELEASE])
         named = draw.choices(slots, k=1 if ending == m.PREPARE else draw.randrange(3))
         request = m.TransactionRequest(m.make_request(txid, mode, locks, ending, named, True))
+        request.token = participant.token
         world.commit_times.clear()  # IDs are used again
         participant.receive(request, draw.randrange(1, 3), now, [])
         match draw.randrange(12):
             case 0:
-                participant.answer(txid)
+                participant.answer(draw.choice(slots), txid)
             case 1:
                 answer = draw.choice([m.IS_ABSENT, m.IS_PREPARED, m.IS_COMMITTED])
                 participant.learn(draw.choice(slots), txid, answer, now)

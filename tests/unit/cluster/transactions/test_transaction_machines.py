@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
+from sentrio.cluster.protocol.slots import slot_tag
 from sentrio.cluster.transactions.protocol import messages as m
 from sentrio.cluster.transactions.protocol.coordinator import (
     AttemptFailed,
@@ -13,12 +14,21 @@ from sentrio.cluster.transactions.protocol.coordinator import (
     KnownLocks,
     OutcomeUnknown,
 )
-from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, Locks, SlotLocks
+from sentrio.cluster.transactions.protocol.locks import (
+    WHOLE_SHARD,
+    Locks,
+    LockTable,
+    intention_lock,
+    key_lock,
+)
 from sentrio.cluster.transactions.protocol.participant import MAX_OPEN_MS
-from sentrio.cluster.transactions.protocol.steps import Round, Rounds
+from sentrio.cluster.transactions.protocol.steps import Round
+from sentrio.node.protocol.resp import encode_request
 from tests.simulation.cross_slot.router import CONTEXT, NO_REPLY, Router
 from tests.simulation.cross_slot.shard import Shard
 from tests.simulation.cross_slot.world import CrossSlotWorld
+
+KEY, NEIGHBOR = (key_lock(b"{%b}%d" % (slot_tag(1), number)) for number in range(2))
 
 
 @pytest.mark.parametrize(
@@ -26,6 +36,13 @@ from tests.simulation.cross_slot.world import CrossSlotWorld
     [
         ({1: False}, {1: False}, True),
         ({1: False}, {1: True}, False),
+        ({KEY: True}, {KEY: False}, False),
+        ({KEY: True}, {NEIGHBOR: True, intention_lock(1): False}, True),
+        ({KEY: True}, {1: False}, False),
+        ({KEY: False}, {1: False}, True),
+        ({1: False}, {KEY: True}, False),
+        ({KEY: True}, {WHOLE_SHARD: False}, False),
+        ({WHOLE_SHARD: True}, {KEY: False}, False),
         ({1: True}, {2: True, 1: False}, False),
         ({1: False}, {WHOLE_SHARD: False}, True),
         ({1: True}, {WHOLE_SHARD: False}, False),
@@ -33,7 +50,7 @@ from tests.simulation.cross_slot.world import CrossSlotWorld
     ],
 )
 def test_locks_are_taken_all_or_none(held: Locks, wanted: Locks, is_free: bool) -> None:
-    locks = SlotLocks()
+    locks = LockTable()
     assert locks.acquire(b"a", held)
     assert locks.acquire(b"b", wanted) == is_free
     locks.release(b"a")
@@ -41,7 +58,7 @@ def test_locks_are_taken_all_or_none(held: Locks, wanted: Locks, is_free: bool) 
 
 
 def test_readers_do_not_overtake_a_waiting_writer_but_a_holder_does() -> None:
-    locks = SlotLocks()
+    locks = LockTable()
     locks.acquire(b"holder", {1: False})
     locks.enqueue(b"writer", {1: True})
     assert not locks.acquire(b"reader", {1: False})
@@ -54,7 +71,7 @@ def test_readers_do_not_overtake_a_waiting_writer_but_a_holder_does() -> None:
 
 
 def test_a_reservation_keeps_transactions_out() -> None:
-    locks = SlotLocks()
+    locks = LockTable()
     locks.reserve(1)
     assert not locks.acquire(b"a", {1: False})
     locks.enqueue(b"a", {WHOLE_SHARD: False})
@@ -73,7 +90,8 @@ def send(shard: Shard, mode: bytes, ending: bytes, slots: Sequence[int] = ()) ->
     """Return the status of a request of the transaction "t". The first one appends to slot 0."""
     argv = m.make_request(b"t", mode, {} if mode == m.MORE else {0: True}, ending, [*slots], True)
     if mode != m.MORE:
-        m.add_step(argv, m.DEFER, [b"RPUSH", b"0", b"t"])
+        m.add_step(argv, m.TOKEN, [b"%d" % shard.participant.token])
+        m.add_step(argv, m.WRITE, [b"RPUSH", b"0", b"t"])
     status = shard.participant.receive(m.TransactionRequest(argv), 1, 0, [])
     shard.replicate()
     return status
@@ -82,10 +100,10 @@ def send(shard: Shard, mode: bytes, ending: bytes, slots: Sequence[int] = ()) ->
 @pytest.mark.parametrize("event", ["question", "disconnection", "timeout", "failover"])
 def test_only_a_prepared_part_survives(world: CrossSlotWorld, event: str) -> None:
     shard = world.owners[0]
-    for ending, slots, status in ((m.KEEP, [], m.LOST), (m.PREPARE, [1], m.DONE)):
+    for ending, slots, status in ((m.KEEP, [], m.LOST), (m.PREPARE, [0, 1], m.DONE)):
         assert send(shard, m.TRY, ending, slots) == m.DONE
         if event == "question":
-            shard.participant.answer(b"t")
+            shard.participant.answer(0, b"t")
         elif event == "disconnection":
             shard.participant.disconnect(1)
         elif event == "timeout":
@@ -93,73 +111,67 @@ def test_only_a_prepared_part_survives(world: CrossSlotWorld, event: str) -> Non
         else:
             shard.fail_over()
         assert shard.participant.is_using(1) == (status == m.DONE)
-        assert send(shard, m.MORE, m.COMMIT) == status
+        assert send(shard, m.MORE, m.COMMIT, [0]) == status
     assert shard.lists[0] == (b"t",)
 
 
-def test_a_decision_pins_its_slot_until_no_shard_is_prepared(world: CrossSlotWorld) -> None:
+def test_an_outcome_pins_its_slot_until_no_shard_is_prepared(world: CrossSlotWorld) -> None:
     shard = world.owners[0]
-    send(shard, m.TRY, m.COMMIT, [0, 1, 3])
+    send(shard, m.TRY, m.PREPARE, [0, 1, 3])
+    send(shard, m.MORE, m.COMMIT, [0])
     shard.fail_over()
     for slot, state in ((1, m.IS_ABSENT), (3, m.IS_PREPARED), (3, m.IS_COMMITTED)):
-        assert shard.participant.answer(b"t").startswith(m.IS_COMMITTED)
+        assert shard.participant.answer(0, b"t") == m.IS_COMMITTED
         assert shard.participant.is_using(1)
         shard.participant.learn(slot, b"t", state, 0)
     assert not shard.participant.is_using(1)
 
 
-def test_a_resolved_decision_in_a_snapshot_does_not_pin_its_slot(world: CrossSlotWorld) -> None:
-    participant = world.owners[0].participant
-    send(world.owners[0], m.TRY, m.COMMIT, [0, 1])
-    participant.learn(1, b"t", m.IS_COMMITTED, 0)
-    snapshot = participant.dump()  # before the next tick has forgotten the decision
-    participant.clear()
-    participant.replay(snapshot, 0)
-    assert not participant.is_using(1)
-
-
-def test_a_prepared_shard_that_gets_the_deciders_slot_does_not_decide(
+def test_a_shard_that_gets_the_slot_of_another_part_does_not_speak_for_it(
     world: CrossSlotWorld,
 ) -> None:
-    """The decider has lost its part, so its slot could move. Its requests follow that slot."""
     shard = world.owners[0]
-    send(shard, m.TRY, m.PREPARE, [1])
+    send(shard, m.TRY, m.PREPARE, [0, 1])
     world.owners[1] = shard
-    assert send(shard, m.MORE, m.COMMIT, [1, 0]) == m.LOST
-    while shard.participant.parts:
-        shard.participant.tick(MAX_OPEN_MS)
-        world.timeline.advance(world.timeline.now + 1)
-        assert world.timeline.now < 10, "it stays prepared"
+    assert send(shard, m.MORE, m.COMMIT, [1]) == m.LOST
+    resolve(world)
     assert shard.lists[0] == ()
 
 
-@pytest.mark.parametrize("has_learned", [False, True])
-def test_a_commit_for_another_part_gets_no_replies(
-    world: CrossSlotWorld, has_learned: bool
+@pytest.mark.parametrize("is_decided", [False, True])
+def test_the_records_of_builds_with_a_deciding_shard_are_resolved(
+    world: CrossSlotWorld, is_decided: bool
 ) -> None:
-    """That part has committed by itself, and then its slot 2 has moved here."""
-
-    def commit(slot: int) -> bytes:
-        argv = m.make_request(b"t", m.MORE, {slot: False}, m.COMMIT, [], True)
-        return shard.participant.receive(m.TransactionRequest(argv), 1, 0, [])
-
-    shard = world.owners[0]
-    send(shard, m.TRY, m.PREPARE, [1])
-    if has_learned:
-        shard.participant.learn(1, b"t", m.IS_COMMITTED, 0)
+    change = encode_request([m.DEFER, b"RPUSH", b"0", b"t"])
+    prepared = [b"prepare", b"t", b"1", b"1000", b"", b"0", change, b"5fe1:7"]
+    decided = [b"committed", b"t", b"1000", b"1 0", b""] if is_decided else [b"seen", b"5fe1:6"]
+    for shard, record in zip(world.owners, [prepared, decided], strict=False):
+        shard.append(encode_request(record))
         shard.replicate()
         shard.fail_over()
-    assert [commit(2), commit(0)] == [m.LOST, m.DONE]
+    resolve(world)
+    assert world.owners[0].lists[0] == (b"t",) * is_decided
 
 
-def begin(world: CrossSlotWorld, kind: bytes, tokens: dict[object, bytes]) -> Rounds:
-    """Return the rounds of a transaction that reads or writes slots 0 and 1."""
-    attempt = Coordinator(CONTEXT, Router(world, 1), b"t", KnownLocks(), tokens)
-    for slot in (0, 1):
-        attempt.lock(slot, kind == m.WRITE)
-        argv = [b"RPUSH", b"%d" % slot, b"t"] if kind == m.WRITE else [b"LLEN", b"%d" % slot]
-        attempt.defer(attempt.make(kind, argv, slot))
-    return attempt.finish()
+def resolve(world: CrossSlotWorld) -> None:
+    """Let the shards end their parts without a coordinator."""
+    while any(shard.participant.parts for shard in world.shards):
+        for shard in world.shards:
+            shard.participant.tick(MAX_OPEN_MS)
+        world.timeline.advance(world.timeline.now + 1)
+        assert world.timeline.now < 30, "a part stays prepared"
+
+
+def begin(world: CrossSlotWorld, *names: bytes) -> Coordinator:
+    """Return a transaction with a command for slot 0, and one for slot 1."""
+    router = Router(world, 1)
+    router.tokens = {shard: b"%d" % shard.participant.token for shard in world.shards}
+    attempt = Coordinator(CONTEXT, router, b"t", KnownLocks())
+    for slot, name in enumerate(names):
+        attempt.lock(slot, name != b"LLEN")
+        kind = m.READ if name == b"LLEN" else m.WRITE
+        attempt.defer(attempt.make(kind, [name, b"%d" % slot, b"t"], slot))
+    return attempt
 
 
 def deliver(messages: Round) -> list[bytes]:
@@ -173,26 +185,45 @@ def deliver(messages: Round) -> list[bytes]:
     return [message.argv[6] for message in messages]
 
 
-def test_the_numbers_of_round_trips(world: CrossSlotWorld) -> None:
-    tokens: dict[object, bytes] = {}
-    reads = [deliver(each) for each in begin(world, m.READ, tokens)]
-    assert reads == [[m.KEEP, m.KEEP], [m.RELEASE, m.RELEASE]]
-    writes = [deliver(each) for each in begin(world, m.WRITE, tokens)]
-    assert writes == [[m.PREPARE, m.KEEP], [m.COMMIT], [m.COMMIT]]
+@pytest.mark.parametrize(
+    ("names", "endings", "is_durable"),
+    [
+        (b"LLEN LLEN", [[m.KEEP] * 2, [m.RELEASE] * 2], False),
+        (b"RPUSH RPUSH", [[m.PREPARE] * 2], True),
+        (b"LLEN RPUSH", [[m.PREPARE] * 2], False),
+        (b"RPUSHX RPUSHX", [[m.PREPARE_IF_CHANGED] * 2], True),
+        (b"LLEN RPUSHX", [[m.PREPARE_IF_CHANGED] * 2, [m.PREPARE]], False),
+    ],
+)
+def test_the_round_trips_before_the_reply(
+    world: CrossSlotWorld, names: bytes, endings: list[list[bytes]], is_durable: bool
+) -> None:
+    for messages, expected in zip(begin(world, *names.split()).finish(), endings, strict=True):
+        assert deliver(messages) == expected
+        assert all((m.DURABLE in message.argv) == is_durable for message in messages)
 
 
-def test_status_query_that_overtakes_the_locks_fails_the_attempt(world: CrossSlotWorld) -> None:
-    decider = world.owners[1]
-    rounds = begin(world, m.WRITE, {decider: b":%d\r\n" % decider.participant.token})
-    assert decider.participant.answer(b"t") == m.IS_ABSENT
+def test_status_query_that_overtakes_the_prepare_fails_the_attempt(world: CrossSlotWorld) -> None:
+    attempt = begin(world, b"RPUSH", b"RPUSH")
+    rounds = attempt.finish()
+    assert world.owners[1].participant.answer(1, b"t") == m.IS_ABSENT
     deliver(next(rounds))
     with pytest.raises(AttemptFailed):
         next(rounds)
+    assert deliver(attempt.abort()) == [m.RELEASE] * 2
 
 
-def test_a_lost_decision_is_not_tried_again(world: CrossSlotWorld) -> None:
-    rounds = begin(world, m.WRITE, {})
-    assert [deliver(next(rounds)), deliver(next(rounds))] == [[m.KEEP, m.KEEP], [m.PREPARE]]
-    next(rounds)[0].reply = NO_REPLY
+@pytest.mark.parametrize("has_arrived", [False, True])
+def test_a_lost_reply_leaves_the_outcome_to_the_shards(
+    world: CrossSlotWorld, has_arrived: bool
+) -> None:
+    attempt = begin(world, b"RPUSH", b"RPUSH")
+    rounds = attempt.finish()
+    messages = next(rounds)
+    deliver(messages[: 1 + has_arrived])
+    messages[1].reply = NO_REPLY
     with pytest.raises(OutcomeUnknown):
         next(rounds)
+    assert attempt.abort() == []
+    resolve(world)
+    assert [world.owners[slot].lists[slot] for slot in (0, 1)] == [(b"t",) * has_arrived] * 2

@@ -1,0 +1,85 @@
+"""Lets shards forget committed transactions, as soon as all participants have fsynced them.
+
+The shards would find that out by asking each other, but only after a second, and with a connection
+between each pair of them. A router needs two requests per shard and tick, for all its transactions.
+"""
+
+# Compiled by mypyc with -O2.
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from sentrio.cluster.router.encoded import read_items, read_text
+from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.identity import Identity
+from sentrio.cluster.router.upstream.node import UpstreamNode
+from sentrio.cluster.router.upstream.request import Callback, Receiver
+from sentrio.cluster.transactions.protocol.messages import IS_COMMITTED, IS_PREPARED
+from sentrio.cluster.transactions.protocol.steps import Round
+from sentrio.node.protocol.replies import ERROR
+
+STATUS: Final = [b"CLUSTER", b"TRANSACTION_STATUS"]
+FORGET: Final = [b"CLUSTER", b"TRANSACTION_FORGET"]
+
+
+class _Committed:
+    """A transaction of which ``missing`` participants have not confirmed a durable commit."""
+
+    __slots__ = ("txid", "nodes", "missing")
+
+    def __init__(self, txid: bytes, nodes: list[object]) -> None:
+        self.txid = txid
+        self.nodes = nodes
+        self.missing = len(nodes)
+
+
+class OutcomeCleanup:
+    """The transactions of one router that its shards still remember.
+
+    After any failure, a transaction is left to the shards. ``pool`` is not the pool of the running
+    transactions, because the replies wait for an fsync.
+    """
+
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        self.pool = dispatcher.open_pool(Identity(b"", b"", 3, 0))
+        self.pool.is_recorded = False
+        # What to ask each node at the next tick, with the slot that addresses its part.
+        self.questions: dict[object, list[tuple[int, _Committed]]] = {}
+        self._dispatcher = dispatcher
+
+    def add(self, txid: bytes, commits: Round) -> None:
+        """Note a transaction whose COMMITs have been sent."""
+        committed = _Committed(txid, [message.node for message in commits])
+        for message in commits:
+            self.questions.setdefault(message.node, []).append((message.slot, committed))
+
+    def tick(self) -> None:
+        """Ask the nodes whether their commits are durable."""
+        questions, self.questions = self.questions, {}
+        for node, asked in questions.items():
+            words = [word for slot, each in asked for word in (b"%d" % slot, each.txid)]
+            self._post(node, STATUS + words, Callback(partial(self._take, node, asked)))
+
+    def _take(self, node: object, asked: list[tuple[int, _Committed]], wire: bytes) -> None:
+        if wire[0] == ERROR:
+            return
+        durable: dict[object, list[bytes]] = {}
+        for (slot, committed), item in zip(asked, read_items(wire), strict=True):
+            state = read_text(item).decode()
+            if state == IS_PREPARED:  # the question has overtaken the COMMIT
+                self.questions.setdefault(node, []).append((slot, committed))
+            elif state == IS_COMMITTED:
+                committed.missing -= 1
+                if not committed.missing:
+                    for each in committed.nodes:
+                        durable.setdefault(each, []).append(committed.txid)
+        for each, txids in durable.items():
+            self._post(each, FORGET + txids, None)
+
+    def _post(self, node: object, argv: list[bytes], receiver: Receiver | None) -> None:
+        assert isinstance(node, UpstreamNode)
+        request = self._dispatcher.make(argv, 0, True)
+        request.pinned = True
+        request.receiver = receiver
+        self.pool.open(node).post(request)
