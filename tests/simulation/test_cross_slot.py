@@ -1,6 +1,6 @@
 """A transaction over two shards is all or nothing, at whichever step of its commit a server fails.
 
-All scenarios run whole servers in virtual time. The first shard is prepared; the other decides.
+All scenarios run whole servers in virtual time.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from tests.simulation.everything import Node
 from tests.simulation.test_exactly_once import SCRIPT, Pipeline, Scene, play
 from tests.workload.platform import Process
 
-PREPARED_KEY: Final = b"{b}account"
-DECIDING_KEY: Final = b"{a}account"
-TRANSFER: Final[Pipeline] = [("MULTI",), ("INCR", PREPARED_KEY), ("INCR", DECIDING_KEY), ("EXEC",)]
+FIRST_KEY: Final = b"{b}account"
+SECOND_KEY: Final = b"{a}account"
+TRANSFER: Final[Pipeline] = [("MULTI",), ("INCR", FIRST_KEY), ("INCR", SECOND_KEY), ("EXEC",)]
 
 
 def get_participant(node: Process) -> Participant:
@@ -36,12 +36,11 @@ def get_participant(node: Process) -> Participant:
 
 # Each step is shown by a node, named by its place, in an attribute of its participant.
 STEPS: Final = {
-    "locked": (2, "parts"),
     "prepared": (0, "prepared"),
+    "other prepared": (2, "prepared"),
     "preparation replicated": (1, "prepared"),
-    "decided": (2, "outcomes"),
-    "decision replicated": (3, "outcomes"),
-    "committed": (0, "committed"),
+    "committed": (0, "outcomes"),
+    "commit replicated": (1, "outcomes"),
 }
 
 
@@ -60,14 +59,14 @@ def crash(scene: Scene, *places: int, power: bool) -> None:
 FAULTS: Final[dict[str, Callable[[Scene], None]]] = {
     "router is killed": lambda scene: scene.router.crash(power=False),
     "router loses power": lambda scene: scene.router.crash(power=True),
-    "prepared master is killed": lambda scene: crash(scene, 0, power=False),
-    "deciding master is killed": lambda scene: crash(scene, 2, power=False),
+    "first master is killed": lambda scene: crash(scene, 0, power=False),
+    "second master is killed": lambda scene: crash(scene, 2, power=False),
     "both masters lose power": lambda scene: crash(scene, 0, 2, power=True),
-    "prepared shard restarts": lambda scene: crash(scene, 0, 1, power=False),
-    "deciding shard restarts": lambda scene: crash(scene, 2, 3, power=False),
+    "first shard restarts": lambda scene: crash(scene, 0, 1, power=False),
+    "second shard restarts": lambda scene: crash(scene, 2, 3, power=False),
     "all nodes lose power": lambda scene: crash(scene, 0, 1, 2, 3, power=True),
 }
-QUICK: Final = {("decided", "router loses power")}
+QUICK: Final = {("preparation replicated", "router loses power")}
 
 
 async def read_both(scene: Scene) -> list[Reply]:
@@ -77,7 +76,7 @@ async def read_both(scene: Scene) -> list[Reply]:
     await cluster.settle()
     states = "open", "prepared", "decisions"
     await cluster.insist(partial(cluster.check_no_transactions, cluster.nodes, *states))
-    return [await cluster.route(scene.master, "GET", key) for key in (PREPARED_KEY, DECIDING_KEY)]
+    return [await cluster.route(scene.master, "GET", key) for key in (FIRST_KEY, SECOND_KEY)]
 
 
 @pytest.mark.parametrize(
@@ -87,10 +86,8 @@ async def read_both(scene: Scene) -> list[Reply]:
 def test_transaction_is_atomic_with_a_fault_at_any_step(step: str, fault: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster
-        await client.call("MGET", PREPARED_KEY, DECIDING_KEY)  # the router learns the tokens
+        await client.call("MGET", FIRST_KEY, SECOND_KEY)  # the router learns the tokens
         await trio.sleep(0.1)
-        for node in cluster.nodes:
-            get_participant(node).committed = 0
         happened = at_step(scene, step, partial(FAULTS[fault], scene))
         replies: list[Reply] = [None]
 
@@ -109,15 +106,15 @@ def test_transaction_is_atomic_with_a_fault_at_any_step(step: str, fault: str) -
             cluster.repair()
         if "router" not in fault:
             assert replies[-1] == [1, 1]
-        is_aborted = "router" in fault and list(STEPS).index(step) < list(STEPS).index("decided")
-        assert await read_both(scene) == [None if is_aborted else b"1"] * 2
+        values = await read_both(scene)
+        assert values == [b"1", b"1"] or (values == [None, None] and replies == [None])
 
     play(scenario, "appendfsync always")
 
 
-def test_a_commit_whose_reply_is_lost_is_not_sent_again() -> None:
+def test_a_prepare_whose_reply_is_lost_is_not_sent_again() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        at_step(scene, "decided", scene.lose_replies)
+        at_step(scene, "prepared", scene.lose_replies)
         assert (await scene.send_and_kill(client, TRANSFER))[-1] == [1, 1]
 
     play(scenario)
@@ -125,7 +122,7 @@ def test_a_commit_whose_reply_is_lost_is_not_sent_again() -> None:
 
 @contextlib.asynccontextmanager
 async def stay_prepared(scene: Scene, client: AsyncConnection) -> AsyncIterator[None]:
-    """Commit the transfer at the decider, while the other shard cannot learn of that."""
+    """Prepare the transfer on both shards, while neither can learn that of the other."""
     cluster = scene.cluster
 
     def separate() -> None:
@@ -134,7 +131,7 @@ async def stay_prepared(scene: Scene, client: AsyncConnection) -> AsyncIterator[
         for node in cluster.first:
             cluster.platform.isolate(node.host, hosts, from_clients=False)
 
-    at_step(scene, "decided", separate)
+    at_step(scene, "preparation replicated", separate)
     with pytest.raises(Unreachable):
         await client.pipeline(TRANSFER)
     assert get_participant(scene.master).prepared
@@ -181,7 +178,7 @@ def test_prepared_transaction_survives_a_full_resync(load: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("place", [0, 2])
-@pytest.mark.parametrize("step", ["prepared", "decided"])
+@pytest.mark.parametrize("step", ["prepared", "committed"])
 def test_a_long_script_only_delays_the_commit(step: str, place: int) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster
@@ -208,7 +205,7 @@ def test_a_locked_key_expires_only_after_the_commit() -> None:
     """Otherwise the increment would make a new key, which never expires."""
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        await client.call("SET", PREPARED_KEY, 5, "PX", 500)
+        await client.call("SET", FIRST_KEY, 5, "PX", 500)
         async with stay_prepared(scene, client):
             await trio.sleep(1.5)
         assert await read_both(scene) == [None, b"1"]
@@ -220,7 +217,7 @@ def test_a_locked_key_expires_only_after_the_commit() -> None:
 def test_a_locked_key_is_not_evicted() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster
-        await client.pipeline([("SET", PREPARED_KEY, 5), ("SET", "{c}", 5)])
+        await client.pipeline([("SET", FIRST_KEY, 5), ("SET", "{c}", 5)])
         async with stay_prepared(scene, client):
             await cluster.call(scene.master, "CONFIG", "SET", "maxmemory", 1)
             assert isinstance(await cluster.route(scene.master, "SET", "{c}", 6), ErrorReply)
