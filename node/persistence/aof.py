@@ -219,7 +219,7 @@ class AppendOnlyFile(Component):
     def _attach(self) -> None:
         if self._reader not in self.engine.command_log.readers:
             self.engine.command_log.attach(self._reader)
-            self._server.hub.barriers.add(BARRIER_AOF, self.writer.flush)
+            self._server.hub.barriers.add(BARRIER_AOF, self.writer.end_batch)
         self._update_group_commit()
 
     def set_group_commit(self, is_wanted: bool) -> None:

@@ -119,6 +119,7 @@ class AofWriter:
         "_generation",
         "is_reliable",
         "thread",
+        "is_delayed",
         "_is_thread_busy",
         "_requested_offset",
     )
@@ -198,6 +199,7 @@ class AofWriter:
         # False from a failed sync until a rewrite has installed a new base, because the kernel may
         # have dropped the pages that it could not write.
         self.is_reliable = True
+        self.is_delayed = False  # new changes wait for more, and their replies are held
         # Once there is such a thread, it syncs the open file in place of the worker task.
         self.thread: SyncThread | None = None
         self._is_thread_busy = False
@@ -368,6 +370,11 @@ class AofWriter:
         """Make the next flush record the replication offset, even if no change is buffered."""
         if self.is_open and len(self.buffer) == self._sealed and self._position.counted_id:
             self.buffer.append(b"")
+
+    def end_batch(self) -> None:
+        """Flush, unless ``is_delayed`` is set. The hub calls this before it sends replies."""
+        if not self.is_delayed:
+            self.flush()
 
     def flush(self, force: bool = False) -> None:
         """Write what is buffered, and sync as ``appendfsync`` demands.

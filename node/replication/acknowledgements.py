@@ -142,6 +142,8 @@ class Acknowledgements(Component):
 
     def check(self) -> None:
         """Unblock the clients whose condition is met."""
+        if not self._conditions:
+            return
         aof = self._aof
         blocking = self.engine.blocking
         for wait, condition in list(self._conditions.items()):

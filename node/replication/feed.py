@@ -41,6 +41,7 @@ class Feed:
         # Bytes that may be queued for one replica: the hard limit of client-output-buffer-limit.
         self.limit = UNLIMITED
         self.output_bytes = 0  # bytes queued since CONFIG RESETSTAT, snapshots included
+        self.is_delayed = False  # new data wait for more (`sync/commit_delay.py`)
         self._engine = engine
         self._role = role
         self._history = history
@@ -98,8 +99,13 @@ class Feed:
         offset = self._history.offset
         return self._control_start if offset == self._control_end else offset
 
+    def end_batch(self) -> None:
+        """Flush, unless ``is_delayed`` is set. The hub calls this before it sends replies."""
+        if not self.is_delayed:
+            self.flush()
+
     def flush(self) -> None:
-        """Queue new data for the ONLINE replicas. The hub calls this before it sends replies."""
+        """Queue new data for the ONLINE replicas."""
         pending = self._pending
         if not pending:
             return

@@ -70,7 +70,13 @@ class LossBound(Component):
         self._held_since_ns = 0  # when the first write was delayed; 0: no write is delayed
         self._is_refusing = False
         self._stalls = 0
-        aof.writer.on_progress.append(self.review)
+        aof.writer.on_progress.append(self._note_sync)
+
+    def _note_sync(self) -> None:
+        if self._is_guarding or self._spans or self._writer.durable != self._writer.logged:
+            self.review()
+        else:
+            self._writer.changed_ns = 0  # spares thousands of reviews per second
 
     def review(self) -> None:
         """Forget the changes that are now durable, and add or remove :meth:`guard` as needed."""

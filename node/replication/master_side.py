@@ -136,7 +136,7 @@ class MasterSide(Component):
         # The monotonic time since which there has been no replica, for repl-backlog-ttl. It is
         # meaningless while a replica is connected.
         self._no_replicas_since_ns = self.engine.clock.monotonic_ns()
-        self._hub.barriers.add(BARRIER_REPLICAS, self._feed.flush)
+        self._hub.barriers.add(BARRIER_REPLICAS, self._feed.end_batch)
         self._config.on_change(("repl-backlog-size", "client-output-buffer-limit"), self.configure)
         self.configure()
 

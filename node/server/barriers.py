@@ -15,6 +15,7 @@ Barrier = Callable[[], None]
 BARRIER_DEBUG_SLEEP: Final = 0  # DEBUG AOF-FLUSH-SLEEP blocks the server
 BARRIER_SLOT_LOCKS: Final = 5  # released slot locks go to waiting requests and transactions
 BARRIER_CLIENT_MEMORY: Final = 10  # clients are evicted if they exceed maxmemory-clients
+BARRIER_COMMIT_DELAY: Final = 15  # replication and the append-only file may wait for more changes
 BARRIER_REPLICAS: Final = 20  # the batch's changes are queued for the replicas
 BARRIER_STATE_FILE: Final = 30  # nodes.conf, or a sentinel's config file, is saved
 BARRIER_ROUTER: Final = 40  # a router sends the batch's requests to the nodes

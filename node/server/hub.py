@@ -392,7 +392,7 @@ class Hub:
             self.statistics.cycles += 1
             engine.begin_batch()
             self._handle_ready()
-            if self.group_commit and self.pending:
+            if self.group_commit and self.pending and not was_lingering:
                 self._fill_batch()
             if was_lingering and not self.pending:
                 # Without replies to send, `flush` would skip this per-batch work.

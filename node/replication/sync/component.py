@@ -113,7 +113,7 @@ class SyncReplication(Component):
         self.is_enabled = server.config.boolean("sync-replication")
         # The shard's in-sync set, once this node has taken over as the master.
         self.in_sync: InSyncSet | None = None
-        self.replies = ReplyQueue(self.engine, role, feed, aof)
+        self.replies = ReplyQueue(server.hub, role, feed, aof)
         self.availability = Availability(self.engine, role)
         self.handover = DiskHandover(self.engine, feed, aof.writer)
         self.stalls = StallReports(server, CONNECTION_DIRECTIVES)
@@ -565,6 +565,7 @@ class SyncReplication(Component):
         # running transaction or script ends, because it may still write or publish.
         self.engine.propagation.call_after_unit(self._end_marking)
         self._aof.set_group_commit(False)
+        self.replies.allow_delay(False)
 
     def _end_marking(self) -> None:
         self.engine.marks_replies = self.in_sync is not None
@@ -573,6 +574,7 @@ class SyncReplication(Component):
         replies = self.replies
         commit = in_sync.commit
         self._aof.set_group_commit(commit.needs_disk)
+        replies.allow_delay(machine.settings.syncs_always and not in_sync.may_be_alone)
         if self._was_writable and not machine.is_writable:
             replies.fail(ACCESS_WRITE)
         self._was_writable = machine.is_writable

@@ -19,7 +19,6 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.promises import SUPPRESSED, Promises, ReplyBatch
 from sentrio.node.engine.proxies import note_refusal
 from sentrio.node.engine.reply_marks import (
@@ -35,10 +34,13 @@ from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Error, encode_error
 from sentrio.node.replication.feed import Feed
 from sentrio.node.replication.replica import ONLINE, Replica
+from sentrio.node.replication.sync.commit_delay import CommitDelay
 from sentrio.node.replication.sync.frames import DISK_FAULT, FSYNC, LEASE, encode_frame
 from sentrio.node.replication.sync.protocol.commit import UNLIMITED, CommitPoint
 from sentrio.node.replication.sync.refusals import UNCONFIRMED, refuse
+from sentrio.node.server.barriers import BARRIER_COMMIT_DELAY
 from sentrio.node.server.confirmer import Confirmer
+from sentrio.node.server.hub import Hub
 
 if TYPE_CHECKING:
     import trio
@@ -87,6 +89,8 @@ class ReplyQueue(Confirmer):
         "is_sync_due",
         "is_importing",
         "_aof",
+        "_hub",
+        "_delay",
         "waiters",
         "_behind_script",
         "_engine",
@@ -96,7 +100,8 @@ class ReplyQueue(Confirmer):
         "_writer",
     )
 
-    def __init__(self, engine: Engine, role: Role, feed: Feed, aof: AppendOnlyFile) -> None:
+    def __init__(self, hub: Hub, role: Role, feed: Feed, aof: AppendOnlyFile) -> None:
+        engine = hub.engine
         self.commit: CommitPoint | None = None  # None unless this node is its shard's master
         self.is_enabled = False  # `sync-replication`; when off, all replies count as confirmed
         self.unconfirmed = 0  # the number of replies that have been replaced by UNCONFIRMED
@@ -115,6 +120,8 @@ class ReplyQueue(Confirmer):
         self._role = role
         self._feed = feed
         self._aof = aof
+        self._hub = hub
+        self._delay: CommitDelay | None = None
         self._writer = aof.writer
         aof.writer.on_progress.append(self._note_disk)
 
@@ -189,8 +196,33 @@ class ReplyQueue(Confirmer):
                 self._sync_disk(commit)
 
     def _sync_disk(self, commit: CommitPoint) -> None:
-        if self._writer.make_durable():
+        if not self._writer.is_delayed and self._writer.make_durable():
             commit.note_synced(self._writer.durable_offset)
+
+    def allow_delay(self, is_allowed: bool) -> None:
+        """Set whether changes may wait for more. The commit point must then need the disk."""
+        if is_allowed and self._delay is None:
+            self._delay = CommitDelay()
+            self._hub.barriers.add(BARRIER_COMMIT_DELAY, self._apply_delay)
+        elif self._delay is not None and not is_allowed:
+            self._delay = None
+            self._hub.barriers.remove(BARRIER_COMMIT_DELAY)
+            self._feed.is_delayed = self._writer.is_delayed = False
+
+    def _apply_delay(self) -> None:
+        delay, commit = self._delay, self.commit
+        if delay is None or commit is None:
+            return
+        feed, hub = self._feed, self._hub
+        if feed.is_delayed and not hub.is_lingering:
+            delay.note_silence()
+        waits = delay.must_wait(feed.written, commit.offset, self._engine.ended_ns)
+        feed.is_delayed = self._writer.is_delayed = hub.is_lingering = waits
+        if waits:
+            hub.wake()
+        elif feed.written > commit.synced:
+            self._sync_disk(commit)
+            self.release()
 
     def end_batch(self) -> None:
         """Request a sync if one is due, before the batch's changes are sent to the replicas."""

@@ -719,8 +719,12 @@ class SyncMachine:
     def _update_commit(self, in_sync: InSyncSet) -> None:
         is_open = self._has_taken_over and self._now >= in_sync.open_at
         # Replies also wait for fsync during a slot import. The imported keys may have been on the
-        # source node's disk for a long time, and must not become less durable.
-        needs_disk = self.settings.has_aof and (in_sync.may_be_alone or self.settings.is_importing)
+        # source node's disk for a long time, and must not become less durable. With `appendfsync
+        # always`, the fsync may come later than the batch (:mod:`..commit_delay`).
+        settings = self.settings
+        needs_disk = settings.syncs_always or (
+            settings.has_aof and (in_sync.may_be_alone or settings.is_importing)
+        )
         in_sync.update_commit(is_open=is_open, needs_disk=needs_disk)
 
     def _poll_interval(self) -> int:

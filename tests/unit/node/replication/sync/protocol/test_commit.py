@@ -59,3 +59,14 @@ def test_nothing_passes_until_the_previous_lease_has_expired() -> None:
 
 def test_a_grant_outlasts_its_lease_on_a_clock_that_is_a_tenth_faster() -> None:
     assert (GRANT_MS - 1) / 1.1 > LEASE_MS  # the replica's reading was rounded down
+
+
+def test_durability_needs_every_disk_that_is_reported() -> None:
+    """A replica of an earlier version, or one with `appendfsync no`, reports none."""
+    commit, (reporting, silent) = make_commit_point(2)
+    reporting.note_synced(5)
+    for replica in (reporting, silent):
+        commit.acknowledge(replica, 9, 0)
+    assert not commit.is_durable(5)
+    commit.note_synced(9)
+    assert (commit.is_durable(5), commit.is_durable(9)) == (True, False)

@@ -1,0 +1,46 @@
+"""The thread that syncs files for clients that wait."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable
+from pathlib import Path
+
+import trio
+import trio.testing
+
+from sentrio.testing import scale_timeout
+from tests.support.engine.faulty import FaultyFiles
+
+
+class Handlers(dict[int, Callable[[], bool]]):
+    def add(self, fd: int, handler: Callable[[], bool]) -> None:
+        self[fd] = handler
+
+    def remove(self, fd: int) -> None:
+        del self[fd]
+
+
+def test_each_sync_is_reported_once_with_its_error(tmp_path: Path) -> None:
+    files, handlers = FaultyFiles(), Handlers()
+    files.fail("fdatasync", errno.EIO, times=1)
+    results: list[OSError | None] = []
+
+    async def sync_twice(descriptor: int) -> None:
+        thread = files.open_sync_thread(results.append)
+        async with trio.open_nursery() as nursery:
+            nursery.cancel_scope.relative_deadline = scale_timeout(30)
+            nursery.start_soon(thread.run, handlers)
+            await trio.testing.wait_all_tasks_blocked()
+            ((fd, receive),) = handlers.items()
+            for _ in range(2):
+                receive()  # the hub also calls handlers without a reason
+                thread.start(descriptor)
+                await trio.lowlevel.wait_readable(fd)
+                receive()
+            nursery.cancel_scope.cancel()
+
+    with (tmp_path / "log").open("wb") as file:
+        trio.run(sync_twice, file.fileno())
+    assert [error and error.errno for error in results] == [errno.EIO, None]
+    assert not handlers
