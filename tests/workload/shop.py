@@ -7,7 +7,7 @@ journals give a serial order (:mod:`.serializability`), in which the transfers a
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -90,6 +90,14 @@ class Shop:
         unknown = sum(move.outcome is Outcome.UNKNOWN for move in moves)
         if len(lists[self.done]) > len(self.deliveries) + unknown:
             raise Broken(f"{self.done.decode()} has tokens that no consumer has received")
+
+    def check_survival(self, lists: Mapping[bytes, list[bytes]], tags: Iterable[bytes]) -> None:
+        """Raise Broken if the accounts with these tags lack an acknowledged transfer."""
+        prefixes = tuple(tags)
+        for order in self.history:
+            for account in order.accounts if order.outcome is Outcome.ACKNOWLEDGED else ():
+                if account.startswith(prefixes) and order.token not in lists[name_journal(account)]:
+                    raise Broken(f"a shard that has not failed has taken back {order}")
 
     def check_atomicity(
         self, lists: Mapping[bytes, list[bytes]], counters: Mapping[bytes, int]

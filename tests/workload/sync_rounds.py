@@ -113,6 +113,7 @@ class SyncWorkload(Workload):
         deployment = self._deployment
         tag = round.draw.choice(deployment.get_tags(round.shard))
         self._losses = [deployment.get_last_loss(shard) for shard in deployment.shards]
+        self._may_be_torn = False  # a shard has lost writes that had no log, or with its disks
         number = self.counts["rounds"]
         reader = self._make_client(f"reader{number}", round.draw.random() < 0.3, 3.0)
         subscriber = self._make_client(f"subscriber{number}", False, 2.0)
@@ -149,8 +150,9 @@ class SyncWorkload(Workload):
         if not has_lost:
             shop.check(lists, counters)
             self.counts.update(f"orders {order.outcome.value}" for order in shop.history)
-        else:
+        elif not self._may_be_torn:
             shop.check_atomicity(lists, counters)
+            shop.check_survival(lists, set(TAGS) - self._ledger.endangered)
             self.counts["consistent cuts"] += 1
         for key in (*lists, *counters):
             await deployment.order(deployment.routers[0], "DEL", key)
@@ -196,6 +198,7 @@ class SyncWorkload(Workload):
         if not is_possible and shard not in round.accepted_losses:
             raise Broken(f"a needless loss is reported: {deployment.get_last_loss(shard)}")
         self.counts["losses reported"] += 1
+        self._may_be_torn |= not has_log or shard in round.accepted_losses
         tags = {*deployment.get_tags(shard), *(tag for tag, _ in round.moves)}
         self._ledger.excuse_all(tags, max(times))
         self._ledger.endangered |= tags
