@@ -7,7 +7,7 @@ EVAL and FCALL share this module. The checks and their texts follow Redis's scri
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from mypy_extensions import mypyc_attr
 
@@ -181,6 +181,16 @@ class ScriptRun:
         self.stop = b""  # if set, the script must end with this error
 
 
+class Confinement(Protocol):
+    """The limits of a script that runs as a step of a transaction, and can be undone."""
+
+    def admit(self, command: Command, argv: list[bytes]) -> bool:
+        """Return whether the script may make a call. If not, the script is ended."""
+
+    def has_time(self) -> bool:
+        """Return whether the script may keep running. It cannot be suspended."""
+
+
 class Runner:
     """Runs one script at a time, for EVAL and FCALL.
 
@@ -197,6 +207,10 @@ class Runner:
         self.client = Session(engine, 0, engine.keyspace.databases[0])
         self.client.socket.address = b"?:0"
         self.client.in_exec = True
+        # Each kills a script (False) or function (True) that runs elsewhere on this node's keys,
+        # and returns whether there was one.
+        self.remote_kills: list[Callable[[bool], bool]] = []
+        self.confinement: Confinement | None = None
         self.memory_limit = 0  # the bytes that Lua may use while a script runs
         self.growth_limit = 0  # the bytes that a script may add to the data or the log; 0: no limit
         self._pause_ns = 0  # when the running script must next yield to the server
@@ -306,6 +320,9 @@ class Runner:
             return b"ERR FUNCTION LOAD timeout"
         engine = self.engine
         machine = run.script.machine
+        confinement = self.confinement
+        if confinement is not None and not confinement.has_time():
+            self.end(DISTRIBUTED.text)
         if not run.stop:
             engine.suspension.pause()
             engine.ended_ns = engine.clock.monotonic_ns()
@@ -478,6 +495,8 @@ class Runner:
         refusal = engine.guards.ask(STAGE_ROUTE, STAGE_ROUTE, client, command, argv)
         if engine.tentative.is_open:
             is_served = refusal is None and not engine.tentative.has_failed
+            if is_served and self.confinement is not None:
+                is_served = self.confinement.admit(command, argv)
             if is_served and not needs_other_shards(cluster, command.name, argv):
                 return None
             engine.tentative.has_failed = True
@@ -530,6 +549,8 @@ class Runner:
         """End the running script for SCRIPT KILL or FUNCTION KILL. Return an error, or None."""
         run = self.run
         if run is None:
+            if any(kill(is_function) for kill in self.remote_kills):
+                return None
             return Error(b"NOTBUSY No scripts in execution right now.")
         if run.written:
             return Error(
@@ -538,9 +559,8 @@ class Runner:
                 b"using the SHUTDOWN NOSAVE command."
             )
         if run.script.is_function != is_function:
-            return describe_busy(run.script)
-        kind = b"FUNCTION" if is_function else b"SCRIPT"
-        self.end(b"ERR Script killed by user with %b KILL." % kind)
+            return describe_busy(run.script.is_function)
+        self.end(describe_kill(is_function))
         return None
 
     def end(self, text: bytes) -> None:
@@ -567,9 +587,14 @@ def explain_failure(script: Script, failure: Failure) -> bytes:
     return text if source is None else text + b", on %b:%d." % (source, line)
 
 
-def describe_busy(script: Script) -> Error:
+def describe_kill(is_function: bool) -> bytes:
+    """Return the text of a killed script's error."""
+    return b"ERR Script killed by user with %b KILL." % (b"FUNCTION" if is_function else b"SCRIPT")
+
+
+def describe_busy(is_function: bool) -> Error:
     """Return the reply to other clients while a script is busy."""
-    kind = b"FUNCTION" if script.is_function else b"SCRIPT"
+    kind = b"FUNCTION" if is_function else b"SCRIPT"
     return Error(
         b"BUSY Redis is busy running a script. You can only call %b KILL or SHUTDOWN NOSAVE." % kind
     )

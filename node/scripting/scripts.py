@@ -120,7 +120,7 @@ class Scripts(Component):
         """Wake the task that resumes the script that has just been suspended."""
         run = self.runner.run
         if run is not None:
-            self.engine.suspension.refusal = describe_busy(run.script)
+            self.engine.suspension.refusal = describe_busy(run.script.is_function)
         self._suspended.set()
 
     def _configure(self) -> None:

@@ -547,6 +547,7 @@ CLUSTER: Final = [
     _gauge("cluster_transactions_prepared", "", "Prepared transactions that await a decision."),
     _gauge("cluster_transactions_outcomes", "", "Records of committed transactions."),
     _gauge("cluster_transactions_decisions", "", "Decisions that other shards may still ask for."),
+    _gauge("cluster_transactions_busy", "", "Scripts across shards past busy-reply-threshold."),
     _gauge("cluster_transactions_bytes", "", "Memory of transactions and their records."),
     # These three names have no `_total` suffix, to match redis_exporter.
     _gauge("cluster_transactions_committed", "", "Transactions committed since the start."),

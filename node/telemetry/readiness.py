@@ -61,6 +61,8 @@ def find_fault(info: Mapping[str, object]) -> ServerFault | None:
         return ServerFault("cut off", "this router reaches fewer than half of the nodes")
     if _is_set(info.get("module_warmup_in_progress")):
         return ServerFault(WARMING_UP, "building the indexes after the start")
+    if _is_set(info.get("cluster_transactions_busy")):
+        return ServerFault("busy")
     if sync_state == "read-only":
         return ServerFault(sync_state)
     if "err" in (info.get("rdb_last_bgsave_status"), info.get("aof_last_write_status")):

@@ -70,7 +70,7 @@ def test_a_call_with_two_keys_in_one_slot_takes_one_round_trip() -> None:
             await client.call("EVAL", script, 2, "{b}jobs", "{a}last")
         before = count_requests(scene)
         await client.call("EVAL", script, 2, "{b}jobs", "{a}last")
-        assert count_requests(scene) - before == 2  # the other one takes the locks
+        assert count_requests(scene) - before == 1
         assert await client.call("GET", "{a}last") == b"6"
 
     play(scenario)

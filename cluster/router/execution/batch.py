@@ -12,7 +12,7 @@ alone.
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from typing import Final
 
@@ -23,7 +23,6 @@ from sentrio.cluster.router.execution.interleaving import Interleaving, RunningP
 from sentrio.cluster.router.execution.job import Job
 from sentrio.cluster.router.execution.key_patterns import KeyPatterns
 from sentrio.cluster.router.execution.masters import Masters
-from sentrio.cluster.router.planning.speculation import Mispredicted
 from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS
 from sentrio.cluster.router.upstream.errors import (
     DISCARDED,
@@ -42,8 +41,15 @@ from sentrio.cluster.transactions.protocol.coordinator import (
     OutcomeUnknown,
 )
 from sentrio.cluster.transactions.protocol.locks import Locks
-from sentrio.cluster.transactions.protocol.messages import NEEDS_LINKS, QUEUED, WAIT, StepRefused
+from sentrio.cluster.transactions.protocol.messages import QUEUED, WAIT, StepRefused
 from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
+from sentrio.cluster.transactions.protocol.shortcuts import (
+    ALL_SHORTCUTS,
+    DELEGATION,
+    INTERLEAVING,
+    SPECULATION,
+    ShortcutFailed,
+)
 from sentrio.cluster.transactions.protocol.steps import (
     CLAIM,
     COMMITTING,
@@ -56,7 +62,6 @@ from sentrio.cluster.transactions.protocol.steps import (
     Rounds,
     pause,
 )
-from sentrio.cluster.transactions.protocol.turns import OutOfTurn
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.slots import key_slot
@@ -140,11 +145,9 @@ class TransactionBatch:
         self._pool = jobs[0].client.pool
         self._pool.ref_count += 1
         self._commits: list[Request] = []  # messages of the attempt that may have changed something
-        # If set, each job's plan (the generator that executes its request) ends before the next one
-        # starts, instead of being interleaved with it.
-        self._is_serial = not self.is_shared
-        self._may_speculate = True
-        self._follows_links = False
+        self._shortcuts = ALL_SHORTCUTS if self.is_shared else ALL_SHORTCUTS & ~INTERLEAVING
+        self._known = KnownLocks()
+        self._conflicts = 0
         self._planned = 0  # the number of jobs whose plans this attempt has started
         self._replies: list[bytes] = []  # the replies so far, in the order of `jobs`
         self._rounds = self._run()
@@ -216,75 +219,77 @@ class TransactionBatch:
     # Running and retrying attempts.
 
     def _run(self) -> Rounds:
-        dispatcher = self._dispatcher
-        known = KnownLocks()
-        conflicts = 0
         while True:
-            attempt = self._begin_attempt(known)
-            is_waiting = conflicts > 0
+            attempt = self._begin_attempt()
+            has_locks = False
             try:
-                if is_waiting:
+                if self._conflicts:
                     yield from attempt.wait_for_locks()
-                    is_waiting = False
+                has_locks = True
                 yield from self._execute(attempt)
                 return
-            except Exception as error:
-                failure = error
+            except (ShortcutFailed, AttemptFailed, StepRefused, OutcomeUnknown) as error:
+                failure: Exception = error
             self._abort()
             if isinstance(failure, OutcomeUnknown):
                 self._replies = [failure.wire] * self._planned
                 return
-            if isinstance(failure, OutOfTurn):
-                self._driver.note_out_of_turn(self.jobs[: self._planned])
-                self._is_serial = True
-                continue
-            if isinstance(failure, Mispredicted):
-                self._driver.mispredictions += 1
-                self._may_speculate = False
-                continue
-            if not isinstance(failure, StepRefused | AttemptFailed):
-                raise failure
             self._commits.clear()
-            if isinstance(failure, StepRefused):
-                if failure.wire == NEEDS_LINKS and not self._follows_links:
-                    self._follows_links = True
-                    continue
-                if failure.wire == RUNAWAY_REQUEST:
-                    # One of the jobs (requests) has hung a master. Fail all started jobs, because
-                    # if they were retried alone, the job at fault would hang the next master too.
-                    self._replies = [failure.wire] * max(self._planned, 1)
-                else:
-                    self._replies = [] if self.is_shared else [failure.wire]
+            if isinstance(failure, ShortcutFailed):
+                self._drop_shortcut(failure.shortcut)
+            elif isinstance(failure, StepRefused):
+                self._refuse(failure.wire)
                 return
-            self._driver.retries += 1
-            conflicts += failure.is_conflict
-            if self.is_shared:
-                if not failure.is_conflict or is_waiting or conflicts >= MAX_CONFLICTS:
+            elif isinstance(failure, AttemptFailed):
+                if not (yield from self._prepare_retry(failure, has_locks)):
                     return
-                continue
-            if self._may_speculate and (is_waiting or not failure.is_conflict):
-                # Retry without predicting the replies to the script's calls, since a wrong
-                # prediction may be the only reason why the script needed the unavailable slot.
-                self._may_speculate = False
-                known = KnownLocks()
-            if conflicts >= MAX_CONFLICTS and failure.is_conflict and not is_waiting:
-                known.shards = {slot: True for slot, _ in dispatcher.masters()}
-            if not failure.is_conflict or conflicts > MAX_IMMEDIATE_RETRIES:
-                dispatcher.refresh_soon()
-                yield pause(RETRY_DELAY_NS)
-            error_reply = self._check_retry(self.jobs[0], failure)
-            if error_reply:
-                self._replies = [error_reply]
-                return
 
-    def _begin_attempt(self, known: KnownLocks) -> Coordinator:
+    def _drop_shortcut(self, shortcut: int) -> None:
+        assert self._shortcuts & shortcut, "an attempt has taken a shortcut that had failed before"
+        self._shortcuts &= ~shortcut
+        if shortcut == INTERLEAVING:
+            self._driver.note_out_of_turn(self.jobs[: self._planned])
+        self._driver.mispredictions += shortcut == SPECULATION
+
+    def _refuse(self, wire: bytes) -> None:
+        # If a job has hung a master, all started jobs fail. If they were retried alone, the job at
+        # fault would hang the next master too.
+        if wire == RUNAWAY_REQUEST or not self.is_shared:
+            self._replies = [wire] * max(self._planned, 1)
+
+    def _prepare_retry(
+        self, failure: AttemptFailed, had_locks: bool
+    ) -> Generator[Round, None, bool]:
+        """Return whether to retry. ``had_locks`` is False if the wait for the locks has failed."""
+        self._driver.retries += 1
+        self._conflicts += failure.is_conflict
+        is_brief = failure.is_conflict and had_locks
+        if self.is_shared:
+            if self._known.has_read_only_shard:
+                # That shard is released first, and a node's script could take more locks
+                # afterwards.
+                self._shortcuts &= ~DELEGATION
+            return is_brief and self._conflicts < MAX_CONFLICTS
+        if not is_brief and self._shortcuts & SPECULATION:
+            # A wrong prediction may be the only reason why a script needs the unavailable key.
+            self._shortcuts &= ~SPECULATION
+            self._known = KnownLocks()
+        if is_brief and self._conflicts >= MAX_CONFLICTS:
+            self._known.shards = {slot: True for slot, _ in self._dispatcher.masters()}
+        if not failure.is_conflict or self._conflicts > MAX_IMMEDIATE_RETRIES:
+            self._dispatcher.refresh_soon()
+            yield pause(RETRY_DELAY_NS)
+        if error := self._check_retry(self.jobs[0], failure):
+            self._replies = [error]
+        return not error
+
+    def _begin_attempt(self) -> Coordinator:
         masters, first = self.masters, self.jobs[0]
         self._began_ns = self._kept_alive_ns = self._dispatcher.engine.ended_ns
         self._planned = 0
-        attempt = Coordinator(first.context, masters, masters.make_id(), known)
+        attempt = Coordinator(first.context, masters, masters.make_id(), self._known)
         attempt.is_shared = self.is_shared
-        attempt.may_speculate = self._may_speculate
-        attempt.follows_links = self._follows_links
+        attempt.shortcuts = self._shortcuts
         attempt.may_offload = all(job.is_read for job in self.jobs)
         if self.is_shared:
             attempt.before_first_round = self._lock_remaining
@@ -307,7 +312,7 @@ class TransactionBatch:
         began_ns = engine.ended_ns
         plans: list[RunningPlan] = []
         samples: list[tuple[RunningPlan, int]] = []  # the sampled plans and their weights
-        interleaving = None if self._is_serial else Interleaving(attempt)
+        interleaving = Interleaving(attempt) if self._shortcuts & INTERLEAVING else None
         try:
             for job in self.jobs:
                 while interleaving is not None and interleaving.must_wait(job):

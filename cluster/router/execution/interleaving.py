@@ -15,7 +15,7 @@ from typing import Final
 
 from sentrio.cluster.router.execution.job import Job
 from sentrio.cluster.transactions.protocol.coordinator import Coordinator
-from sentrio.cluster.transactions.protocol.locks import Locks
+from sentrio.cluster.transactions.protocol.locks import Locks, share_a_lock
 from sentrio.cluster.transactions.protocol.steps import Finish, Plan, Rounds, reply_with
 from sentrio.cluster.transactions.protocol.turns import Turns
 
@@ -61,6 +61,7 @@ class RunningPlan:
             attempt.turns.current = self.turn
         if self.plan is None:
             state.begun = 0
+            state.is_local = not job.request.is_distributed
             self.plan = job.plan(attempt)
         return self.plan
 
@@ -90,8 +91,8 @@ class Interleaving:
     def start(self, running: RunningPlan) -> Rounds:
         """Run a plan until it needs a reply.
 
-        A plan is a generator that executes one request. Raises OutOfTurn if the result could differ
-        from running the plans one after the other.
+        A plan is a generator that executes one request. Raises ShortcutFailed if the result could
+        differ from running the plans one after the other.
         """
         attempt = self._attempt
         if not self.waiting:
@@ -151,9 +152,4 @@ def _conflict(one: Locks, other: Locks) -> bool:
 
     An empty set conflicts with everything, since a request that declares no keys may use any key.
     """
-    if not one or not other:
-        return True
-    for slot, is_exclusive in one.items():
-        if slot in other and (is_exclusive or other[slot]):
-            return True
-    return False
+    return not one or not other or share_a_lock(one, other)

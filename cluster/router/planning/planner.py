@@ -15,6 +15,7 @@ from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.transactions.protocol.coordinator import AttemptFailed
 from sentrio.cluster.transactions.protocol.locks import intention_lock, key_lock
 from sentrio.cluster.transactions.protocol.messages import CHECK, DEFER, READ, WRITE, StepRefused
+from sentrio.cluster.transactions.protocol.shortcuts import IGNORING_LINKS
 from sentrio.cluster.transactions.protocol.steps import (
     Execution,
     Finish,
@@ -144,7 +145,7 @@ class Planner:
             execution.read_keys += [argv[at] for at in positions]
         if command.name == b"restore":
             # The value may have links that a node cannot see yet when it accepts a later command.
-            execution.follows_links = True
+            execution.shortcuts &= ~IGNORING_LINKS
         elif positions and command.flags & commands.FOLLOWS_LINKS:
             finish = yield from _plan_links(execution, command, argv, positions)
             if finish is not None:
@@ -281,7 +282,7 @@ def _plan_links(
         yield from links.prepare_rename(execution, command.name, argv)
         return None
     if not is_single and command.name in links.LINKING_COMMANDS:
-        execution.follows_links = True
+        execution.shortcuts &= ~IGNORING_LINKS
     elif not (is_single and execution.follows_links):
         return None
     wire = yield from links.run_linked(execution, argv, slot, _may_write(command))

@@ -63,6 +63,7 @@ class ScriptRunner(Runner):
         super().__init__(engine)
         self.memory_limit = MIN_MEMORY_LIMIT_BYTES
         self.seed = 0
+        self.longest_ns = 0  # the longest time for which Lua has run without a pause
         self.result = b""  # the encoded reply of the last script
         self.held_lines: list[tuple[Callable[[str], None], str]] | None = None
         self._interpreter: Interpreter | None = None
@@ -136,7 +137,9 @@ class ScriptRunner(Runner):
             run.script.machine.pause_at = began_ns + TIME_SLICE_NS
         self._worker.parent = greenlet.getcurrent()
         call: ScriptCall | None = self._worker.switch(reply)
-        self._busy_ns += clock.monotonic_ns() - began_ns
+        spent_ns = clock.monotonic_ns() - began_ns
+        self._busy_ns += spent_ns
+        self.longest_ns = max(self.longest_ns, spent_ns)
         return call
 
     def end_slice(self) -> bool:

@@ -28,10 +28,13 @@ from sentrio.cluster.router.planning.script_runner import (
     ScriptRunner,
     make_digest,
 )
-from sentrio.cluster.router.planning.speculation import CallSite, Mispredicted, SiteKey, Speculation
+from sentrio.cluster.router.planning.script_watch import ScriptWatch
+from sentrio.cluster.router.planning.speculation import CallSite, SiteKey, Speculation
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.transactions.protocol.coordinator import AttemptFailed
-from sentrio.cluster.transactions.protocol.messages import ADMIT, CHECK, PERMIT, StepRefused
+from sentrio.cluster.transactions.protocol.locks import key_lock
+from sentrio.cluster.transactions.protocol.messages import ADMIT, CHECK, PERMIT, SCRIPT, StepRefused
+from sentrio.cluster.transactions.protocol.shortcuts import DELEGATION, SPECULATION, ShortcutFailed
 from sentrio.cluster.transactions.protocol.steps import (
     Execution,
     Plan,
@@ -43,12 +46,11 @@ from sentrio.cluster.transactions.protocol.steps import (
 )
 from sentrio.node.engine.arguments import script_key_count
 from sentrio.node.engine.command import MODULE, PUBSUB, READONLY, WRITE, Command
-from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import ReplyError, encode_error
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.scripting.flags import ALLOW_OOM, NO_WRITES
-from sentrio.node.scripting.runner import ScriptRun
+from sentrio.node.scripting.runner import ScriptRun, describe_kill
 from sentrio.node.scripting.shard_view import ALL_KEYS_COMMANDS
 
 if TYPE_CHECKING:
@@ -75,7 +77,15 @@ MAX_CACHED_SCRIPT_BYTES: Final = 32 * 1024 * 1024
 # itself. After this many runs in a row that stay on one shard ("local" runs), the script is sent to
 # a node again. A wrong choice costs time, but changes no result.
 LOCAL_RUNS: Final = 8
-MAX_REMEMBERED: Final = 10_000  # the limit for the scripts whose local runs are counted
+MAX_REMEMBERED: Final = 10_000  # the limit for the scripts in each table about earlier runs
+# One of Lua's own functions, such as table.sort, cannot be paused, and the router sends no
+# heartbeats meanwhile. After a stall of this length, the script's next run asks the shards to keep
+# its locks through a silence that is LEASE_FACTOR times as long.
+MIN_STALL_MS: Final = 500
+LEASE_FACTOR: Final = 3
+# The default COUNT for a script's SCAN after its first page. Each page takes a round trip, during
+# which the shard is locked.
+SCAN_COUNT: Final = b"500"
 LUA: Final = b"lua"  # the context of a script's denials in ACL LOG
 OUT_OF_MEMORY: Final = b"-OOM "
 # Errors with which a node refuses a script's first write.
@@ -98,6 +108,9 @@ class ScriptPlans:
         # For each script (`identify_script`), how many more runs in a row must stay on one shard
         # before the router lets a node run the script again.
         self._missing_runs: dict[int, int] = {}
+        self._leases_ms: dict[int, int] = {}  # for the scripts whose last run stalled the router
+        # Lua's memory limit, for the requests that a node has accepted: by node, user and script.
+        self._accepted: dict[tuple[object, bytes, int], int] = {}
         self._idle: list[ScriptRunner] = []
         self._running: dict[ScriptRunner, ScriptState] = {}  # oldest first
         self._sites: dict[SiteKey, CallSite] = {}
@@ -132,6 +145,7 @@ class ScriptPlans:
         self._texts = {}
         self._known_texts = set()
         self._text_bytes = 0
+        self._accepted = {}
 
     def reset_libraries(self) -> None:
         """Discard the variables of function libraries, as a node does when it reloads them."""
@@ -142,11 +156,10 @@ class ScriptPlans:
 
         Other running scripts are spared, as they are most likely ordinary requests about to finish.
         """
-        kind = b"FUNCTION" if is_function else b"SCRIPT"
         for runner, state in self._running.items():
             run = runner.run
             if run is not None and run.script.is_function == is_function and not state.stop:
-                state.stop = b"ERR Script killed by user with %b KILL." % kind
+                state.stop = describe_kill(is_function)
                 runner.end(state.stop)
                 return True
         return False
@@ -165,6 +178,12 @@ class ScriptPlans:
         if missing > 0:
             self._missing_runs[script] = missing
 
+    def _note_stall(self, argv: list[bytes], state: ScriptState, stall_ms: int) -> None:
+        if stall_ms >= MIN_STALL_MS:
+            if len(self._leases_ms) >= MAX_REMEMBERED:
+                self._leases_ms = {}
+            state.lease_ms = self._leases_ms[hash(argv[1])] = LEASE_FACTOR * stall_ms
+
     # Planning and running scripts.
 
     def plan(self, execution: Execution, command: Command, argv: list[bytes]) -> Plan:
@@ -179,13 +198,23 @@ class ScriptPlans:
         if execution.used_keys is not None:
             # The declared keys count as used, because they decide which node gets the script.
             execution.used_keys += [argv[at] for at in positions]
+        if state.is_local and execution.shortcuts & DELEGATION:
+            step = execution.make(SCRIPT, argv, slot)
+            step.is_write = True  # even EVAL_RO may delete an expired key
+            for at in positions:
+                execution.lock(key_lock(argv[at]), True)
+            execution.defer(step)
+            return lambda: step.reply
         is_function = command.name.startswith(b"fcall")
+        # Functions do not speculate, because a replay would change their library's variables twice.
+        # Nor does any script during MONITOR, which must show only real calls.
+        speculates = execution.shortcuts & SPECULATION and not is_function and self.on_call is None
         try:
             if not is_function and (len(argv[1]) == DIGEST_BYTES or b"sha" not in command.name):
                 script_key_count(argv)  # a bad numkeys is reported before errors about the script
-            source = yield from self._find_source(
-                execution, command, argv[: 3 + len(positions)], slot
-            )
+            head = argv[: 3 + len(positions)]
+            confirm = self._check_later(execution, command, head, slot) if speculates else None
+            source = yield from self._find_source(execution, command, head, slot)
             count = script_key_count(argv, b"ERR Bad number of keys provided")
         except ReplyError as error:
             return reply_with(encode_error(error.text))
@@ -198,7 +227,9 @@ class ScriptPlans:
         runner = self._idle.pop() if self._idle else ScriptRunner(self._engine)
         self._running[runner] = state
         runner.seed = (state.seed + state.begun * SEED_STEP) & 0x7FFF_FFFF
+        runner.longest_ns = 0
         state.begun += 1
+        state.lease_ms = max(state.lease_ms, self._leases_ms.get(hash(argv[1]), 0))
         context = execution.context
         execution.is_in_script = True
         try:
@@ -212,7 +243,14 @@ class ScriptPlans:
             is_read_only = is_read_only or bool(command.flags & READONLY)
             run = ScriptRun(script, argv, runner.client, is_read_only, False)
             run.key_count = count
-            slots = yield from self._serve(execution, runner, run)
+            speculation = None
+            if speculates:
+                speculation = Speculation(
+                    self._sites, script.name, context.user, source[1], confirm
+                )
+                runner.held_lines = []
+            slots = yield from self._serve(execution, runner, run, speculation)
+            self._leases_ms.pop(hash(argv[1]), 0)
             owners = self._dispatcher.owners
             home = owners[slot if positions else execution.home_slot]
             if all(owners[key_slot(argv[at])] is home for at in positions):
@@ -226,9 +264,34 @@ class ScriptPlans:
             execution.is_in_script = False
             runner.abandon()
             runner.held_lines = None
+            self._note_stall(argv, state, runner.longest_ns // 1_000_000)
             del self._running[runner]
             if len(self._idle) < MAX_IDLE_RUNNERS:
                 self._idle.append(runner)
+
+    def _check_later(
+        self, execution: Execution, command: Command, argv: list[bytes], slot: int
+    ) -> Callable[[], bool] | None:
+        """Defer the check of a request that the node has accepted before, to save a round trip.
+
+        Return a function that tells whether the node has accepted it again, or None if no check
+        was deferred.
+        """
+        if (command.name, argv[1]) in execution.sources:
+            return None
+        limit = self._accepted.get(self._identify_check(execution, argv, slot))
+        text = argv[1] if command.name in EVALS else self.recall(argv[1])
+        if limit is None or not self.knows(text):
+            return None
+        execution.sources[command.name, argv[1]] = text, limit
+        check = execution.make(CHECK, argv, slot)
+        execution.defer(check, False)
+        return lambda: check.reply.endswith(b"\n:%d\r\n" % limit)
+
+    def _identify_check(
+        self, execution: Execution, argv: list[bytes], slot: int
+    ) -> tuple[object, bytes, int]:
+        return self._dispatcher.owners[slot], execution.context.user, hash(argv[1])
 
     def _find_source(
         self, execution: Execution, command: Command, argv: list[bytes], slot: int
@@ -242,7 +305,12 @@ class ScriptPlans:
             yield from execution.run([])  # another plan has asked, so await its reply
         source = sources.setdefault(name, None)
         if source is None:
+            request = self._identify_check(execution, argv, slot)
+            self._accepted.pop(request, 0)
             source = sources[name] = yield from self._check(execution, command, argv, slot)
+            if len(self._accepted) >= MAX_REMEMBERED:
+                self._accepted = {}
+            self._accepted[request] = source[1]
         return source
 
     def _check(
@@ -282,7 +350,11 @@ class ScriptPlans:
         return read_text(read_items(found[0])[0]) if found else b""
 
     def _serve(
-        self, execution: Execution, runner: ScriptRunner, run: ScriptRun
+        self,
+        execution: Execution,
+        runner: ScriptRunner,
+        run: ScriptRun,
+        speculation: Speculation | None,
     ) -> Generator[Round, None, set[int]]:
         """Execute a script's calls until it ends, and return the slots that they used.
 
@@ -290,14 +362,9 @@ class ScriptPlans:
         """
         slots: set[int] = set()
         protocol = execution.context.protocol
-        speculation = None
-        # A script may speculate: it continues with predicted replies, and is run again if one was
-        # wrong. Functions do not, because a second run would change their library's variables
-        # twice. Nor does any script during MONITOR, which must show only real calls.
-        if execution.may_speculate and not run.script.is_function and self.on_call is None:
-            user = execution.context.user
-            speculation = Speculation(self._sites, run.script.name, user, runner.memory_limit)
-            runner.held_lines = []
+        watch = ScriptWatch(execution, runner, run)
+        if watch.is_due():
+            yield from watch.check()
         runner.begin(run, protocol)
         call = runner.resume(b"")
         while True:
@@ -307,11 +374,14 @@ class ScriptPlans:
                 is_busy = call is None and runner.run is not None
                 is_last = is_busy or len(runner.held_lines or ()) > MAX_HELD_LINES
                 if is_last or not _may_run_ahead(call) or speculation.is_due():
-                    call = yield from _verify(execution, runner, run, call, speculation, protocol)
+                    call = yield from _verify(
+                        execution, runner, run, call, speculation, watch, protocol
+                    )
                     if is_last or call is None or speculation.is_exhausted():
                         speculation = None
                         runner.release_lines()
             if runner.run is None:
+                yield from watch.end()
                 return slots
             reply = b""
             if call is None:
@@ -324,7 +394,8 @@ class ScriptPlans:
                     reply = yield from self._call_ahead(execution, call, positions, speculation)
                     if runner.end_slice():
                         yield pause()
-            _check_stop(execution, runner, run)
+            if watch.is_due():
+                yield from watch.check()
             call = runner.resume(reply)
 
     def _begin_call(
@@ -350,7 +421,7 @@ class ScriptPlans:
     ) -> Generator[Round, None, bytes]:
         """Plan a script's call, and return its predicted reply, or else wait for the real one.
 
-        Raises Mispredicted if a node refuses an operation while predictions are in use.
+        Raises ShortcutFailed if a node refuses an operation while predictions are in use.
         """
         command, argv, action = call
         recorded = speculation.begin_call(
@@ -377,7 +448,8 @@ class ScriptPlans:
                 reply = finish()
                 speculation.end_call(recorded, reply, None)
         except StepRefused:
-            raise Mispredicted from None  # only a run without predictions shows which call failed
+            # Only a run without predictions shows which call has failed.
+            raise ShortcutFailed(SPECULATION) from None
         if command.flags & WRITE:
             execution.context = execution.context.allow_oom()
         return reply
@@ -422,6 +494,8 @@ class ScriptPlans:
     ) -> Generator[Round, None, bytes]:
         """Return the reply to a script's command, whose keys are at ``positions``."""
         foreseen = b""
+        if command.name == b"scan" and argv[1] != b"0":
+            argv = [*argv[:2], b"COUNT", SCAN_COUNT, *argv[2:]]  # a later COUNT overrides this one
         if _may_take_several_steps(command, argv, positions):
             foreseen = yield from _check_call(execution, command, argv, positions)
             if command.name in FLUSHES and foreseen[0] == ERROR:
@@ -440,7 +514,7 @@ class ScriptPlans:
 
 def _may_take_several_steps(command: Command, argv: list[bytes], positions: list[int]) -> bool:
     """Return whether a node may refuse a part of a call after another part has been executed."""
-    if len(positions) == 1 or command.flags & PUBSUB:
+    if len(positions) == 1 or command.flags & PUBSUB or command.name in (b"scan", b"time"):
         return False
     if command.flags & MODULE or command.name in (b"sort", b"migrate"):
         return True
@@ -499,25 +573,18 @@ def _may_run_ahead(call: ScriptCall | None) -> bool:
     return action == EXECUTE and (len(command.spec.keys) > 0 or command.name == b"publish")
 
 
-def _check_stop(execution: Execution, runner: ScriptRunner, run: ScriptRun) -> None:
-    """Raise StepRefused if the script has been killed, or its client has gone."""
-    if runner.run is not None and execution.is_abandoned():
-        runner.end(refusals.SCRIPT_ABORTED)
-    if run.stop:
-        raise StepRefused(encode_error(run.stop))
-
-
 def _verify(
     execution: Execution,
     runner: ScriptRunner,
     run: ScriptRun,
     call: ScriptCall | None,
     speculation: Speculation,
+    watch: ScriptWatch,
     protocol: int,
 ) -> Generator[Round, None, ScriptCall | None]:
     """Compare a script's predicted replies with the real ones, and rerun it if any differs.
 
-    Raises Mispredicted if the second run makes different calls. ``call`` is the call that the
+    Raises ShortcutFailed if the second run makes different calls. ``call`` is the call that the
     script is waiting on, or None. Return the call that it is waiting on after the verification.
     """
     if not speculation.has_predictions():
@@ -526,10 +593,11 @@ def _verify(
     try:
         yield from execution.run_deferred()
     except StepRefused:
-        raise Mispredicted from None
+        raise ShortcutFailed(SPECULATION) from None
     finally:
         execution.is_ending = False
-    _check_stop(execution, runner, run)
+    if watch.is_due():
+        yield from watch.check()
     if not speculation.compare():
         return call
     had_ended = runner.run is None
@@ -541,16 +609,18 @@ def _verify(
     for at, recorded in enumerate(speculation.calls):
         if call is not None and runner.end_slice():
             yield pause()
-            _check_stop(execution, runner, run)
+            if watch.is_due():
+                yield from watch.check()
         while call is None and runner.run is not None:
             yield pause()
-            _check_stop(execution, runner, run)
+            if watch.is_due():
+                yield from watch.check()
             call = runner.resume(b"")
         if call is None or not recorded.matches(
             call[1], call[2] == EXECUTE, runner.client.protocol
         ):
             speculation.blame(at)
-            raise Mispredicted
+            raise ShortcutFailed(SPECULATION)
         call = runner.resume(recorded.reply)
     if had_ended and call is not None:
         # The first run had ended here, but the replay makes further calls. The attempt remains

@@ -4,8 +4,8 @@ Most replies either are the same in every run, like that to EXISTS for a job, or
 that to XADD. The script therefore continues with the reply that the same call got last time, and
 its commands are sent later, together. The real replies are compared with the predictions before the
 script counts as finished. If any differs, the script is *replayed* from its start with the real
-replies. The replay must make exactly the calls that have been executed, or the attempt is aborted
-(:class:`Mispredicted`). A prediction can thus cost time, but never changes a result.
+replies. The replay must make exactly the calls that have been executed, or the attempt is aborted.
+A prediction can thus cost time, but never changes a result.
 
 This is speculative execution as in Speculator (Nightingale, Chen and Flinn, 2005).
 """
@@ -13,8 +13,10 @@ This is speculative execution as in Speculator (Nightingale, Chen and Flinn, 200
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
+from sentrio.cluster.transactions.protocol.shortcuts import SPECULATION, ShortcutFailed
 from sentrio.cluster.transactions.protocol.steps import Finish
 from sentrio.node.protocol.replies import ERROR
 
@@ -32,13 +34,6 @@ CALL_BYTES: Final = 256  # the memory overhead of a recorded call, besides its a
 # replies is soon predicted again.
 PENALTY: Final = 8_192
 REPEAT_CREDIT: Final = 128
-
-
-class Mispredicted(Exception):
-    """A wrong prediction has aborted the attempt. The next attempt must not predict replies.
-
-    The aborted attempt has changed nothing.
-    """
 
 
 class CallSite:
@@ -90,11 +85,13 @@ class RecordedCall:
 class Speculation:
     """Records the calls of one run of a script. ``sites`` is shared by all runs.
 
-    The record takes at most half as many bytes as the script's ``memory_limit``.
+    The record takes at most half as many bytes as the script's ``memory_limit``. If the script
+    has started before a node has checked its request, ``confirm`` returns whether that went well.
     """
 
     __slots__ = (
         "calls",
+        "_confirm",
         "_sites",
         "_script",
         "_user",
@@ -108,7 +105,12 @@ class Speculation:
     )
 
     def __init__(
-        self, sites: dict[SiteKey, CallSite], script: bytes, user: bytes, memory_limit: int
+        self,
+        sites: dict[SiteKey, CallSite],
+        script: bytes,
+        user: bytes,
+        memory_limit: int,
+        confirm: Callable[[], bool] | None,
     ) -> None:
         self.calls: list[RecordedCall] = []
         self._sites = sites
@@ -116,7 +118,8 @@ class Speculation:
         self._user = user
         self._previous = b""
         self._verified = 0  # the number of leading calls whose replies have been verified
-        self._has_predictions = False
+        self._confirm = confirm
+        self._has_predictions = confirm is not None
         self._replayed = 0  # the total number of calls in all replays so far
         self._size = 0
         self._max_size = min(memory_limit // 2, MAX_RECORD_BYTES)
@@ -170,8 +173,11 @@ class Speculation:
     def compare(self) -> bool:
         """Compare the predictions with the real replies. Return whether a replay is needed.
 
-        The real replies must have arrived.
+        The real replies must have arrived. Raises ShortcutFailed.
         """
+        if self._confirm is not None and not self._confirm():
+            raise ShortcutFailed(SPECULATION)
+        self._confirm = None
         needs_replay = False
         for call in self.calls[self._verified :]:
             if call.finish is not None:

@@ -65,7 +65,8 @@ class CrossSlotRequests:
         command = call.command
         slot = self.choose_slot(command, call.argv, call.slot)
         request = client.make_request(command, call.argv, slot)
-        request.may_share = request.is_distributed or is_divisible(command)
+        is_delegable = call.slot >= 0 and is_script(command)
+        request.may_share = request.is_distributed or is_delegable or is_divisible(command)
         if command.name in EVALS and not self.scripts.knows(call.argv[1]):
             request.on_success = partial(self.scripts.remember, call.argv[1])
         client.send(request)

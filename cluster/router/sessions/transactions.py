@@ -343,8 +343,7 @@ class _TransactionPlan:
             for queued in self.queue:
                 lock_keys(execution, queued.command, queued.argv)
         if self.is_watched:
-            execution.may_speculate = False  # a second attempt could not check the watches
-            execution.follows_links = True
+            execution.shortcuts = 0  # a second attempt could not check the watches
             null = reply_with(encode(NULL_ARRAY, execution.context.protocol))
             if self.has_checked_watches:
                 return null  # an earlier attempt has ended the watches, so assume a change

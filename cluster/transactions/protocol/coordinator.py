@@ -55,6 +55,8 @@ from sentrio.cluster.transactions.protocol.messages import (
     MAX_CLOCK_SKEW_MS,
     MORE,
     NEEDS_COMMIT,
+    NEEDS_LINKS,
+    NEEDS_ROUTER,
     OFFLOAD,
     OOM_CONTEXT,
     PREPARE,
@@ -63,6 +65,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     READ,
     REFUSED,
     RELEASE,
+    SCRIPT,
     SLOT_COUNT,
     STAGE,
     STALE,
@@ -80,6 +83,11 @@ from sentrio.cluster.transactions.protocol.messages import (
     add_step,
     make_request,
     split_response,
+)
+from sentrio.cluster.transactions.protocol.shortcuts import (
+    DELEGATION,
+    IGNORING_LINKS,
+    ShortcutFailed,
 )
 from sentrio.cluster.transactions.protocol.steps import (
     CLAIM,
@@ -124,6 +132,7 @@ UNCONDITIONAL_WRITES: Final = frozenset(
         *(b"ZINCRBY", b"XADD", b"PUBLISH"),
     )
 )
+REFUSED_SHORTCUTS: Final = {NEEDS_LINKS: IGNORING_LINKS, NEEDS_ROUTER: DELEGATION}
 CLAIM_LOST: Final = (retries.UNCONFIRMED, retries.CLUSTER_DOWN)
 UNDECIDED: Final = encode_error(refusals.DECISION_LOST)
 INCOMPLETE: Final = encode_error(refusals.COMMIT_INCOMPLETE)
@@ -302,6 +311,9 @@ class Coordinator(Execution):
             return shard.slot
         return self.home_slot
 
+    def list_shards(self) -> list[int]:
+        return [shard.slot for shard in self.shards.values()]
+
     def list_open_nodes(self) -> list[object]:
         """Return the nodes that may hold state for the transaction."""
         return [shard.node for shard in self.shards.values() if shard.is_open]
@@ -444,7 +456,8 @@ class Coordinator(Execution):
         return self._exchange(shards, [self._make_message(each, RELEASE, []) for each in shards])
 
     def _commit_alone(self, shard: _Shard) -> Rounds:
-        _defer_commands(shard)
+        if not any(step.kind == SCRIPT for step in shard.steps):  # a script cannot be deferred
+            _defer_commands(shard)
         message = self._make_message(shard, COMMIT, [])
         yield [message]
         if _is_uncertain(message.reply):
@@ -488,7 +501,7 @@ class Coordinator(Execution):
         self._participants = shards
         try:
             yield from self._exchange(asked, messages)
-        except (StepRefused, AttemptFailed):
+        except (StepRefused, AttemptFailed, ShortcutFailed):
             if self._may_be_committed():
                 raise OutcomeUnknown(UNDECIDED) from None
             raise
@@ -556,7 +569,7 @@ class Coordinator(Execution):
         for shard, message in zip(shards, messages, strict=True):
             try:
                 self._check(shard, message)
-            except (StepRefused, AttemptFailed) as error:
+            except (StepRefused, AttemptFailed, ShortcutFailed) as error:
                 # A script may continue after a node has refused one of its operations (steps), so
                 # other failures take priority.
                 if failure is None or (
@@ -635,7 +648,8 @@ class Coordinator(Execution):
                 step.origin = message.origin
             at += 1
         if status == REFUSED:
-            raise StepRefused(items[-1])
+            shortcut = REFUSED_SHORTCUTS.get(items[-1], 0)
+            raise ShortcutFailed(shortcut) if shortcut else StepRefused(items[-1])
         if message.delivery == COMMITTING:
             _take_deferred(shard, message)
         if message.argv[ENDING_INDEX] in (RELEASE, COMMIT):
@@ -671,7 +685,7 @@ def _is_uncertain(wire: bytes) -> bool:
 def _is_unconditional(step: Step) -> bool:
     """Return whether a write is expected to change its shard, whatever the data are."""
     if step.kind != WRITE or not step.is_checked:
-        return step.kind != EXPORT  # a plan derives such a step from what it has read
+        return step.kind not in (EXPORT, SCRIPT)  # plans derive the others from what they have read
     name = step.argv[0].upper()
     if name == b"SET":
         return len(step.argv) == 3 or (len(step.argv) == 5 and step.argv[4].isdigit())

@@ -71,6 +71,11 @@ PERMIT: Final = b"PERMIT"
 ADMIT: Final = b"ADMIT"
 READ: Final = b"READ"  # a command that changes nothing
 WRITE: Final = b"WRITE"  # a single-slot write, executed now and undone if necessary
+SCRIPT: Final = b"SCRIPT"  # like WRITE, for a script whose declared keys are in one slot
+# Reports a long script that the router runs. The words are "SCRIPT" or "FUNCTION" (empty once it
+# has ended), its age in ms, and for how many ms the router may be silent. The reply is OK, or the
+# script's error if it has been killed.
+RUNNING: Final = b"RUNNING"
 TRIAL: Final = b"TRIAL"  # like WRITE, but undone at once; shows whether the command would fail
 # Returns a key's value, or null. The key may be followed by a size limit in bytes. For a value that
 # exceeds the limit or the chunk size, the reply is only the value's size.
@@ -123,6 +128,7 @@ MODULE_STORE: Final = b"MODULE_STORE"  # replaces the modules' metadata; the rep
 REPLIED: Final = b"REPLIED"
 # Refuses a step that may need linked keys. The next attempt uses LINKED for all such commands.
 NEEDS_LINKS: Final = b"-TRYAGAIN The transaction must follow links\r\n"
+NEEDS_ROUTER: Final = b"-TRYAGAIN The router must run the script\r\n"  # refuses a SCRIPT step
 STEP_TICKET: Final = b"-DEFERRED "
 STEP_CROWDED: Final = retries.TRY_AGAIN
 

@@ -424,8 +424,8 @@ class Participant(ParticipantState):
                     questions += [(slot, part.txid) for slot in part.unknown]
             elif (
                 part.is_released
-                or now - part.heard >= MAX_OPEN_MS
-                or self._driver.is_silent(part.link)
+                or now - part.heard >= MAX_OPEN_MS + part.lease_ms
+                or (self._driver.is_silent(part.link) and now - part.heard >= part.lease_ms)
             ):
                 self._abort(part)
         excess = self.retained - MAX_RETAINED_BYTES

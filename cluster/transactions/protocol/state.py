@@ -27,6 +27,7 @@ class TransactionPart:
     __slots__ = (
         *("txid", "link", "since", "heard", "is_started", "is_released", "is_preparing"),
         *("needs_commit", "time", "changes", "size", "slots", "unknown", "serial"),
+        *("script", "script_since", "lease_ms", "is_killed"),
     )
 
     def __init__(self, txid: bytes, link: int, since: int) -> None:
@@ -38,6 +39,10 @@ class TransactionPart:
         self.is_released = False  # whether a RELEASE has arrived, even if it was refused
         self.is_preparing = False  # whether the running request is a PREPARE
         self.needs_commit = False  # set by the driver; see NEEDS_COMMIT
+        # What the last RUNNING step has reported, and whether SCRIPT KILL has chosen that script.
+        self.script = b""
+        self.script_since = self.lease_ms = 0
+        self.is_killed = False
         self.time = 0
         self.changes: list[list[bytes]] = []
         self.size = 0

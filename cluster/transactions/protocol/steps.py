@@ -30,10 +30,16 @@ from sentrio.cluster.transactions.protocol.messages import (
     EXPORT,
     GIVE,
     PERMIT,
+    RUNNING,
     STAGE,
     WRITE,
 )
-from sentrio.cluster.transactions.protocol.turns import MESSAGES, OutOfTurn, Turns
+from sentrio.cluster.transactions.protocol.shortcuts import (
+    IGNORING_LINKS,
+    INTERLEAVING,
+    ShortcutFailed,
+)
+from sentrio.cluster.transactions.protocol.turns import MESSAGES, Turns
 
 # The ways to deliver a message.
 PINNED: Final = 0  # to `Message.node`, without retries; if that fails, the reply is an error
@@ -130,7 +136,7 @@ class Step:
         self.is_write = kind in (WRITE, EXPORT, ADOPT, STAGE, DEFER)
         self.is_checked = True
         self.is_global = False
-        self.has_keys = kind not in (CHECK, GIVE, ADMIT, PERMIT)
+        self.has_keys = kind not in (CHECK, GIVE, ADMIT, PERMIT, RUNNING)
         self.is_request = False
         self.is_awaited = True
         self.may_offload = False
@@ -182,12 +188,14 @@ class ScriptState:
     loaded  the texts of the transaction's SCRIPT LOADs by digest. Nodes get them after the commit
     """
 
-    __slots__ = ("seed", "begun", "stop", "loaded")
+    __slots__ = ("seed", "begun", "stop", "loaded", "is_local", "lease_ms")
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
         self.begun = 0
         self.stop = b""
+        self.is_local = False  # the request is in a transaction only to keep its pipeline's order
+        self.lease_ms = 0  # for how long the scripts may keep the router from sending heartbeats
         self.loaded: dict[bytes, bytes] = {}
 
 
@@ -202,8 +210,7 @@ class Execution(ABC):
     is_private     the plan reads data that are not meant for the client's reply
     is_in_script   the current command was called by a script
     is_ending      the current plan expects no further steps once it has its replies
-    may_speculate  scripts may continue with predicted replies
-    follows_links  commands that may need linked keys run at once, as LINKED steps
+    shortcuts      the bits of the :mod:`.shortcuts` that plans may take
     is_shared      the attempt runs the plans of several requests, so a refused step fails them all
     may_offload    each plan is for a single read, whose slow steps may run in a child process
     turns          checks the order of the steps while several plans are interleaved
@@ -226,8 +233,7 @@ class Execution(ABC):
         self.is_private = False
         self.is_in_script = False
         self.is_ending = False
-        self.may_speculate = False
-        self.follows_links = False
+        self.shortcuts = IGNORING_LINKS
         self.is_shared = False
         self.may_offload = False
         self.turns: Turns | None = None
@@ -240,6 +246,11 @@ class Execution(ABC):
         self.script_state = ScriptState(0)
         self.deferred: list[Step] = []  # the deferred steps that have not been sent yet
         self._afterwards: list[Step] = []
+
+    @property
+    def follows_links(self) -> bool:
+        """Whether commands that may need linked keys run at once, as LINKED steps."""
+        return not self.shortcuts & IGNORING_LINKS
 
     def make(self, kind: bytes, argv: list[bytes], slot: int, is_checked: bool = True) -> Step:
         """Create a :class:`Step` (one operation for a shard), without executing it.
@@ -257,6 +268,10 @@ class Execution(ABC):
     def find_any_slot(self) -> int:
         """Return a slot for an operation (:class:`Step`) that any shard can execute."""
         return self.home_slot
+
+    @abstractmethod
+    def list_shards(self) -> list[int]:
+        """Return a slot of each shard that the attempt has used so far."""
 
     @abstractmethod
     def lock(self, lock: int, is_exclusive: bool) -> None:
@@ -282,8 +297,8 @@ class Execution(ABC):
     def note_step(self, step: Step) -> None:
         """Note a new step, and drop the results of earlier reads that it may invalidate.
 
-        Raises OutOfTurn if several requests are interleaved, and this step would make the result
-        differ from running them one after the other.
+        Raises ShortcutFailed if several requests are interleaved, and this step would make the
+        result differ from running them one after the other.
         """
         if step.is_write:
             self.passed_pops = []
@@ -297,7 +312,7 @@ class Execution(ABC):
         if turns is None:
             return
         if step.is_global:
-            raise OutOfTurn
+            raise ShortcutFailed(INTERLEAVING)
         if step.has_keys:
             for slot in step.slots:
                 turns.use(slot, step.is_write and not (step.sources and slot in step.sources))

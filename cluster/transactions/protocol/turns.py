@@ -11,11 +11,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from sentrio.cluster.transactions.protocol.shortcuts import INTERLEAVING, ShortcutFailed
+
 MESSAGES: Final = -1  # a pseudo-slot for published messages, so that they keep their order
-
-
-class OutOfTurn(Exception):
-    """Interleaved plans have conflicted. Nothing has changed, and they must now run serially."""
 
 
 class Turns:
@@ -31,7 +29,7 @@ class Turns:
     >>> turns.use(7, is_write=False)
     >>> turns.use(7, is_write=True)
     Traceback (most recent call last):
-    sentrio.cluster.transactions.protocol.turns.OutOfTurn
+    sentrio.cluster.transactions.protocol.shortcuts.ShortcutFailed: 2
     """
 
     __slots__ = ("current", "_readers", "_writers")
@@ -44,16 +42,16 @@ class Turns:
     def use(self, slot: int, is_write: bool) -> None:
         """Record that the current request uses a slot.
 
-        Raises OutOfTurn if a request that must appear to run later has already used the slot in a
-        conflicting way.
+        Raises ShortcutFailed if a request that must appear to run later has already used the slot
+        in a conflicting way.
         """
         turn = self.current
         if self._writers.get(slot, 0) > turn:
-            raise OutOfTurn
+            raise ShortcutFailed(INTERLEAVING)
         is_read_later = self._readers.get(slot, 0) > turn
         if is_write:
             if is_read_later:
-                raise OutOfTurn
+                raise ShortcutFailed(INTERLEAVING)
             self._writers[slot] = turn
         elif not is_read_later:
             self._readers[slot] = turn

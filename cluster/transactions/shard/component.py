@@ -18,6 +18,9 @@ from sentrio.cluster.transactions.protocol.locks import (
 from sentrio.cluster.transactions.protocol.messages import (
     GRANTED,
     IS_ELSEWHERE,
+    QUEUED,
+    RUNNING,
+    SCRIPT,
     SLOT_COUNT,
     UNAVAILABLE,
     TransactionRequest,
@@ -30,15 +33,17 @@ from sentrio.cluster.transactions.protocol.participant import (
     Participant,
 )
 from sentrio.cluster.transactions.protocol.state import TransactionPart
+from sentrio.cluster.transactions.shard.delegated_scripts import DelegatedScripts
 from sentrio.cluster.transactions.shard.expirations import Expirations
 from sentrio.cluster.transactions.shard.guard import LockGuard
+from sentrio.cluster.transactions.shard.long_scripts import LongScripts
 from sentrio.cluster.transactions.shard.workspace import LOG_NAME, Workspace
 from sentrio.node.composition import DATA_GROUPS, NodeComponents
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
-from sentrio.node.protocol.resp import Reply, encode_request
+from sentrio.node.protocol.resp import Reply, encode_error, encode_request
 from sentrio.node.protocol.retries import MIXED_RELEASES
 from sentrio.node.replication.sync.availability import SyncState
 from sentrio.node.server.barriers import BARRIER_SLOT_LOCKS
@@ -83,8 +88,14 @@ class ShardTransactions(TaskComponent):
         self._node = node
         self.workspace = Workspace(engine, DATA_GROUPS, self._check_script)
         self._expirations = Expirations(engine.keyspace)
+        runner, in_place = node.scripts.runner, self.workspace.in_place
+        self._delegated = DelegatedScripts(runner, in_place, self._try_to_lock)
+        self._long_scripts = LongScripts(engine, self.participant)
+        self.workspace.handlers[SCRIPT] = self._delegated.run
+        self.workspace.handlers[RUNNING] = self._long_scripts.note_report
+        runner.remote_kills.append(self._long_scripts.kill)
         self._guard = LockGuard(
-            engine, cluster.redirector, self.participant, self.workspace.in_place
+            engine, cluster.redirector, self.participant, in_place, self._long_scripts
         )
         self._is_guarding = False
         self._is_loaded = False
@@ -145,12 +156,15 @@ class ShardTransactions(TaskComponent):
         if not self._is_guarding:
             self._start_guarding()
         self.workspace.use_link(link)
+        self._delegated.begin_request()
         replies: list[bytes] = []
         self._may_be_committing = True
         try:
             status = self.participant.receive(request, link.id, self._now(), replies)
         finally:
             self._may_be_committing = False
+        if status == QUEUED and (busy := self._long_scripts.find_refusal(request.locks)):
+            return encode_error(busy.text)
         if status == UNAVAILABLE:
             reasons = [each for each in replies[-1:] if each.startswith(MIXED_RELEASES)]
             replies = [obstacle] if obstacle else reasons
@@ -179,6 +193,12 @@ class ShardTransactions(TaskComponent):
             self.participant.disconnect(session.id)
 
     # Locks.
+
+    def _try_to_lock(self, part: TransactionPart, lock: int) -> bool:
+        table, locks = self.participant.locks, {lock: True}
+        if lock not in table.held[part.txid] and self.has_expired_keys(locks, part.time):
+            return False
+        return table.acquire(part.txid, locks)
 
     def _start_guarding(self) -> None:
         if not self._is_guarding:
@@ -394,6 +414,7 @@ class ShardTransactions(TaskComponent):
         size += self.workspace.transfers.measure()
         return [
             ("cluster_transactions_open", sum(not part.slots for part in parts)),
+            ("cluster_transactions_busy", len(self._long_scripts.list_busy())),
             ("cluster_transactions_prepared", len(participant.prepared)),
             ("cluster_transactions_outcomes", len(participant.outcomes)),
             ("cluster_transactions_decisions", sum(each.is_needed for each in outcomes)),

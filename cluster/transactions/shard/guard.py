@@ -12,6 +12,7 @@ from sentrio.cluster.transactions.protocol.messages import ENDING_INDEX, FIRST_S
 from sentrio.cluster.transactions.protocol.participant import Participant
 from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.in_place import InPlaceWrites
+from sentrio.cluster.transactions.shard.long_scripts import LongScripts
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import (
     FOLLOWS_LINKS,
@@ -54,6 +55,7 @@ SYNCING_COMMANDS: Final = frozenset((b"wait", b"waitaof", b"save", b"bgsave"))
 # What a request may wait for, other than a lock.
 NOTHING: Final = -1
 COMMITS: Final = -2  # the ends of the parts that were prepared when the request arrived
+PROGRESS: Final = -3  # a large transaction's turn, before its writes may be undone again
 # LONG_WAIT_NS for COMMITS. It is longer, since a request that is resent has to wait for newer
 # parts.
 LONG_COMMIT_WAIT_NS: Final = 5 * LONG_WAIT_NS
@@ -92,6 +94,7 @@ class LockGuard:
         redirector: Redirector,
         participant: Participant,
         in_place: InPlaceWrites,
+        long_scripts: LongScripts,
     ) -> None:
         self.waiting: dict[Session, _Reservation] = {}
         self.is_due = False
@@ -100,6 +103,7 @@ class LockGuard:
         self._participant = participant
         self._locks = participant.locks
         self._in_place = in_place
+        self._long_scripts = long_scripts
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Postpone or refuse a request that conflicts with a lock."""
@@ -121,7 +125,7 @@ class LockGuard:
         return None
 
     def _find_conflict(self, session: Session, command: Command, argv: list[bytes]) -> int:
-        """Return the lock that a command must wait for, or else COMMITS or NOTHING."""
+        """Return the lock that a command must wait for, or COMMITS, PROGRESS or NOTHING."""
         name = command.name
         if name in SLOT_COMMANDS:
             number = parse_integer(argv[2])
@@ -151,6 +155,10 @@ class LockGuard:
             sees_data = command.flags & READONLY != 0 or name in INSPECTING_COMMANDS
             if (sees_data or name in SYNCING_COMMANDS) and self._find_unapplied(session):
                 return COMMITS
+            # A router's INFO follows CLUSTER COVERAGE, and counts only the committed keys.
+            if (sees_data or name == b"cluster|coverage") and session.wake is not None:
+                if not self._in_place.may_undo():
+                    return PROGRESS
             if sees_data:
                 self._engine.keyspace.hide_uncommitted()
             return NOTHING
@@ -190,12 +198,13 @@ class LockGuard:
         serial = self._participant.serial if earlier is None else earlier.serial
         if session.wake is None or now_ns - began_ns > self._find_limit(session, lock):
             self.forget(session)
-            return self._redirector.refuse(session, command, IS_LOCKED)
+            busy = None if lock < 0 else self._long_scripts.find_refusal({lock: is_exclusive})
+            return self._redirector.refuse(session, command, busy or IS_LOCKED)
         # Keep an existing reservation for the same lock. Renewing it would set `is_due`, and the
         # request would be retried in an endless loop.
         if earlier is None or earlier.lock != lock:
             self.forget(session)
-            if lock != COMMITS:
+            if lock >= 0:
                 self._locks.reserve(lock)
         wait = self._engine.blocking.postpone(session, command, argv)
         wait.is_paused = now_ns - began_ns > LONG_WAIT_NS
@@ -205,6 +214,8 @@ class LockGuard:
     def _find_limit(self, session: Session, lock: int) -> int:
         if not session.is_proxy:
             return MAX_WAIT_NS
+        if lock == PROGRESS:
+            return -1
         if lock == COMMITS:
             holder, limit_ns = self._find_unapplied(session), LONG_COMMIT_WAIT_NS
         else:
@@ -217,7 +228,7 @@ class LockGuard:
         """Drop a client's reservation, if it has one."""
         reservation = self.waiting.pop(session, None)
         if reservation is not None:
-            if reservation.lock != COMMITS:
+            if reservation.lock >= 0:
                 self._locks.unreserve(reservation.lock)
             self.is_due = True
 
@@ -228,7 +239,7 @@ class LockGuard:
         """
         self.is_due = False
         for reservation in list(self.waiting.values()):
-            if reservation.lock == COMMITS:
+            if reservation.lock < 0:
                 if self._participant.find_unapplied(reservation.serial) is None:
                     self._retry(reservation.wait)
             elif not self._locks.find_holder(reservation.lock, reservation.is_exclusive):

@@ -38,6 +38,10 @@ PUBLICATION: Final = b"message"  # a PUBLISH or SPUBLISH whose reply has already
 METADATA: Final = b"metadata"  # the chunks of a revision of the modules' metadata
 
 WORD_BYTES: Final = 48  # the memory overhead of each argument
+# If applying a part's changes again has taken more than MIN_REDO_NS, the part may run undisturbed
+# for PROGRESS_FACTOR times as long. So reads such as SCAN slow it down by only a constant factor.
+MIN_REDO_NS: Final = 1_000_000
+PROGRESS_FACTOR: Final = 4
 
 
 def add_change(
@@ -62,11 +66,12 @@ class _Applied:
     They are the first ``count`` of :attr:`TransactionPart.changes`, and ``undo`` can revert them.
     """
 
-    __slots__ = ("undo", "count")
+    __slots__ = ("undo", "count", "kept_until_ns")
 
     def __init__(self, undo: UndoLog) -> None:
         self.undo = undo
         self.count = 0
+        self.kept_until_ns = 0
 
 
 class InPlaceWrites:
@@ -158,7 +163,8 @@ class InPlaceWrites:
         applied = self._applied.get(part.txid)
         if len(part.changes) == (0 if applied is None else applied.count):
             return
-        keyspace = self._engine.keyspace
+        keyspace, clock = self._engine.keyspace, self._engine.clock
+        began_ns = clock.monotonic_ns()
         applied = self._begin(part)
         try:
             for change in part.changes[applied.count :]:
@@ -173,6 +179,14 @@ class InPlaceWrites:
         finally:
             self._end(applied)
         applied.count = len(part.changes)
+        now_ns = clock.monotonic_ns()
+        if now_ns - began_ns > MIN_REDO_NS:
+            applied.kept_until_ns = now_ns + PROGRESS_FACTOR * (now_ns - began_ns)
+
+    def may_undo(self) -> bool:
+        """Return whether a request that can wait may call :meth:`undo_all` now."""
+        now_ns = self._engine.ended_ns
+        return all(applied.kept_until_ns <= now_ns for applied in self._applied.values())
 
     def store_metadata(self, change: list[bytes]) -> None:
         """Apply and log a METADATA change."""

@@ -29,6 +29,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     LINKED,
     MODULE_START,
     NEEDS_LINKS,
+    NEEDS_ROUTER,
     OFFLOAD,
     OOM_CONTEXT,
     PERMIT,
@@ -36,6 +37,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     READ,
     RECEIVE,
     RECEIVED,
+    SCRIPT,
     SEND,
     STAGE,
     TRIAL,
@@ -157,6 +159,12 @@ class Workspace:
                 elif kind in (CONTEXT, OOM_CONTEXT):
                     self._set_context(words)
                     self._allows_oom = kind == OOM_CONTEXT
+                elif kind == SCRIPT:
+                    command = self._admit(part, words, False)
+                    if has_deferred or not command.flags & commands.NO_MANDATORY_KEYS:
+                        raise StepRefused(NEEDS_ROUTER)  # it would overtake the deferred commands
+                    self._admit_write(part, command, words)
+                    replies.append(self._encode(self.handlers[kind](part, self._session, words)))
                 elif kind == GIVE:
                     gathered.given[words[0]] = b"".join(words[1:])
                 elif kind == USE:
