@@ -75,7 +75,7 @@ def _introduce(run: Run) -> Iterator[Block]:
         behind its router, as `sentrio up` starts it, [costs much more](reference/cost.md)."""
     yield """
         Servers and clients share those cores and talk over loopback, and the servers take turns.
-        Expect the ratios to carry over to your hardware better than the absolute figures, and treat
+        Even the ratios [differ twofold between processors](reference/cost.md#processor-time). Treat
         small differences as noise. Targets are the project's own goals. Each section lists the ones
         that were missed, and ends with the method and all measurements."""
     rows = []

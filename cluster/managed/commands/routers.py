@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.managed.commands.family import ManagedFamily
 from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET
-from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer
+from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
@@ -38,9 +38,9 @@ class RouterRegistry(ManagedFamily):
 
     def __init__(self, engine: Engine, cluster: ManagedCluster | None) -> None:
         super().__init__(engine, cluster)
-        # Maps a router's address to the time of its last announcement (in milliseconds) and the ID
-        # of its connection. The most recent announcement comes last.
-        self._routers: dict[bytes, tuple[int, int]] = {}
+        # Maps a router's address to the time of its last announcement (in milliseconds), the ID of
+        # its connection, and its clock skew. The most recent announcement comes last.
+        self._routers: dict[bytes, tuple[int, int, int]] = {}
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -57,6 +57,7 @@ class RouterRegistry(ManagedFamily):
     def routers(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a map for each router: `address`, `state` (`ok` or `down`) and `silent-ms`.
 
+        It also has the router's `clock-skew-ms`, and `node-time-ms`, by which routers measure that.
         FORGET removes one router or all, until they announce themselves again.
         """
         action = argv[2].lower() if len(argv) > 2 else b""
@@ -76,12 +77,12 @@ class RouterRegistry(ManagedFamily):
     # sensitive, because other routers send their clients' passwords to the announced address.
     @GROUP.command(
         "cluster|router_announce",
-        4,
+        -4,
         "admin noscript loading stale",
         since="7.4.0",
         complexity="O(N) where N is the number of routers",
         summary="Adds a router, and lists all. Only Sentrio has this command.",
-        syntax="host port:integer",
+        syntax="host port:integer [clock-skew-ms:integer]",
         doc_flags=("syscmd",),
     )
     def announce(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -89,13 +90,16 @@ class RouterRegistry(ManagedFamily):
 
         An empty host stands for the address that the connection comes from.
         """
-        self._announce(ctx, argv[2], bounded_integer(argv[3], 1, MAX_PORT))
+        if len(argv) > 5:
+            raise ReplyError(SYNTAX_ERROR)
+        skew_ms = integer(argv[4]) if len(argv) == 5 else 0
+        self._announce(ctx, argv[2], bounded_integer(argv[3], 1, MAX_PORT), skew_ms)
         return self._describe_all()
 
     def _describe_all(self) -> Reply:
         return [self._describe(address) for address in sorted(self._routers)]
 
-    def _announce(self, ctx: Session, host: bytes, port: int) -> None:
+    def _announce(self, ctx: Session, host: bytes, port: int, skew_ms: int) -> None:
         peer = ctx.socket.address.rpartition(b":")[0].strip(b"[]")
         if not host or (_is_loopback(host) and not _is_loopback(peer)):
             host = peer
@@ -106,14 +110,16 @@ class RouterRegistry(ManagedFamily):
             for name, entry in self._routers.items()
             if name != address and now - entry[0] < RETENTION_MS
         ]
-        self._routers = dict([*others, (address, (now, ctx.id))][-MAX_ROUTERS:])
+        self._routers = dict([*others, (address, (now, ctx.id, skew_ms))][-MAX_ROUTERS:])
 
     def _describe(self, address: bytes) -> Reply:
-        announced_at, session_id = self._routers[address]
+        announced_at, session_id, skew_ms = self._routers[address]
         silent_ms = self._mode.now() - announced_at
         is_up = session_id in self.engine.sessions and silent_ms <= MAX_ROUTER_SILENCE_MS
         state = b"ok" if is_up else b"down"
-        return Map([b"address", address, b"state", state, b"silent-ms", silent_ms])
+        now_ms = int(self.engine.clock.wall() * 1000)
+        clocks: list[Reply] = [b"clock-skew-ms", skew_ms, b"node-time-ms", now_ms]
+        return Map([b"address", address, b"state", state, b"silent-ms", silent_ms, *clocks])
 
 
 def _is_loopback(host: bytes) -> bool:

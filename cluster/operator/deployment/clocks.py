@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from sentrio.cluster.transactions.protocol.messages import MAX_CLOCK_SKEW_MS
+
 MAX_SKEW_SECONDS: Final = 1.0
-"""Clocks that differ by more than this disagree."""
+"""The bound for archivers and migrations. Nodes and routers have that of transactions."""
 CLOCK_REMEDY: Final = "Synchronize the clocks of all hosts, for example with NTP."
 
 
@@ -16,7 +18,7 @@ class ClockSample(NamedTuple):
     offset: float
     error: float
 
-    def measure_skew(self, other: ClockSample) -> float:
+    def measure_skew(self, other: ClockSample, bound: float = MAX_SKEW_SECONDS) -> float:
         """Return how many seconds this clock is ahead of ``other``, or 0 if they may agree.
 
         >>> ClockSample(5, 0).measure_skew(ClockSample(8, 1))
@@ -25,7 +27,7 @@ class ClockSample(NamedTuple):
         0
         """
         skew = self.offset - other.offset
-        return skew if abs(skew) > MAX_SKEW_SECONDS + self.error + other.error else 0
+        return skew if abs(skew) > bound + self.error + other.error else 0
 
 
 def sample_clock(info: Mapping[str, str], asked_at: float, round_trip: float) -> ClockSample | None:
@@ -42,9 +44,16 @@ def list_skewed_clocks(samples: Mapping[str, ClockSample]) -> list[str]:
         return []
     median = sorted(samples.values())[(len(samples) - 1) // 2]
     return [
-        f"The clock of {name} is more than {MAX_SKEW_SECONDS:g} s "
-        f"{'ahead of' if skew > 0 else 'behind'} those of other nodes, so keys expire at the wrong "
-        f"time. {CLOCK_REMEDY}"
+        describe_skew(name, skew, "those of other nodes")
         for name, sample in samples.items()
-        if (skew := sample.measure_skew(median))
+        if (skew := sample.measure_skew(median, MAX_CLOCK_SKEW_MS / 1000))
     ]
+
+
+def describe_skew(name: str, skew: float, others: str) -> str:
+    """Return the warning about a clock that is ahead of ``others``, or behind if ``skew`` < 0."""
+    return (
+        f"The clock of {name} is more than {MAX_CLOCK_SKEW_MS} ms "
+        f"{'ahead of' if skew > 0 else 'behind'} {others}, so keys may expire at different times, "
+        f"even within a transaction. {CLOCK_REMEDY}"
+    )

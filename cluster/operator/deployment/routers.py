@@ -27,6 +27,7 @@ class RouterReport:
     address: Address
     is_up: bool
     silent: int
+    clock_skew_ms: int = 0  # how far it is ahead of some node, or 0 if it agrees with all
 
     def as_json(self) -> dict[str, Any]:
         """Return the report for `--json`."""
@@ -104,7 +105,10 @@ async def fetch_routers(pool: NodePool, nodes: Iterable[Address]) -> list[Router
         return None
     reports = [
         RouterReport(
-            parse_address(each["address"]), each["state"] == "ok", each["silent-ms"] // 1000
+            parse_address(each["address"]),
+            each["state"] == "ok",
+            each["silent-ms"] // 1000,
+            each.get("clock-skew-ms", 0),
         )
         for each in map(parse_pairs, reply)
     ]

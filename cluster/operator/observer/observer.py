@@ -382,7 +382,7 @@ class DeploymentObserver:
         settled = [node for node in nodes if str(node.address) not in promoted]
         is_any_up = any(each.is_up and not self._describe_end(each.address) for each in routers)
         problems = list_sync_problems(settled, self._nodes.probes)
-        skews = tuple(list_clock_problems(self._nodes.probes.values()))
+        skews = tuple(list_clock_problems(self._nodes.probes.values(), routers))
         survey = Survey(
             routers=tuple(
                 read_router(each, is_any_up, self._describe_end(each.address)) for each in routers

@@ -7,6 +7,7 @@ from typing import Final
 
 from sentrio.cluster.operator.deployment.clocks import (
     CLOCK_REMEDY,
+    describe_skew,
     list_skewed_clocks,
     sample_clock,
 )
@@ -111,15 +112,22 @@ def list_sync_problems(
     return find_sync_problems(masters, reports)
 
 
-def list_clock_problems(probes: Iterable[NodeProbe]) -> list[str]:
-    """Return a warning for each node or archiver whose clock disagrees with the others."""
+def list_clock_problems(
+    probes: Iterable[NodeProbe], routers: Iterable[RouterReport] = ()
+) -> list[str]:
+    """Return a warning for each node, router or archiver whose clock disagrees with the others."""
     answering = [probe for probe in probes if not probe.fault]
     samples = {
         str(probe.address): sample
         for probe in answering
         if (sample := sample_clock(probe.info, probe.polled_at, probe.round_trip))
     }
-    problems = list_skewed_clocks(samples)
+    # Every router disagrees with a node whose clock is wrong, and none of them is to blame.
+    problems = list_skewed_clocks(samples) or [
+        describe_skew(f"the router {router.address}", router.clock_skew_ms, "that of a node")
+        for router in routers
+        if router.is_up and router.clock_skew_ms
+    ]
     if any(get_integer(probe.info, "archiver_skew_ms") for probe in answering):
         problems.append(f"The archiver's clock disagrees with those of the nodes. {CLOCK_REMEDY}")
     return problems

@@ -22,6 +22,7 @@ from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.isolation import IsolationDetector
 from sentrio.cluster.router.upstream.node import UNKNOWN, ServerInstance, UpstreamNode
+from sentrio.cluster.transactions.protocol.messages import MAX_CLOCK_SKEW_MS
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.client.address import Address, parse_address
 from sentrio.node.client.codec import Word, parse_pairs, raise_if_error
@@ -50,6 +51,15 @@ def find_id_base(run_id: str) -> int:
     return (crc32(run_id.encode()) % MAX_SERVER_NUMBER + 1) << CLIENT_BITS
 
 
+def _measure_skew_ms(sent_at: float, received_at: float, node_ms: int) -> int:
+    """Return how far our clock is at least ahead of a node's, or 0 if that is within the bound.
+
+    The node has read its clock between our two readings, so a slow reply never looks like skew.
+    """
+    skew_ms = round(min(max(sent_at * 1000, node_ms), received_at * 1000)) - node_ms
+    return skew_ms if abs(skew_ms) > MAX_CLOCK_SKEW_MS else 0
+
+
 class Peers:
     """Announces this router, finds the other routers, and connects to servers for clients."""
 
@@ -70,6 +80,8 @@ class Peers:
         isolation.on_cut_off.append(self._retract_announcement)
         self._own_addresses: set[Address] = set()
         self._has_warned = False
+        # How far this clock is ahead of the node's that differs most, or 0 within the bound.
+        self._skew_ms = 0
         self._is_announcing = True
         self.has_others = False  # whether the nodes last reported another live router
         server.engine.number_sessions_from(self.id_base + 1)
@@ -82,7 +94,10 @@ class Peers:
         """Register this router with all nodes periodically, so that other programs can find it."""
         await self._discovery.known.wait()
         while True:
+            was_skewed = bool(self._skew_ms)
             await self.find_routers()
+            if bool(self._skew_ms) != was_skewed:
+                await self.find_routers()  # tells the nodes what the first round has measured
             # Idle nodes are awake on whole seconds anyway.
             await trio.sleep(ANNOUNCE_INTERVAL_SECONDS - self._dispatcher.engine.clock.wall() % 1)
 
@@ -136,14 +151,19 @@ class Peers:
         found: dict[UpstreamNode, list[Address]] = {
             node: [] for node in self._dispatcher.list_nodes()
         }
+        clock = self._dispatcher.engine.clock
+        skews_ms = [0]
 
         async def announce(node: UpstreamNode) -> None:
+            sent_at = clock.wall()
             with contextlib.suppress(Unreachable):
                 reply = await self._discovery.call_verified(node, self._make_announcement)
                 if isinstance(reply, ErrorReply):
                     self._warn_refused(reply)
                     return
                 routers = list(map(parse_pairs, reply))
+                if routers and (node_ms := routers[0].get("node-time-ms")):
+                    skews_ms.append(_measure_skew_ms(sent_at, clock.wall(), node_ms))
                 self.has_others = sum(each["state"] == "ok" for each in routers) > 1
                 found[node] = [
                     parse_address(each["address"])
@@ -154,6 +174,7 @@ class Peers:
         async with trio.open_nursery() as nursery:
             for node in found:
                 nursery.start_soon(announce, node)
+        self._skew_ms = max(skews_ms, key=abs)
         # Use the longest list. Merging the lists could count a router twice, because two nodes may
         # see it at different addresses.
         addresses = max(found.values(), key=len, default=[])
@@ -172,7 +193,8 @@ class Peers:
         host = hosts[0] if hosts and WILDCARD_ADDRESSES.isdisjoint(hosts) else ""
         if not port:
             return ["CLUSTER", "ROUTERS"]
-        return ["CLUSTER", "ROUTER_ANNOUNCE", host, str(port)]
+        skew = [str(self._skew_ms)] if self._skew_ms else []
+        return ["CLUSTER", "ROUTER_ANNOUNCE", host, str(port), *skew]
 
     def _warn_refused(self, error: ErrorReply) -> None:
         if error.code == "NOPERM" and not self._has_warned:

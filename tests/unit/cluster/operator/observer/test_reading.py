@@ -110,7 +110,7 @@ def test_a_wrong_clock_is_told_from_a_slow_reply(seconds: int, round_trip: int, 
     for port, each in enumerate(probes, 7000):
         each.address = at(port)
     probes[0].round_trip = round_trip
-    found = [f"7000 is more than 1 s {text}" in each for each in list_clock_problems(probes)]
+    found = [f"7000 is more than 250 ms {text}" in each for each in list_clock_problems(probes)]
     assert found == ([True] if text else [])
 
 

@@ -1,0 +1,114 @@
+"""A transaction has one time while clocks agree. Otherwise, a wrong clock stays in its shard."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pytest
+import trio
+
+from sentrio.cluster.managed.commands.routers import ANNOUNCE_INTERVAL_SECONDS
+from sentrio.cluster.operator.observer.health import assess
+from sentrio.cluster.operator.observer.observer import DeploymentObserver, observe_once
+from sentrio.node.client.address import Address
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.login import Credentials
+from tests.simulation.process import Process as Simulated
+from tests.simulation.test_exactly_once import Pipeline, Scene, count_calls, play
+from tests.workload.platform import Process
+
+TAKE: Final = ("SET", "{a}lock", "second", "NX", "PX", 8000)
+COUNT: Final[Pipeline] = [("INCR", "{b}tries"), ("INCR", "{a}tries")] * 3
+SCRIPT: Final = "redis.call('INCR', KEYS[1]) return redis.call(unpack(ARGV))"
+LEASES: Final = ("{a}lease", "{b}lease")
+RENEW: Final[Pipeline] = [("MULTI",), *[("SET", key, 1, "PX", 8000) for key in LEASES], ("EXEC",)]
+
+
+def step_clock(process: Process, seconds: float) -> None:
+    assert isinstance(process, Simulated)
+    process.clock.step(seconds)
+
+
+async def list_warnings(scene: Scene) -> list[str]:
+    """Return what the health verdict says about clocks, after the router's next announcement."""
+    await trio.sleep(ANNOUNCE_INTERVAL_SECONDS + 1)
+    entry = Address(scene.master.host, scene.simulation.port)
+    observer = DeploymentObserver(scene.simulation.connector, [entry], Credentials(), 5)
+    await observer.enter()
+    problems = assess(await observe_once(observer)).problems
+    return [problem.text for problem in problems if "clock" in problem.text]
+
+
+@pytest.mark.parametrize("role", ["master", "router"])
+def test_a_wrong_clock_neither_steals_nor_shortens_a_lock(role: str) -> None:
+    attempts: list[tuple[Pipeline, int]] = [
+        ([*COUNT, TAKE, *COUNT], len(COUNT)),
+        ([("EVAL", SCRIPT, 1, "{b}tries", *TAKE)], 0),
+    ]
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        for seconds in (10, -10):
+            for pipeline, at in attempts:
+                await client.call("MSET", "{a}tries", 0, "{b}tries", 0)
+                await client.call("SET", "{a}lock", "first", "PX", 8000)
+                step_clock(getattr(scene, role), seconds)
+                for _ in range(2):  # only the first one surprises the router
+                    assert (await client.pipeline(pipeline))[at] is None
+                await client.pipeline(RENEW)
+                for key in LEASES:
+                    assert 7500 < await client.call("PTTL", key) <= 8250
+                step_clock(getattr(scene, role), -seconds)
+
+    play(scenario)
+
+
+def test_a_corrected_clock_brings_back_one_time_and_one_attempt() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def count_deadlines() -> int:
+            await client.pipeline(RENEW)
+            return len({await client.call("PEXPIRETIME", key) for key in LEASES})
+
+        assert await count_deadlines() == 1
+        step_clock(scene.master, 3600)
+        assert await client.call("GET", "{b}lease") is None
+        assert await count_deadlines() == 2
+        step_clock(scene.master, -3600)
+        for _ in range(2):
+            await count_deadlines()
+            await trio.sleep(0.3)
+        waits = count_calls(scene.master, b"cluster|transaction_ro")
+        assert await count_deadlines() == 1
+        assert count_calls(scene.master, b"cluster|transaction_ro") == waits
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(("role", "seconds"), [("master", 0.6), ("router", -0.6)])
+def test_the_verdict_names_the_wrong_clock(role: str, seconds: float) -> None:
+    async def scenario(scene: Scene, _client: AsyncConnection) -> None:
+        process = getattr(scene, role)
+        step_clock(process, seconds)
+        (warning,) = await list_warnings(scene)
+        assert process.host in warning
+        assert ("ahead of" if seconds > 0 else "behind") in warning
+        step_clock(process, -seconds)
+        assert await list_warnings(scene) == []
+
+    play(scenario)
+
+
+def test_an_overloaded_router_is_not_taken_for_a_wrong_clock() -> None:
+    async def scenario(scene: Scene, _client: AsyncConnection) -> None:
+        router, name = scene.router, b"cluster|router_announce"
+        assert isinstance(router, Simulated)
+        before = count_calls(scene.master, name)
+        await scene.cluster.when(
+            scene.master,
+            lambda: count_calls(scene.master, name) > before,
+            lambda: router.starve(0.8),
+        ).wait()
+        await trio.sleep(1)
+        (entry,) = await scene.cluster.call(scene.master, "CLUSTER", "ROUTERS")
+        assert entry[entry.index(b"clock-skew-ms") + 1] == 0
+
+    play(scenario)

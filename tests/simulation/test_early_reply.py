@@ -1,0 +1,190 @@
+"""A client has its reply before the shards have the COMMIT. Nobody may be able to tell."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+import pytest
+import trio
+
+from sentrio.cluster.router.execution.masters import Masters
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply
+from tests.simulation.everything import Node
+from tests.simulation.test_exactly_once import Scene, play
+
+DELAY_SECONDS: Final = 0.04
+Commits = list[Callable[[], None]]
+
+# What is stored beforehand, the transaction's writes on one shard, and requests that observe them.
+OBSERVATIONS: Final = (
+    ("PING", "SET {b}k 1", "DBSIZE"),
+    ("PING", "SET {b}k 1", "KEYS {b}*"),
+    ("PING", "SET {b}k 1", "INFO keyspace"),
+    ("PING", "SET {b}k 1", "MULTI; GET {b}other; KEYS {b}*; EXEC"),
+    ("PING", "SET {b}k 1", "EVAL return(redis.call('GET','{b}k')) 1 {b}other"),
+    ("PING", "SET {b}k 1", "EVAL return(redis.call('KEYS','{b}*')) 1 {b}other"),
+    ("PING", "SET {b}k 1", "FLUSHALL; GET {b}k"),
+    ("PING", "SET {b}k 1", "WATCH {b}k; GET {b}k; MULTI; SET {b}other 1; EXEC"),
+    ("WATCH {b}k", "SET {b}k 1", "MULTI; SET {b}other 1; EXEC"),
+    ("RPUSH {b}list k", "SET {b}k 1", "SORT {b}list BY nosort GET {b}*"),
+    ("PING", "RPUSH {b}k 1", "BLPOP {b}other {b}k 0.001"),
+    ("FT.CREATE index SCHEMA n NUMERIC", "HSET {b}k n 1", "FT.SEARCH index *"),
+    ("PING", "TS.ADD {b}k 1 1 LABELS a b", "TS.MGET FILTER a=b"),
+    (
+        "TS.CREATE {b}k; TS.CREATE {b}sum; TS.CREATERULE {b}k {b}sum AGGREGATION sum 10",
+        "TS.ADD {b}k 1 1; TS.ADD {b}k 11 1",
+        "TS.RANGE {b}sum - +",
+    ),
+)
+
+
+def parse(text: str) -> list[list[str]]:
+    return [request.split() for request in text.split(";")]
+
+
+@pytest.fixture
+def commits(monkeypatch: pytest.MonkeyPatch) -> Commits:
+    """The COMMITs that routers have held back. Calling one sends it."""
+    held: Commits = []
+    complete = Masters.complete
+
+    def hold(*arguments: Any) -> None:
+        held.append(partial(complete, *arguments))
+
+    monkeypatch.setattr(Masters, "complete", hold)
+    return held
+
+
+async def send_late(scene: Scene, commits: Commits, count: int | None = None) -> None:
+    await trio.sleep(DELAY_SECONDS)
+    for _ in commits[:count]:
+        commits.pop(0)()
+    await scene.cluster.call(scene.router, "PING")  # an idle router would not flush them
+
+
+async def transact(client: AsyncConnection, writes: str, other: str = "{a}k") -> None:
+    *_, replies = await client.pipeline(parse(f"MULTI; {writes}; SET {other} 1; EXEC"))
+    assert not any(isinstance(reply, ErrorReply) for reply in replies)
+
+
+@pytest.mark.parametrize("role", ["router", "master"])
+def test_an_acknowledged_write_is_seen_before_its_commit(role: str, commits: Commits) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def observe(setup: str, writes: str, reads: str, is_early: bool) -> list[Reply]:
+            await client.call("FLUSHALL")
+            with scene.connect(getattr(scene, role)) as observer:
+                await observer.pipeline(parse(setup))
+                await transact(client, writes)
+                if not is_early:
+                    await send_late(scene, commits)
+                    await client.call("EXISTS", "{a}k", "{b}k")
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(send_late, scene, commits)
+                    replies = await observer.pipeline(parse(reads))
+            return replies
+
+        scene.simulation.set_latency(0.0005)
+        wrong = [
+            (case, early)
+            for case in OBSERVATIONS
+            if (early := await observe(*case, True)) != await observe(*case, False)
+        ]
+        assert not wrong, str(wrong)
+
+    play(scenario)
+
+
+def test_a_waiting_listing_sees_a_clients_writes_in_order(commits: Commits) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def list_keys() -> None:
+            keys = await scene.cluster.call(scene.master, "KEYS", "*")
+            assert b"{b}second" in keys or b"{b}third" not in keys
+
+        scene.simulation.set_latency(0.0005)
+        await transact(client, "SET {b}first 1")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(list_keys)
+            await trio.sleep(DELAY_SECONDS)
+            await transact(client, "SET {b}second 1", "{a}second")
+            nursery.start_soon(client.call, "SET", "{b}third", 1)
+            while commits:
+                await send_late(scene, commits, 1)
+
+    play(scenario)
+
+
+@pytest.mark.usefixtures("commits")
+@pytest.mark.parametrize("is_undone", [False, True])
+def test_a_commit_without_the_router_wakes_and_invalidates(is_undone: bool) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def pop() -> None:
+            with scene.connect(scene.master) as worker:
+                assert await worker.call("BLPOP", "{b}jobs", 5) == [b"{b}jobs", b"job"]
+
+        with scene.connect(scene.master) as listener, scene.connect(scene.master) as cache:
+            number = await listener.call("CLIENT", "ID")
+            await listener.call("SUBSCRIBE", "__redis__:invalidate")
+            await cache.pipeline(parse(f"CLIENT TRACKING on REDIRECT {number}; GET {{b}}k"))
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(pop)
+                await trio.sleep(0.1)
+                await transact(client, "RPUSH {b}jobs job; SET {b}k 1")
+                if is_undone:
+                    assert isinstance(scene.master, Node)
+                    scene.master.keyspace.hide_uncommitted()
+            assert (await listener.call("PING"))[2:] == [[b"{b}k"]]
+
+    play(scenario)
+
+
+@pytest.mark.usefixtures("commits")
+@pytest.mark.parametrize("event", ["expiry", "eviction", "move", "rewrite", "failover"])
+def test_an_acknowledged_write_outlasts(event: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        await client.call("SET", "{b}k", 1, "PX", 500)
+        await transact(client, "INCR {b}k; EXPIRE {b}k 1000")
+        if event == "eviction":
+            for limit in (1, 0):
+                await cluster.call(scene.master, "CONFIG", "SET", "maxmemory", limit)
+        elif event == "move":
+            await cluster.move(cluster.second, key_by_key=False)
+        elif event == "rewrite":
+            for node in cluster.first:
+                await cluster.call(node, "BGREWRITEAOF")
+            await trio.sleep(0.6)
+            for node in cluster.first:
+                node.crash(power=True)
+            cluster.repair()
+        elif event == "failover":
+            scene.kill()
+        assert await cluster.order(scene.router, "MGET", "{a}k", "{b}k") == [b"1", b"2"]
+
+    play(scenario, "maxmemory-policy volatile-random")
+
+
+def test_reads_see_the_writes_that_a_prepare_has_deferred() -> None:
+    """A write of a module's value that has no journal waits for the commit."""
+    changes = (
+        "BF.ADD {b}bloom #; CMS.INCRBY {b}sketch a 1; VADD {b}vectors VALUES 2 1 # #; "
+        "FT.SUGADD {b}words # 1; SADD {b}set #; SADD {a}set #"
+    )
+    reads = "SMEMBERS {b}set; SINTERCARD 2 {b}set {a}set; SUNIONSTORE {b}all {b}set {b}none"
+
+    async def scenario(_scene: Scene, client: AsyncConnection) -> None:
+        await client.call("CMS.INITBYDIM", "{b}sketch", 10, 2)
+        count = 0
+        for read in reads.split(";"):
+            for form in ("GET {a}k; GET {b}k; GET {a}k; %s; %s", "MULTI; %s; %s; EXEC") * 2:
+                count += 1
+                *_, reply = await client.pipeline(
+                    parse(form % (changes.replace("#", str(count)), read))
+                )
+                reply = reply[-1] if "EXEC" in form else reply
+                assert (len(reply) if isinstance(reply, list) else reply) == count, (form, read)
+
+    play(scenario)
