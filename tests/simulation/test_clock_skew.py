@@ -13,8 +13,9 @@ from sentrio.cluster.operator.observer.observer import DeploymentObserver, obser
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.login import Credentials
+from sentrio.node.engine.command import Command
 from tests.simulation.process import Process as Simulated
-from tests.simulation.test_exactly_once import Pipeline, Scene, count_calls, play
+from tests.simulation.test_exactly_once import Pipeline, Scene, play
 from tests.workload.platform import Process
 
 TAKE: Final = ("SET", "{a}lock", "second", "NX", "PX", 8000)
@@ -27,6 +28,13 @@ RENEW: Final[Pipeline] = [("MULTI",), *[("SET", key, 1, "PX", 8000) for key in L
 def step_clock(process: Process, seconds: float) -> None:
     assert isinstance(process, Simulated)
     process.clock.step(seconds)
+
+
+def count_calls(node: Process, subcommand: bytes) -> int:
+    assert isinstance(node, Simulated)
+    command = node.engine.table.find_logged([b"cluster", subcommand])
+    assert isinstance(command, Command)
+    return command.calls
 
 
 async def list_warnings(scene: Scene) -> list[str]:
@@ -76,15 +84,20 @@ def test_a_corrected_clock_brings_back_one_time_and_one_attempt() -> None:
         for _ in range(2):
             await count_deadlines()
             await trio.sleep(0.3)
-        waits = count_calls(scene.master, b"cluster|transaction_ro")
+        waits = count_calls(scene.master, b"transaction_ro")
         assert await count_deadlines() == 1
-        assert count_calls(scene.master, b"cluster|transaction_ro") == waits
+        assert count_calls(scene.master, b"transaction_ro") == waits
 
     play(scenario)
 
 
 @pytest.mark.parametrize(("role", "seconds"), [("master", 0.6), ("router", -0.6)])
-def test_the_verdict_names_the_wrong_clock(role: str, seconds: float) -> None:
+def test_the_verdict_names_the_wrong_clock(
+    role: str, seconds: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A simulated socket has no real descriptor to wait for.
+    monkeypatch.setattr(AsyncConnection, "wait_closed", lambda _: trio.sleep_forever())
+
     async def scenario(scene: Scene, _client: AsyncConnection) -> None:
         process = getattr(scene, role)
         step_clock(process, seconds)
@@ -99,7 +112,7 @@ def test_the_verdict_names_the_wrong_clock(role: str, seconds: float) -> None:
 
 def test_an_overloaded_router_is_not_taken_for_a_wrong_clock() -> None:
     async def scenario(scene: Scene, _client: AsyncConnection) -> None:
-        router, name = scene.router, b"cluster|router_announce"
+        router, name = scene.router, b"router_announce"
         assert isinstance(router, Simulated)
         before = count_calls(scene.master, name)
         await scene.cluster.when(

@@ -13,8 +13,10 @@ from sentrio.cluster.router.execution.masters import Masters
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.structures.module_value import ModuleValue
 from tests.simulation.everything import Node
-from tests.simulation.test_exactly_once import Scene, play
+from tests.simulation.test_exactly_once import Scene, count_calls, play
+from tests.workload.platform import Process
 
 DELAY_SECONDS: Final = 0.04
 Commits = list[Callable[[], None]]
@@ -167,24 +169,45 @@ def test_an_acknowledged_write_outlasts(event: str) -> None:
     play(scenario, "maxmemory-policy volatile-random")
 
 
-def test_reads_see_the_writes_that_a_prepare_has_deferred() -> None:
-    """A write of a module's value that has no journal waits for the commit."""
-    changes = (
-        "BF.ADD {b}bloom #; CMS.INCRBY {b}sketch a 1; VADD {b}vectors VALUES 2 1 # #; "
-        "FT.SUGADD {b}words # 1; SADD {b}set #; SADD {a}set #"
-    )
-    reads = "SMEMBERS {b}set; SINTERCARD 2 {b}set {a}set; SUNIONSTORE {b}all {b}set {b}none"
+def test_queued_reads_share_their_wait_for_commits() -> None:
+    """Under a steady load, each of them would otherwise find a newer part to wait for."""
+
+    async def scenario(scene: Scene, _client: AsyncConnection) -> None:
+        async def write(router: Process) -> None:
+            await scene.cluster.order(router, "DEL", "{a}k", "{b}k")
+            with scene.connect(router) as writer:
+                while True:
+                    await transact(writer, f"SET {{b}}{router.name} 1", f"{{a}}{router.name}")
+
+        scene.simulation.set_latency(0.002)
+        seed = f"cluster {scene.master.host}:{scene.simulation.port}"
+        async with trio.open_nursery() as nursery:
+            for number in range(5):
+                router = scene.cluster.create(f"router{number}", "router", [seed])
+                router.start()
+                nursery.start_soon(write, router)
+            await scene.cluster.wait_until(lambda: count_calls(scene.master, b"set") > 30)
+            before = count_calls(scene.master, b"set")
+            with scene.connect(scene.master) as reader:
+                await reader.pipeline([("SCAN", 0)] * 40)
+            assert count_calls(scene.master, b"set") - before < 0
+            nursery.cancel_scope.cancel()
+
+    play(scenario)
+
+
+def test_a_prepare_copies_no_value_of_a_module(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The write waits for the commit instead, and so must the requests after it."""
 
     async def scenario(_scene: Scene, client: AsyncConnection) -> None:
-        await client.call("CMS.INITBYDIM", "{b}sketch", 10, 2)
-        count = 0
-        for read in reads.split(";"):
-            for form in ("GET {a}k; GET {b}k; GET {a}k; %s; %s", "MULTI; %s; %s; EXEC") * 2:
-                count += 1
-                *_, reply = await client.pipeline(
-                    parse(form % (changes.replace("#", str(count)), read))
-                )
-                reply = reply[-1] if "EXEC" in form else reply
-                assert (len(reply) if isinstance(reply, list) else reply) == count, (form, read)
+        await client.call("FT.SUGADD", "{b}words", "first", 1)
+        monkeypatch.setattr(ModuleValue, "make_journal", lambda _: pytest.fail("a copy is made"))
+        for count, read in enumerate(("SMEMBERS {b}set", "SINTER {b}set {a}set"), 1):
+            writes = f"FT.SUGADD {{b}}words {count} 1; SADD {{a}}set {count}; SADD {{b}}set {count}"
+            replies = await client.pipeline(
+                parse(f"GET {{a}}k; GET {{b}}k; GET {{a}}k; {writes}; {read}")
+            )
+            assert len(replies[-1]) == count
+            monkeypatch.undo()  # SINTER needs the writes before the commit
 
     play(scenario)
