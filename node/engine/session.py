@@ -130,6 +130,9 @@ class Session:
         "wake",
         "close",
         "retry",
+        "backlog_length",
+        "marked_requests",
+        "mark",
         "on_drained",
         "closing",
         "killed",
@@ -241,6 +244,11 @@ class Session:
         self.last_read_ms = 0  # when the client last sent anything, in Unix milliseconds
 
         # Limits and accounting. The `Hub` keeps the sizes up to date.
+        self.backlog_length = 0  # the requests behind the last one taken from the backlog
+        # A guard may note in `mark` by when the whole backlog had arrived. The mark applies to the
+        # running request as long as further marked requests are behind it.
+        self.marked_requests = 0
+        self.mark = 0
         self.query_size = 0  # bytes of requests that are incomplete or held back
         self.query_reserved = 0  # bytes allocated for the rest of a large argument
         self.out_size = 0  # bytes of replies that the connection has taken but not sent

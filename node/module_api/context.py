@@ -95,7 +95,7 @@ class Context:
 
         Return None if the key is missing or has another type. From now on the key counts as one of
         the command's own keys. The user's rights to it are not checked, so the command that creates
-        a link should declare both keys.
+        a link should declare both keys. The command needs ``follows_links``.
 
         In a cluster, raises ReplyError if the keys are in different slots, or if the key is missing
         while its slot is moving key by key (TRYAGAIN). So follow all links before the first change.

@@ -17,6 +17,7 @@ from sentrio.node.engine.arguments import WRONG_TYPE, arity_error
 from sentrio.node.engine.cluster_view import ClusterView
 from sentrio.node.engine.command import (
     ADMIN,
+    FOLLOWS_LINKS,
     MAY_REPLICATE,
     MODULE,
     NOSCRIPT,
@@ -235,6 +236,9 @@ class Invocation:
 
         Raises the errors of :meth:`Context.follow`.
         """
+        if self.command.spec.keys and not self.command.flags & FOLLOWS_LINKS:
+            # Only such a command waits for the locks of other keys in its slot.
+            raise RuntimeError("Context.follow needs a command with `follows_links=True`")
         self._check_key(origin, False)
         _check_bytes("A key", key)
         session = self.session

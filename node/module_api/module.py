@@ -128,7 +128,7 @@ class Module:
         fast            it takes O(1) or O(log N), and gets the ACL category ``@fast``
         configures      it may call CONFIG SET, with its user's rights. Scripts cannot call such a
                         command, and a router sends it to all nodes
-        follows_links   it may use :meth:`Context.ask` and :meth:`Context.send`
+        follows_links   it may use :meth:`Context.follow`, ``ask`` and ``send``
         categories      its ACL categories besides the module's, such as ``"write dangerous"``.
                         They replace those that ``write`` and ``fast`` imply
         group           replaces the module's ACL category and its group in COMMAND DOCS

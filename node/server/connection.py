@@ -161,6 +161,8 @@ class Connection:
     def retry(self, argv: list[bytes]) -> None:
         """Execute a postponed request, before the requests that followed it."""
         self.backlog.appendleft(argv)
+        if self.session.marked_requests:
+            self.session.marked_requests += 1
         self.backlog_size += _size_of(argv)
         self.update_query_size()
         self.wake()
@@ -174,6 +176,10 @@ class Connection:
     def pop_backlog(self) -> list[bytes]:
         """Remove and return the oldest request that waits to be executed."""
         argv = self.backlog.popleft()
+        session = self.session
+        session.backlog_length = len(self.backlog)
+        if session.marked_requests:
+            session.marked_requests -= 1
         self.backlog_size -= _size_of(argv)
         return argv
 

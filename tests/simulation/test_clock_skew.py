@@ -14,6 +14,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.login import Credentials
 from sentrio.node.engine.command import Command
+from tests.plugins.suites import long
 from tests.simulation.process import Process as Simulated
 from tests.simulation.test_exactly_once import Pipeline, Scene, play
 from tests.workload.platform import Process
@@ -91,12 +92,12 @@ def test_a_corrected_clock_brings_back_one_time_and_one_attempt() -> None:
     play(scenario)
 
 
-@pytest.mark.parametrize(("role", "seconds"), [("master", 0.6), ("router", -0.6)])
+@pytest.mark.parametrize(("role", "seconds"), [long("master", 0.6), ("router", -0.6)])
 def test_the_verdict_names_the_wrong_clock(
     role: str, seconds: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # A simulated socket has no real descriptor to wait for.
-    monkeypatch.setattr(AsyncConnection, "wait_closed", lambda _: trio.sleep_forever())
+    monkeypatch.setattr(AsyncConnection, "wait_closed", staticmethod(trio.sleep_forever))
 
     async def scenario(scene: Scene, _client: AsyncConnection) -> None:
         process = getattr(scene, role)

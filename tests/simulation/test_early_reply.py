@@ -13,7 +13,7 @@ from sentrio.cluster.router.execution.masters import Masters
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
-from sentrio.node.structures.module_value import ModuleValue
+from tests.plugins.suites import long
 from tests.simulation.everything import Node
 from tests.simulation.test_exactly_once import Scene, count_calls, play
 from tests.workload.platform import Process
@@ -73,7 +73,7 @@ async def transact(client: AsyncConnection, writes: str, other: str = "{a}k") ->
     assert not any(isinstance(reply, ErrorReply) for reply in replies)
 
 
-@pytest.mark.parametrize("role", ["router", "master"])
+@pytest.mark.parametrize("role", ["router", long("master")])
 def test_an_acknowledged_write_is_seen_before_its_commit(role: str, commits: Commits) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         async def observe(setup: str, writes: str, reads: str, is_early: bool) -> list[Reply]:
@@ -120,7 +120,7 @@ def test_a_waiting_listing_sees_a_clients_writes_in_order(commits: Commits) -> N
 
 
 @pytest.mark.usefixtures("commits")
-@pytest.mark.parametrize("is_undone", [False, True])
+@pytest.mark.parametrize("is_undone", [False, long(True)])
 def test_a_commit_without_the_router_wakes_and_invalidates(is_undone: bool) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         async def pop() -> None:
@@ -144,7 +144,9 @@ def test_a_commit_without_the_router_wakes_and_invalidates(is_undone: bool) -> N
 
 
 @pytest.mark.usefixtures("commits")
-@pytest.mark.parametrize("event", ["expiry", "eviction", "move", "rewrite", "failover"])
+@pytest.mark.parametrize(
+    "event", ["eviction", *map(long, ("expiry", "move", "rewrite", "failover"))]
+)
 def test_an_acknowledged_write_outlasts(event: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster
@@ -190,24 +192,7 @@ def test_queued_reads_share_their_wait_for_commits() -> None:
             before = count_calls(scene.master, b"set")
             with scene.connect(scene.master) as reader:
                 await reader.pipeline([("SCAN", 0)] * 40)
-            assert count_calls(scene.master, b"set") - before < 0
+            assert count_calls(scene.master, b"set") - before < 40
             nursery.cancel_scope.cancel()
-
-    play(scenario)
-
-
-def test_a_prepare_copies_no_value_of_a_module(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The write waits for the commit instead, and so must the requests after it."""
-
-    async def scenario(_scene: Scene, client: AsyncConnection) -> None:
-        await client.call("FT.SUGADD", "{b}words", "first", 1)
-        monkeypatch.setattr(ModuleValue, "make_journal", lambda _: pytest.fail("a copy is made"))
-        for count, read in enumerate(("SMEMBERS {b}set", "SINTER {b}set {a}set"), 1):
-            writes = f"FT.SUGADD {{b}}words {count} 1; SADD {{a}}set {count}; SADD {{b}}set {count}"
-            replies = await client.pipeline(
-                parse(f"GET {{a}}k; GET {{b}}k; GET {{a}}k; {writes}; {read}")
-            )
-            assert len(replies[-1]) == count
-            monkeypatch.undo()  # SINTER needs the writes before the commit
 
     play(scenario)

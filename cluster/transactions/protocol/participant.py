@@ -220,7 +220,6 @@ class Participant(ParticipantState):
     def _execute(
         self, part: TransactionPart, request: TransactionRequest, now: int, replies: list[bytes]
     ) -> bytes:
-        part.is_preparing = request.prepares
         try:
             if request.steps and not self._driver.execute(part, request.steps, replies):
                 return UNAVAILABLE
@@ -301,14 +300,14 @@ class Participant(ParticipantState):
             return LOST
         return DONE
 
-    def find_unapplied(self, serial: int) -> TransactionPart | None:
+    def find_unapplied(self, serial: int, after: int = 0) -> TransactionPart | None:
         """Return a part that was prepared by ``serial``, and whose clients may have their replies.
 
         Whatever sees data without passing the locks must wait for such a part, or it would miss an
-        acknowledged write.
+        acknowledged write. Parts up to the serial ``after`` do not count.
         """
         for part in self.parts.values():
-            if 0 < part.serial <= serial:
+            if after < part.serial <= serial:
                 return part
         return None
 

@@ -25,7 +25,7 @@ class TransactionPart:
     """
 
     __slots__ = (
-        *("txid", "link", "since", "heard", "is_started", "is_released", "is_preparing"),
+        *("txid", "link", "since", "heard", "is_started", "is_released"),
         *("needs_commit", "time", "changes", "size", "slots", "unknown", "serial"),
         *("script", "script_since", "lease_ms", "is_killed"),
     )
@@ -37,7 +37,6 @@ class TransactionPart:
         self.heard = since
         self.is_started = False  # whether a request has acquired its locks and begun to run
         self.is_released = False  # whether a RELEASE has arrived, even if it was refused
-        self.is_preparing = False  # whether the running request is a PREPARE
         self.needs_commit = False  # set by the driver; see NEEDS_COMMIT
         # What the last RUNNING step has reported, and whether SCRIPT KILL has chosen that script.
         self.script = b""

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.cluster.transactions.protocol.locks import SLOT_MASK, WHOLE_SHARD, Locks, key_lock
+from sentrio.cluster.transactions.protocol.messages import MAX_CLOCK_SKEW_MS
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.observer import KeyspaceObserver
@@ -34,7 +35,8 @@ class Expirations(KeyspaceObserver):
         keyspace.observe(self)
 
     def deleted_automatically(self, db: Database, request: list[bytes]) -> None:
-        lock, now = key_lock(request[1]), self._keyspace.now
+        # During a transaction's step, `now` is the transaction's time, which may be earlier.
+        lock, now = key_lock(request[1]), max(self._keyspace.now, self._times.get(WHOLE_SHARD, 0))
         if len(self._keys) == MAX_KEYS:
             self._keys = {}
             self._keys_since = now
@@ -45,13 +47,17 @@ class Expirations(KeyspaceObserver):
 
         Call this when keys have come from another master, whose expiries are unknown here.
         """
-        self._known_since = self._keyspace.now
+        self._times, self._keys = {}, {}
+        self._keys_since = self._known_since = self._keyspace.now
 
     def has_any_after(self, locks: Locks, time: int) -> bool:
         """Return whether a key under any of these locks may have expired after ``time``."""
+        latest = max(self._known_since, self._times.get(WHOLE_SHARD, 0))
+        if latest > self._keyspace.now + MAX_CLOCK_SKEW_MS:
+            self.restart()  # the clock was set back, and all times would seem too early
         if self._known_since > time:
             return True
-        if self._times.get(WHOLE_SHARD, 0) <= time:
+        if latest <= time:
             return False
         for lock in locks:
             if self._times.get(lock & SLOT_MASK, 0) > time:

@@ -52,10 +52,13 @@ INSPECTING_COMMANDS: Final = frozenset(
 )
 # Commands that vouch for all acknowledged writes, without looking at keys.
 SYNCING_COMMANDS: Final = frozenset((b"wait", b"waitaof", b"save", b"bgsave"))
+# Commands that promise a snapshot of the shard.
+LISTING_COMMANDS: Final = frozenset((b"keys", b"dbsize"))
 # What a request may wait for, other than a lock.
 NOTHING: Final = -1
 COMMITS: Final = -2  # the ends of the parts that were prepared when the request arrived
 PROGRESS: Final = -3  # a large transaction's turn, before its writes may be undone again
+LISTINGS: Final = -4  # the ends of the parts that a waiting KEYS or DBSIZE would not see
 # LONG_WAIT_NS for COMMITS. It is longer, since a request that is resent has to wait for newer
 # parts.
 LONG_COMMIT_WAIT_NS: Final = 5 * LONG_WAIT_NS
@@ -98,6 +101,7 @@ class LockGuard:
     ) -> None:
         self.waiting: dict[Session, _Reservation] = {}
         self.is_due = False
+        self._listings: dict[Session, int] = {}  # the serials of waiting LISTING_COMMANDS
         self._engine = engine
         self._redirector = redirector
         self._participant = participant
@@ -117,7 +121,10 @@ class LockGuard:
             for each, words in list_requests(session, command, argv):
                 lock = self._find_conflict(session, each, words)
                 if lock != NOTHING:
-                    return self._postpone(session, command, argv, lock, not each.flags & READONLY)
+                    reply = self._postpone(session, command, argv, lock, not each.flags & READONLY)
+                    if each.name in LISTING_COMMANDS and reply is NO_REPLY:
+                        self._listings[session] = self.waiting[session].serial
+                    return reply
             if command.name == b"exec" and (lock := self._find_watched_lock(session)) != NOTHING:
                 return self._postpone(session, command, argv, lock, False)
         if self.waiting:
@@ -125,7 +132,7 @@ class LockGuard:
         return None
 
     def _find_conflict(self, session: Session, command: Command, argv: list[bytes]) -> int:
-        """Return the lock that a command must wait for, or COMMITS, PROGRESS or NOTHING."""
+        """Return the lock that a command must wait for, or one of the negative constants."""
         name = command.name
         if name in SLOT_COMMANDS:
             number = parse_integer(argv[2])
@@ -143,7 +150,11 @@ class LockGuard:
             if self._locks.find_holder(lock, is_exclusive, self._in_place.writer):
                 return lock
         if keys:
-            return NOTHING
+            return LISTINGS if is_exclusive and self._would_overtake(session) else NOTHING
+        if name == b"info":
+            return COMMITS if self._should_delay_info(session) else NOTHING
+        if name in LISTING_COMMANDS:
+            session.marked_requests = 0  # writes have not been kept in order since the mark
         if command.flags & NO_MANDATORY_KEYS:
             # A script that declares no keys may use any key, so it must wait for all locks. A
             # router's script need not wait, because it is rolled back if it uses a locked key.
@@ -168,8 +179,35 @@ class LockGuard:
         """Return a part that may have been acknowledged before a client's request arrived."""
         if session.wake is None and not self._engine.tentative.is_open:
             return None  # a script or a module is calling, and cannot wait
-        earlier, participant = self.waiting.get(session), self._participant
-        return participant.find_unapplied(participant.serial if earlier is None else earlier.serial)
+        return self._participant.find_unapplied(self._find_arrival(session))
+
+    def _find_arrival(self, session: Session) -> int:
+        """Return the participant's serial at a time when a client's request had already arrived.
+
+        Queued requests share that time. Under load, each would otherwise wait for a newer part.
+        """
+        if not session.marked_requests:
+            session.marked_requests = session.backlog_length
+            session.mark = self._participant.serial
+        earlier = self.waiting.get(session)
+        return session.mark if earlier is None else earlier.serial
+
+    def _would_overtake(self, session: Session) -> bool:
+        """Return whether a waiting listing could see a write without its client's previous one."""
+        if not self._listings or (session.wake is None and not self._engine.tentative.is_open):
+            return False
+        serial, after = self._find_arrival(session), min(self._listings.values())
+        return self._participant.find_unapplied(serial, after) is not None
+
+    def _should_delay_info(self, session: Session) -> bool:
+        """Return whether a router's INFO waits, to count acknowledged keys. It is never refused."""
+        if not session.is_proxy or self._engine.suspension.is_active:
+            return False
+        earlier = self.waiting.get(session)
+        waited_ns = 0 if earlier is None else self._engine.ended_ns - earlier.began_ns
+        return self._find_unapplied(session) is not None and waited_ns <= self._find_limit(
+            session, COMMITS
+        )
 
     def _find_watched_lock(self, session: Session) -> int:
         """Return the lock of a watched key that a prepared part may have changed, or NOTHING."""
@@ -195,7 +233,7 @@ class LockGuard:
         now_ns = self._engine.ended_ns
         earlier = self.waiting.get(session)
         began_ns = now_ns if earlier is None else earlier.began_ns
-        serial = self._participant.serial if earlier is None else earlier.serial
+        serial = self._find_arrival(session)
         if session.wake is None or now_ns - began_ns > self._find_limit(session, lock):
             self.forget(session)
             busy = None if lock < 0 else self._long_scripts.find_refusal({lock: is_exclusive})
@@ -216,6 +254,8 @@ class LockGuard:
             return MAX_WAIT_NS
         if lock == PROGRESS:
             return -1
+        if lock == LISTINGS:
+            return LONG_WAIT_NS
         if lock == COMMITS:
             holder, limit_ns = self._find_unapplied(session), LONG_COMMIT_WAIT_NS
         else:
@@ -228,6 +268,7 @@ class LockGuard:
         """Drop a client's reservation, if it has one."""
         reservation = self.waiting.pop(session, None)
         if reservation is not None:
+            self._listings.pop(session, None)
             if reservation.lock >= 0:
                 self._locks.unreserve(reservation.lock)
             self.is_due = True
@@ -239,7 +280,10 @@ class LockGuard:
         """
         self.is_due = False
         for reservation in list(self.waiting.values()):
-            if reservation.lock < 0:
+            if reservation.lock == LISTINGS:
+                if not self._would_overtake(reservation.wait.session):
+                    self._retry(reservation.wait)
+            elif reservation.lock < 0:
                 if self._participant.find_unapplied(reservation.serial) is None:
                     self._retry(reservation.wait)
             elif not self._locks.find_holder(reservation.lock, reservation.is_exclusive):

@@ -76,7 +76,6 @@ from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError, encode, enc
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.scripting.runner import OOM
 from sentrio.node.services.clients.connection import WRONG_PASSWORD
-from sentrio.node.structures.module_value import ModuleValue
 
 StepHandler = Callable[[TransactionPart, Session, list[bytes]], Reply]
 
@@ -143,15 +142,11 @@ class Workspace:
         now = keyspace.now
         keyspace.now = part.time
         gathered = self.gathered
-        has_deferred = False
         try:
             for kind, words in steps:
                 if kind in (READ, WRITE, DEFER):
                     command = self._admit(part, words)
-                    if kind == DEFER or (
-                        part.is_preparing and (has_deferred or self._needs_copy(command, words))
-                    ):
-                        has_deferred = True
+                    if kind == DEFER:
                         self._defer(part, command, words)
                         replies.append(LATER)
                     else:
@@ -179,13 +174,6 @@ class Workspace:
             if gathered.given or gathered.used:
                 gathered.given = {}
                 gathered.used = []
-
-    def _needs_copy(self, command: Command, argv: list[bytes]) -> bool:
-        """Return whether the undo log would have to copy a module's value, which may be large."""
-        if not command.flags & commands.WRITE or len(argv) < 2:
-            return False
-        value = self._session.db.stored(argv[1])
-        return isinstance(value, ModuleValue) and value.make_journal() is None
 
     def _defer(self, part: TransactionPart, command: Command, argv: list[bytes]) -> None:
         session = self._session

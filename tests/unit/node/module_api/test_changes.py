@@ -70,6 +70,16 @@ def run_steps(ctx: Context, key: Key, other: Key, *steps: Step) -> None:
                 raise KeyboardInterrupt
 
 
+@module.command("probe.unlinked")
+@module.command("probe.linked", follows_links=True)
+def follow(ctx: Context, key: Key) -> int:
+    try:
+        ctx.follow(key, b"parent", ROW)
+    except RuntimeError:
+        return 0
+    return 1
+
+
 @module.command("probe.random")
 def draw(ctx: Context, key: Key) -> int:
     return next(DRAWS)
@@ -194,3 +204,7 @@ def test_a_value_with_fields_is_logged_by_value_or_as_other_requests() -> None:
         assert isinstance(client("STAMPS.BY-VALUE", "k", -1), Error)  # which is no unsigned field
         assert client("STAMPS.BY-VALUE", "k", 7) == [now, 7]
         assert [argv[0] for argv in read_log(log)] == [b"RESTORE"]
+
+
+def test_only_a_command_that_locks_its_slot_may_follow_links(pair: Pair) -> None:
+    assert (pair.master("PROBE.LINKED", "a"), pair.master("PROBE.UNLINKED", "a")) == (1, 0)
