@@ -195,14 +195,14 @@ def test_a_staged_value_is_invisible_and_has_no_events() -> None:
     play(scenario, CHUNKS, "notify-keyspace-events KA")
 
 
-QUICK: Final = {("midway", "prepared master is killed"), ("decided", "prepared master is killed")}
+QUICK: Final = {("midway", "first master is killed"), ("committed", "prepared master is killed")}
 
 
 @pytest.mark.parametrize(
     ("step", "fault"),
     [
         (step, fault) if (step, fault) in QUICK else long(step, fault)
-        for step in ("midway", "prepared", "decided")
+        for step in ("midway", "preparation replicated", "committed")
         for fault in FAULTS
     ],
 )
@@ -228,7 +228,7 @@ def test_a_fault_during_a_move(step: str, fault: str) -> None:
             cluster.repair()
         await cluster.settle()
         await check_nothing_is_left(scene)
-        is_aborted = "router" in fault and step != "decided"
+        is_aborted = "router" in fault and step == "midway"
         assert "router" in fault or replies[-1] == [1, b"OK"]
         value = [(ITEMS, None)] * 2
         assert describe(cluster.second, "{a}old") == (value if is_aborted else [None, None])

@@ -58,7 +58,7 @@ class Router(CoordinatorDriver):
         return sum(owner is node for owner in self._owners)
 
     def read_clock(self) -> int:
-        return self._world.now_ms + 1
+        return self._world.clock
 
     def is_responsive(self, node: object) -> bool:
         return True

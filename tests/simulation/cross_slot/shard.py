@@ -130,7 +130,7 @@ class Shard:
         )
 
     def read_clock(self) -> int:
-        return self._world.now_ms + 1 + ord(self.name[-1])  # the shards' clocks differ
+        return self._world.clock + ord(self.name[-1])  # the shards' clocks differ
 
     def has_expired_keys(self, locks: Locks, time: int) -> bool:
         return False

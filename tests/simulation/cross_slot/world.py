@@ -61,6 +61,11 @@ class CrossSlotWorld:
         return round(self.timeline.now * 1000)
 
     @property
+    def clock(self) -> int:
+        """The wall clock. It is slow, or its skew would stop late requests before the token."""
+        return self.now_ms // 8 + 1
+
+    @property
     def _has_faults(self) -> bool:
         return self.timeline.now < FAULT_SECONDS
 
