@@ -13,7 +13,7 @@ from typing import Final
 Barrier = Callable[[], None]
 
 BARRIER_DEBUG_SLEEP: Final = 0  # DEBUG AOF-FLUSH-SLEEP blocks the server
-BARRIER_SLOT_LOCKS: Final = 5  # released slot locks go to waiting requests and transactions
+BARRIER_SLOT_LOCKS: Final = 5  # released locks go to waiting requests and transactions
 BARRIER_CLIENT_MEMORY: Final = 10  # clients are evicted if they exceed maxmemory-clients
 BARRIER_COMMIT_DELAY: Final = 15  # replication and the append-only file may wait for more changes
 BARRIER_REPLICAS: Final = 20  # the batch's changes are queued for the replicas

@@ -28,7 +28,6 @@ from sentrio.cluster.transactions.protocol import messages
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
-from sentrio.node.protocol.slots import key_slot
 from sentrio.node.replication.sync.protocol.commit import LEASE_MS
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wait_until
@@ -45,6 +44,7 @@ from tests.integration.test_backup import (
     wait_for_progress,
 )
 from tests.plugins.suites import long
+from tests.support.clients.coordinator import commit_alone, make_prepare
 from tests.support.clients.wire import OK, Client
 from tests.support.deployments.clusters import make_managed_cluster, run_tool
 from tests.support.deployments.servers import node_command
@@ -182,31 +182,23 @@ def test_a_flush_is_undone_with_all_kinds_of_data(archive: Archive) -> None:
 def test_a_mark_waits_for_a_prepared_transaction(
     sentrio_cluster: Cluster, archive: Archive, node: ServerProcess
 ) -> None:
-    """Its coordinator hangs after the decision, so the prepared shard has to ask for it."""
-
-    def send(client: Client, key: bytes, ending: bytes, slots: list[int]) -> None:
-        locks = {key_slot(key): True}
-        request = messages.make_request(b"t1", messages.TRY, locks, ending, slots, is_logged=True)
-        messages.add_step(request, messages.CONTEXT, [b"0", b"2"])
-        messages.add_step(request, messages.DEFER, [b"SET", key, b"paid"])
-        assert "DONE" in repr(client(*request))
-
-    deciding, prepared, _ = sentrio_cluster.masters
-    with archive.following(deciding) as archiver:
+    """Its coordinator hangs after one COMMIT, so the other shard has to ask for the outcome."""
+    committed, prepared, _ = sentrio_cluster.masters
+    with archive.following(committed) as archiver:
         archive.wait_for_mark()
         stop(archiver)
-    with Client(deciding) as decider, Client(prepared) as participant:
-        send(participant, SECOND, messages.PREPARE, [key_slot(FIRST)])
+    with Client(committed) as link, Client(prepared) as participant:
+        participant(*make_prepare(participant, b"t1", [b"SET", SECOND, b"paid"], FIRST))
         # The prepared shard asks a second after its coordinator's last request.
         heartbeat = messages.make_request(b"t1", messages.MORE, {}, messages.KEEP, [], False)
-        send(decider, FIRST, messages.COMMIT, [key_slot(FIRST), key_slot(SECOND)])
+        commit_alone(link, b"t1", [b"SET", FIRST, b"paid"], SECOND)
 
         def is_awaited() -> bool:
             status = participant(*heartbeat)
             return "DONE" not in repr(status) or prepared.info()["cluster_transactions_open"] != "0"
 
         began = read_clock()
-        with archive.following(deciding):
+        with archive.following(committed):
             wait_until(is_awaited, "the archiver's lock", timeout=90)
             archive.wait_for_mark()
     first = min(time for time in archive.marks if time > began)

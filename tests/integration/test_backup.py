@@ -30,6 +30,7 @@ from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wa
 from tests.conftest import require_newest, require_oracle, require_valkey
 from tests.plugins.suites import long
 from tests.support.clients.background import Background
+from tests.support.clients.coordinator import commit_alone, make_prepare
 from tests.support.clients.wire import OK, Client, Error
 from tests.support.deployments.clusters import count_blocked
 from tests.support.deployments.servers import node_command
@@ -156,20 +157,12 @@ def test_no_transfer_is_torn_while_slots_move(cluster: Cluster, tmp_path: Path, 
 def test_backup_includes_a_committed_transaction_still_prepared(
     cluster: Cluster, tmp_path: Path
 ) -> None:
-    """Its coordinator hangs after the decision, so the prepared shard has to ask for it."""
-
-    def send(client: Client, key: bytes, ending: bytes, slots: list[int]) -> None:
-        locks = {key_slot(key): True}
-        request = messages.make_request(b"t1", messages.TRY, locks, ending, slots, is_logged=True)
-        messages.add_step(request, messages.CONTEXT, [b"0", b"2"])
-        messages.add_step(request, messages.DEFER, [b"SET", key, b"paid"])
-        assert "DONE" in repr(client(*request))
-
-    deciding, prepared, _ = cluster.masters
-    with Client(deciding) as decider, Client(prepared) as participant:
-        send(participant, SECOND, messages.PREPARE, [key_slot(FIRST)])
-        send(decider, FIRST, messages.COMMIT, [key_slot(FIRST), key_slot(SECOND)])
-        expect(back_up(deciding, tmp_path, "--max-pause", "10"))
+    """Its coordinator hangs after one COMMIT, so the other shard has to ask for the outcome."""
+    committed, prepared, _ = cluster.masters
+    with Client(committed) as link, Client(prepared) as participant:
+        participant(*make_prepare(participant, b"t1", [b"SET", SECOND, b"paid"], FIRST))
+        commit_alone(link, b"t1", [b"SET", FIRST, b"paid"], SECOND)
+        expect(back_up(committed, tmp_path, "--max-pause", "10"))
     assert read_strings(tmp_path) == {FIRST: b"paid", SECOND: b"paid"}
 
 

@@ -11,9 +11,10 @@ from sentrio.cluster.transactions.protocol import messages
 from sentrio.cluster.transactions.shard.transfers import WHOLE
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.protocol.resp import encode_request
-from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import require_newest, require_oracle, require_valkey
+from tests.support.clients.coordinator import make_prepare
+from tests.support.clients.wire import Client
 from tests.support.deployments.clusters import make_managed_cluster
 
 FindCommand = Callable[[], list[str]]
@@ -25,7 +26,7 @@ redis.call('SET', KEYS[2], one)
 """
 LONG_LIST = [b"%d" % number for number in range(1_000)]
 LONG_TEXT = b"".join(LONG_LIST)
-# {b} and {c} are in the first shard, and {a} is in the second. Each is the decider at times.
+# {b} and {c} are in the first shard, and {a} is in the second.
 REQUESTS: list[tuple[bytes | str | int, ...]] = [
     ("MSET", "{b}one", 1, "{c}two", 2, "{a}three", 3),
     ("MSET", "{a}four", 4, "{b}five", 5),
@@ -89,18 +90,17 @@ def test_a_real_server_has_what_is_committed_and_nothing_that_is_prepared(
         make_managed_cluster(2, "--appendonly", "yes", "--appendfsync", "always") as cluster,
         ServerProcess(command, "--replicaof", cluster[0].ip, str(cluster[0].port)) as replica,
     ):
-        master, decider = cluster.form(2).nodes
+        master, other = cluster.form(2).nodes
         replica.wait_until_synchronized()
-        for node in (master, decider):
+        for node in (master, other):
             node.call("CONFIG", "SET", "cluster-transaction-chunk-size", 512)
         for request in REQUESTS:
             cluster.router.call(*request)
 
-        # This stays prepared as long as the decider does not answer.
-        decider.call("CONFIG", "SET", "requirepass", "unknown to the other shard")
-        locks, slots = {key_slot(b"{b}"): True}, [key_slot(b"{a}")]
-        prepare = messages.make_request(b"t", messages.TRY, locks, messages.PREPARE, slots, True)
-        messages.add_step(prepare, messages.CONTEXT, [b"0", b"2"])
+        # This stays prepared as long as the other shard does not answer.
+        other.call("CONFIG", "SET", "requirepass", "unknown to the other shard")
+        with Client(master) as link:
+            prepare = make_prepare(link, b"t", [b"SET", b"{b}one", b"in place"], b"{a}")
         name = STAGED_PREFIX + b"{b}"
         chunk = WHOLE + encode_request([b"RPUSH", name, b"staged"])
         messages.add_step(prepare, messages.STAGE, [b"0", chunk, name, b"0"])

@@ -10,6 +10,7 @@ import pytest
 
 from sentrio.cluster.transactions.protocol.participant import MAX_OPEN_MS
 from sentrio.testing import Cluster, ServerProcess, wait_until
+from tests.support.clients.coordinator import commit_alone, make_prepare
 from tests.support.clients.wire import NULL_BULK, OK, Client, Error, Reply, encode
 from tests.support.deployments.clusters import make_managed_cluster
 
@@ -156,10 +157,11 @@ def test_a_nodes_script_does_not_see_a_locked_key(cluster: Cluster) -> None:
     assert "Declare the key" in repr(replies[1])
 
 
-def test_a_node_sleeps_while_a_slot_move_waits_for_a_decision(cluster: Cluster) -> None:
-    """The decider keeps its decision for a second, until it asks the other shard."""
+def test_a_node_sleeps_while_a_slot_move_waits_for_an_outcome(cluster: Cluster) -> None:
+    """The shard keeps the outcome for a second, until it asks the other shard."""
     node = cluster[0]
-    node.call("CLUSTER", "TRANSACTION", "decided", "TRY", "", "3300", "COMMIT", "3300 15495")
+    with Client(node) as link:
+        commit_alone(link, b"kept", [b"SET", b"b", b"1"], b"a")
     before = int(node.info("stats")["eventloop_cycles"])
     node.call("CLUSTER", "SETSLOT", 3300, "STABLE")
     assert int(node.info("stats")["eventloop_cycles"]) - before < 200
@@ -188,14 +190,15 @@ def test_a_snapshot_keeps_the_expired_keys_of_a_prepared_part(
     cluster: Cluster, client: Client, is_restart: bool
 ) -> None:
     """Otherwise the increment would make a new key, which never expires."""
-    prepared, decider = cluster.nodes
-    txid = f"expiry{is_restart}"
-    head: list[Any] = ["CLUSTER", "TRANSACTION", txid, "TRY", ""]
-    # Slot 3300 is that of "b". The decision comes first, which the part cannot tell.
-    decider.call(*head, "15495", "COMMIT", "15495 3300")
-    prepare = [*head, "3300", "PREPARE", "15495", "AS", 2, 0, 2, "DEFER", 2, "INCR", "b"]
+    prepared, committed = cluster.nodes
+    prepared.call("CONFIG", "RESETSTAT")
+    txid = b"expiry%d" % is_restart
+    # The commit comes first, which the part cannot tell.
+    with Client(committed) as link:
+        commit_alone(link, txid, [b"SET", b"a", b"1"], b"b")
     with Client(prepared) as link:
-        # In one batch, so that the part is saved before it asks the decider.
+        prepare = make_prepare(link, txid, [b"INCR", b"b"], b"a")
+        # In one batch, so that the part is saved before it asks the other shard.
         requests: list[list[Any]] = [
             ["SET", "b", 5, "PX", 300],
             prepare,
@@ -209,7 +212,7 @@ def test_a_snapshot_keeps_the_expired_keys_of_a_prepared_part(
         wait_until(lambda: not prepared.is_running, "the shutdown")
         prepared.start()
     wait_until(lambda: prepared.info()["cluster_transactions_prepared"] == "0", "the commit")
-    assert prepared.info()["cluster_transactions_outcomes"] != "0"
+    assert prepared.info()["cluster_transactions_aborted"] == "0"
     assert client("GET", "b") == NULL_BULK
 
 

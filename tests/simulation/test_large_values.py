@@ -36,7 +36,6 @@ from tests.workload.platform import Process
 CHUNKS: Final = "cluster-transaction-chunk-size 512"
 ITEMS: Final = [b"item %d" % number for number in range(600)]
 FUTURE_MS: Final = 4_000_000_000_000
-# The second shard decides, so the first one is prepared with the staged value.
 MOVE: Final[Pipeline] = [
     ("MULTI",),
     ("INCR", "{b}moves"),
@@ -373,7 +372,6 @@ def test_peeking_at_a_staged_key_during_commit_does_not_delete_it() -> None:
         assert isinstance(scene.master, Node)
         await client.call("RPUSH", "{a}old", *ITEMS)
         scene.master.keyspace.observe(Onlooker(observes_keys=True))
-        # The first shard decides, and takes back what the script has done in place.
         script = "redis.call('RENAME', KEYS[1], KEYS[2]) return redis.call('LLEN', KEYS[2])"
         assert await client.call("EVAL", script, 2, "{a}old", "{b}new") == len(ITEMS)
         assert describe(scene.cluster.first, "{b}new") == [(ITEMS, None)] * 2

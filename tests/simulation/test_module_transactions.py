@@ -155,11 +155,11 @@ def test_the_revision_of_a_transaction_beats_a_later_one_with_the_same_parent() 
     play(scenario)
 
 
-@pytest.mark.parametrize("is_decider", [False, True])
-def test_an_index_and_its_documents_survive_a_failover_in_the_commit(is_decider: bool) -> None:
+@pytest.mark.parametrize("is_second", [False, True])
+def test_an_index_and_its_documents_survive_a_failover_in_the_commit(is_second: bool) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster
-        victim = cluster.second[0] if is_decider else scene.master
+        victim = cluster.second[0] if is_second else scene.master
         crashed = cluster.when(
             scene.master,
             lambda: bool(get_participant(scene.master).prepared),

@@ -11,30 +11,32 @@ import trio
 from sentrio.cluster.transactions.protocol.locks import key_lock
 from sentrio.node.client.codec import Request
 from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.info import parse_info
 from tests.simulation.test_cross_slot import FIRST_KEY, TRANSFER, at_step, get_participant
 from tests.simulation.test_exactly_once import Pipeline, Scene, play
 
-ROUND_TRIP_SECONDS: Final = 0.02
 KEYS: Final = [f"{{{tag}}}{number}" for number in range(10) for tag in "ab"]
-# Each with its round trips: to the router, to the masters and to their replicas.
-REQUESTS: Final[list[tuple[Pipeline, int]]] = [
-    (TRANSFER, 3),
-    ([("MSET", *[word for key in KEYS for word in (key, 1)])], 3),
-    ([("SET", key, 2) for key in KEYS], 3),
-    ([("DEL", *KEYS)], 3),
-    ([each for key in KEYS for each in [("SET", key, 3), ("PUBLISH", "news", key)]], 5),
+REQUESTS: Final[list[Pipeline]] = [
+    TRANSFER,
+    [("MSET", *[word for key in KEYS for word in (key, 1)])],
+    [("SET", key, 2) for key in KEYS],
+    [("DEL", *KEYS)],
+    [each for key in KEYS for each in [("SET", key, 3), ("PUBLISH", "news", key)]],
 ]
 
 
-def test_writes_with_known_keys_take_as_long_as_a_single_write() -> None:
+def test_writes_with_known_keys_need_one_prepare_and_one_commit() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
         await client.pipeline(TRANSFER)
-        scene.simulation.set_latency(ROUND_TRIP_SECONDS / 2)
-        for pipeline, round_trips in REQUESTS:
-            began = trio.current_time()
-            replies = await client.pipeline(pipeline)
-            assert not any(isinstance(reply, Exception) for reply in replies)
-            assert (trio.current_time() - began) / ROUND_TRIP_SECONDS < round_trips + 1, pipeline
+        for pipeline in REQUESTS:
+            await cluster.wait_until(lambda: not get_participant(scene.master).parts)
+            await cluster.call(scene.master, "CONFIG", "RESETSTAT")
+            assert not any(isinstance(each, Exception) for each in await client.pipeline(pipeline))
+            await cluster.wait_until(lambda: not get_participant(scene.master).parts)
+            fields = parse_info((await cluster.call(scene.master, "INFO", "commandstats")).decode())
+            assert fields["cmdstat_cluster|transaction"].startswith("calls=2,"), pipeline
+            assert "cmdstat_cluster|transaction_ro" not in fields
 
     play(scenario)
 

@@ -49,7 +49,6 @@ from sentrio.cluster.transactions.protocol.messages import (
     FIRST_REPLY,
     GIVE,
     KEEP,
-    LATER,
     LOCKED,
     LOGGED_ENDINGS,
     MAX_CLOCK_SKEW_MS,
@@ -470,7 +469,7 @@ class Coordinator(Execution):
             if shard.deferred or (shard.is_changed and any(step.is_global for step in shard.steps)):
                 _defer_commands(shard)
         # If a shard never answers its PREPARE, the others keep their locks until it has failed
-        # over. So a doubtful shard must first answer a request that can be aborted.
+        # over. So a silent shard must first answer a request that can be aborted.
         if not all(
             each.node in driver.tokens and driver.is_responsive(each.node) for each in shards
         ):
@@ -559,7 +558,9 @@ class Coordinator(Execution):
                 add_step(argv, QUICK if self.is_shared else OFFLOAD, [step.kind, *step.argv])
             else:
                 add_step(argv, step.kind, step.argv)
-            if step.kind not in (GIVE, USE):
+            if step.kind == DEFER:
+                shard.deferred.append(step)
+            elif step.kind not in (GIVE, USE):
                 shard.sent.append(step)
 
     def _exchange(self, shards: list[_Shard], messages: Round) -> Rounds:
@@ -634,22 +635,17 @@ class Coordinator(Execution):
             raise AttemptFailed(status in (LOCKED, STALE))
         shard.is_started = True
         self._awaits_commit = self._awaits_commit or status == NEEDS_COMMIT
-        at, end = FIRST_REPLY, len(items) - (status == REFUSED)
-        for step in shard.sent:
-            if at == end:
-                # Do not count the writes that did not run. A script may continue after the refusal,
-                # and a changed shard would need a commit, which its node might refuse too.
-                shard.writes -= step.is_write
-                continue
-            if items[at] == LATER:
-                shard.deferred.append(step)
-            elif status != REFUSED:
-                step.reply = items[at]
-                step.origin = message.origin
-            at += 1
         if status == REFUSED:
-            shortcut = REFUSED_SHORTCUTS.get(items[-1], 0)
-            raise ShortcutFailed(shortcut) if shortcut else StepRefused(items[-1])
+            # Do not count the writes that did not run. A script may continue after the refusal, and
+            # a changed shard would need a commit, which its node might refuse too.
+            for step in shard.sent[len(items) - FIRST_REPLY - 1 :]:
+                shard.writes -= step.is_write
+            raise StepRefused(items[-1])
+        at = FIRST_REPLY
+        for step in shard.sent:
+            step.reply = items[at]
+            step.origin = message.origin
+            at += 1
         if message.delivery == COMMITTING:
             _take_deferred(shard, message)
         if message.argv[ENDING_INDEX] in (RELEASE, COMMIT):

@@ -105,8 +105,6 @@ STAGE: Final = b"STAGE"
 LINKED: Final = b"LINKED"
 UNLINKED: Final = b"UNLINKED"  # refused with NEEDS_LINKS if its only word, a key, has links
 DEFER: Final = b"DEFER"  # a command that is executed at the commit
-# Stands in for the reply to a deferred step. A node may also defer the commands of a PREPARE.
-LATER: Final = b">0\r\n"
 # Wraps the kind and the words of a read-only step. If the step is slow, a child process executes
 # it, and the reply is a ticket with which the result is fetched later, or an error if all children
 # are busy (`node/engine/proxies.py`).

@@ -1,7 +1,7 @@
 """Executes the steps of transactions over several slots, and their changes at the commit.
 
 Writes run in place (:mod:`.in_place`), or with the keys of other shards (:mod:`.gathered`). Those
-that cannot be undone cheaply are deferred until the commit. Each change is for one
+that cannot be undone are deferred until the commit. Each change is for one
 slot, because a slot migration may begin before the commit, and cannot forward only a part of a
 multi-slot command.
 
@@ -25,7 +25,6 @@ from sentrio.cluster.transactions.protocol.messages import (
     EXPORT,
     FETCH,
     GIVE,
-    LATER,
     LINKED,
     MODULE_START,
     NEEDS_LINKS,
@@ -148,7 +147,6 @@ class Workspace:
                     command = self._admit(part, words)
                     if kind == DEFER:
                         self._defer(part, command, words)
-                        replies.append(LATER)
                     else:
                         replies.append(self._encode(self._run_command(part, kind, command, words)))
                 elif kind in (CONTEXT, OOM_CONTEXT):

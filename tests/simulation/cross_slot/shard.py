@@ -148,7 +148,6 @@ class Shard:
                 own = sum(change[2] == words[1] and change[1] != b"LLEN" for change in part.changes)
                 replies.append(b":%d\r\n" % (len(self.lists[int(words[1])]) + own))
             if kind == messages.DEFER:
-                replies.append(messages.LATER)
                 part.needs_commit = True
             if kind in (messages.WRITE, messages.DEFER):
                 part.changes.append([kind, *words])
