@@ -196,3 +196,21 @@ def test_queued_reads_share_their_wait_for_commits() -> None:
             nursery.cancel_scope.cancel()
 
     play(scenario)
+
+
+@pytest.mark.usefixtures("commits")
+def test_a_write_that_its_batch_has_read_outlasts_another_shards_power_cut() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        await client.call("MGET", "{a}k", "{b}k")
+        disks = [node.disk for node in cluster.second if isinstance(node, Node)]
+        for disk in disks:
+            disk.stalled_until = trio.current_time() + 0.3
+        pipeline = "GET {a}k; GET {b}k; SET {a}k 1; SET {b}k 1; SET {a}other 1; GET {b}k"
+        assert (await client.pipeline(parse(pipeline)))[-1] == b"1"
+        for node in cluster.second:
+            node.crash(power=True)
+        cluster.repair()
+        assert await cluster.order(scene.master, "GET", "{b}k") == b"1"
+
+    play(scenario)

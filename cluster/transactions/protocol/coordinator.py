@@ -283,8 +283,10 @@ class Coordinator(Execution):
         # at the transaction.
         self._by_slot: dict[int, _Shard] = {}
         self._written: dict[ScriptState, _Shard] = {}  # the first shard that each request writes on
+        # The request that has last written each key, by the key's hash, until `_is_durable` is set.
+        self._writers: dict[int, ScriptState] = {}
         self._participants: list[_Shard] = []  # the shards that have been asked to prepare
-        self._is_durable = False  # a request writes on several shards
+        self._is_durable = False  # a request writes on several shards, or reads another's write
         self._has_effect = False  # some step is certain to change its shard
         self._awaits_commit = False  # the clients are answered only after the COMMITs
 
@@ -369,6 +371,22 @@ class Coordinator(Execution):
             if not (self._is_durable or step.is_request) and (step.has_keys or step.kind != WRITE):
                 shard = self._find_shard(step.slots[0])
                 self._is_durable = self._written.setdefault(self.script_state, shard) is not shard
+        if not self._is_durable and (step.is_write or self._writers):
+            self._note_dependencies(step)
+
+    def _note_dependencies(self, step: Step) -> None:
+        """Make the batch durable if one of its requests reads what another has written.
+
+        Otherwise, a shard that loses its PREPARE in a power cut could make a healthy shard abort a
+        write that a client has read. Any word may be a key, and a false match only costs an fsync.
+        """
+        self._is_durable = step.is_global and not step.is_write
+        for word in step.argv[1:2] if step.is_request else step.argv:
+            name = hash(word)
+            if step.is_write:
+                self._writers[name] = self.script_state
+            elif (writer := self._writers.get(name)) is not None:
+                self._is_durable |= step.is_request or writer is not self.script_state
 
     def run(self, steps: list[Step]) -> Rounds:
         for step in steps:
