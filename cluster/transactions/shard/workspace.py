@@ -141,11 +141,13 @@ class Workspace:
         now = keyspace.now
         keyspace.now = part.time
         gathered = self.gathered
+        has_deferred = False
         try:
             for kind, words in steps:
                 if kind in (READ, WRITE, DEFER):
                     command = self._admit(part, words)
                     if kind == DEFER:
+                        has_deferred = True
                         self._defer(part, command, words)
                     else:
                         replies.append(self._encode(self._run_command(part, kind, command, words)))
