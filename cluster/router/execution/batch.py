@@ -84,7 +84,7 @@ MAX_CONFLICTS: Final = 8
 # After this many round trips' worth of time, a batch commits and leaves its remaining jobs to the
 # next batch. The limit is not a fixed time, because a slow network would then allow only one job
 # per commit, just when batching saves the most.
-MAX_PLANNING_ROUND_TRIPS: Final = 20  # amounts to at least 10 ms
+MAX_PLANNING_ROUND_TRIPS: Final = 64  # amounts to at least 32 ms
 MAX_PLANNING_NS: Final = MAX_LOCK_WAIT_NS // 4
 # An attempt older than this sends heartbeats to its nodes.
 HEARTBEAT_AGE_NS: Final = COORDINATOR_TIMEOUT_NS // 10
