@@ -275,12 +275,12 @@ class Coordination(BatchDriver):
         now_ns = self.dispatcher.engine.ended_ns
         if batch.has_conflicted and any(job.request.name in SCRIPTS for job in batch.jobs):
             self._serial_until_ns = now_ns + SERIAL_PERIOD_NS
+        self._release(batch)
         if self._current is batch:
             self._current = None
             if not unexecuted:
                 clients = len({job.client for job in batch.jobs})
                 self._linger.note_end(clients, len(self._queue), batch.created_ns, now_ns)
-        self._release(batch)
         executed = len(batch.jobs) - len(unexecuted)
         self.executed += executed + sum([len(job.followers) for job in batch.jobs[:executed]])
         self.committed += executed > 0
