@@ -23,7 +23,7 @@
  *   ANSWER_FOR_ANY_SLOT  a slot's new owner describes its own part instead of the previous owner's
  *   MOVE_KEEPS_TOKEN     a shard's token is still valid after a slot has left and returned
  *   EARLY_FORGET         the router sends FORGET before all commits are fsynced
- *   SYNC_IGNORES_TOKEN   the router trusts an fsync by a master that may have lost the commit
+ *   ANY_STATUS_IS_ENOUGH the router trusts an fsync by a master that may have lost the commit
  *   FORGET_UNASKED       a shard forgets its commit while another one is still prepared
  *
  * cluster/transactions/protocol/invariants.py asserts such rules in the code.
@@ -39,15 +39,15 @@
 
 /* To the protocol, "forgotten" is the same as "absent". Only the invariant tells them apart. */
 mtype = { absent, prepared, committed, forgotten };
-mtype = { PREPARE, FORCED_PREPARE, COMMIT, RELEASE, SYNC, FORGET };
-mtype = { OK, UNCHANGED, REFUSED, NEW_TOKEN };
+mtype = { PREPARE, FORCED_PREPARE, COMMIT, RELEASE, STATUS, FORGET };
+mtype = { OK, UNCHANGED, REFUSED };
 
 /* A part's state on the master, on its replicas, and on all their disks. */
 mtype logged[SHARDS] = absent;
 mtype replicated[SHARDS] = absent;
 mtype synced[SHARDS] = absent;
 bool is_open[SHARDS];       /* it has locks, and has logged nothing */
-bool has_new_token[SHARDS]; /* since the router last learned it */
+bool has_new_token[SHARDS]; /* since the router sent its PREPAREs */
 
 mtype request[SHARDS];
 mtype held[SHARDS]; /* a reply that waits for the log */
@@ -124,10 +124,9 @@ end_prepare:
        goto done
     od;
 #ifndef EARLY_FORGET
-end_commit:
-    atomic { ALL_ARE(reply, OK) -> broadcast(SYNC) };
+    atomic { broadcast(STATUS) };
 #endif
-end_sync:
+end_status:
     atomic { ALL_ARE(reply, OK) -> broadcast(FORGET) };
 done:
     skip
@@ -152,14 +151,13 @@ inline execute(s) {
     :: request[s] == RELEASE -> is_open[s] = false; advance(s, prepared, absent)
     :: request[s] == COMMIT ->
         advance(s, prepared, committed);
-        has_new_token[s] = false;
         held[s] = COMMIT
-    :: request[s] == SYNC ->
+    :: request[s] == STATUS ->
         make_durable(s);
-#ifdef SYNC_IGNORES_TOKEN
+#ifdef ANY_STATUS_IS_ENOUGH
         reply[s] = OK
 #else
-        reply[s] = (has_new_token[s] -> NEW_TOKEN : OK)
+        reply[s] = (logged[s] == committed -> OK : REFUSED)
 #endif
     :: request[s] == FORGET -> advance(s, committed, forgotten)
     fi;
@@ -183,9 +181,9 @@ inline confirm(s) {
 }
 
 #ifdef ANSWER_FOR_ANY_SLOT
-#define STATUS(s) (IS_AWAY(s) -> logged[0] : logged[s])
+#define STATE(s) (IS_AWAY(s) -> logged[0] : logged[s])
 #else
-#define STATUS(s) logged[s]
+#define STATE(s) logged[s]
 #endif
 #define HAS_RECORD(s) (logged[s] == prepared || logged[s] == committed)
 #define MAY_ASK(s, other) (HAS_RECORD(s) && !outcome[s] && !(agreeing[s] & BIT(other)))
@@ -203,10 +201,10 @@ inline query(s, other) {
     :: else
     fi;
     if
-    :: (logged[s] == prepared) == (STATUS(other) == prepared) ->
+    :: (logged[s] == prepared) == (STATE(other) == prepared) ->
         agreeing[s] = agreeing[s] | BIT(other)
-    :: logged[s] == prepared && STATUS(other) != prepared ->
-        outcome[s] = (STATUS(other) == committed -> committed : absent);
+    :: logged[s] == prepared && STATE(other) != prepared ->
+        outcome[s] = (STATE(other) == committed -> committed : absent);
         agreeing[s] = 0
     :: else
     fi

@@ -14,7 +14,7 @@ from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from tests.plugins.suites import long
-from tests.simulation.everything import Node
+from tests.simulation.everything import Helper, Node
 from tests.simulation.test_exactly_once import Scene, count_calls, play
 from tests.workload.platform import Process
 
@@ -198,16 +198,17 @@ def test_queued_reads_share_their_wait_for_commits() -> None:
     play(scenario)
 
 
-@pytest.mark.usefixtures("commits")
-def test_a_write_that_its_batch_has_read_outlasts_another_shards_power_cut() -> None:
+def test_a_write_that_its_batch_has_read_outlasts_a_power_cut(commits: Commits) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster
+        scene.simulation.set_latency(0.0005)
         await client.call("MGET", "{a}k", "{b}k")
-        disks = [node.disk for node in cluster.second if isinstance(node, Node)]
-        for disk in disks:
-            disk.stalled_until = trio.current_time() + 0.3
+        assert isinstance(scene.router, Helper)
+        scene.router.starve(DELAY_SECONDS)  # so that it reads the whole pipeline at once
         pipeline = "GET {a}k; GET {b}k; SET {a}k 1; SET {b}k 1; SET {a}other 1; GET {b}k"
-        assert (await client.pipeline(parse(pipeline)))[-1] == b"1"
+        with trio.fail_after(0.9):  # later, the shards would have committed by themselves
+            assert (await client.pipeline(parse(pipeline)))[-1] == b"1"
+        assert commits
         for node in cluster.second:
             node.crash(power=True)
         cluster.repair()
