@@ -202,6 +202,7 @@ def test_a_snapshot_keeps_the_expired_keys_of_a_prepared_part(
         requests: list[list[Any]] = [
             ["SET", "b", 5, "PX", 300],
             prepare,
+            ["CLUSTER", "TRANSACTION_RO", txid, "MORE", "", "", "KEEP", ""],  # or DEBUG would wait
             ["DEBUG", "SLEEP", "0.31"],
         ]
         requests.append(["SHUTDOWN", "SAVE"] if is_restart else ["DEBUG", "RELOAD"])
