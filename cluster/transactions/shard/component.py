@@ -16,8 +16,10 @@ from sentrio.cluster.transactions.protocol.locks import (
     key_lock,
 )
 from sentrio.cluster.transactions.protocol.messages import (
+    COMMIT,
     GRANTED,
     IS_ELSEWHERE,
+    KEEP,
     QUEUED,
     RUNNING,
     SCRIPT,
@@ -155,6 +157,8 @@ class ShardTransactions(TaskComponent):
         """
         if not self._is_guarding:
             self._start_guarding()
+        if link.is_proxy and self._may_reply_early(link, request):
+            link.marks.next = 0
         self.workspace.use_link(link)
         self._delegated.begin_request()
         replies: list[bytes] = []
@@ -174,6 +178,19 @@ class ShardTransactions(TaskComponent):
             # silence.
             part.heard = self._now()
         return encode_response(status, self.participant.token, self.read_clock(), replies)
+
+    def _may_reply_early(self, link: Session, request: TransactionRequest) -> bool:
+        """Return whether a reply to a router need not wait for the replicas, or be recorded.
+
+        The reply to a part's PREPARE or RELEASE confirms its earlier replies too. And no client
+        waits for an ordinary COMMIT, which a successor would repeat.
+        """
+        if request.ending != COMMIT:
+            return request.ending == KEEP and not request.may_log
+        part = self.participant.parts.get(request.txid)
+        if part is None or not part.slots or part.link != link.id:
+            return False
+        return part.serial > 0 or not part.changes
 
     def answer(self, slot: int, txid: bytes) -> str:
         """Return a transaction's state to a node that believes this node owns ``slot``."""
