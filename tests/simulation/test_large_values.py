@@ -97,13 +97,17 @@ def test_values_of_all_types_move_with_their_deadlines() -> None:
             await client.pipeline([*requests, ("SET", "{b}new", "overwritten", "EX", 1_000)])
             if number % 2:
                 await client.call("PEXPIREAT", "{a}old", FUTURE_MS)
+            await check_nothing_is_left(scene)
             original = describe(second, "{a}old")
             assert await client.call("RENAME", "{a}old", "{b}new") == b"OK"
+            await check_nothing_is_left(scene)
             assert describe(first, "{b}new") == original, name
             assert describe(second, "{a}old") == [None, None]
             assert await client.call("COPY", "{b}new", "{a}copy", "REPLACE") == 1
+            await check_nothing_is_left(scene)
             assert describe(second, "{a}copy") == describe(first, "{b}new") == original, name
             await client.call("EVAL", twice, 2, "{a}copy", "{c}last")
+            await check_nothing_is_left(scene)
             assert describe(first, "{c}last") == original, name
             assert await client.call("EXISTS", "{a}copy", "{b}via") == 0
         assert await read_counter(scene, "retries") == 0
@@ -154,6 +158,7 @@ def test_cross_shard_commands_match_single_shard_results(chunks: str) -> None:
             words = command.split()
             assert await run(words, "{a}", "{b}") == await run(words, "{c}x", "{c}y"), command
             first, second = scene.cluster.shards
+            await check_nothing_is_left(scene)
             assert describe(second, "{a}result") == describe(first, "{c}xresult"), command
             assert describe(first, "{b}result") == describe(first, "{c}yresult"), command
         await check_nothing_is_left(scene)
@@ -330,6 +335,7 @@ def test_the_destination_slot_starts_to_move_during_a_transfer(kind: str) -> Non
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster
         await client.pipeline([*list_values("{a}old")[kind], *list_values("{a}old")[kind]])
+        await check_nothing_is_left(scene)
         original = describe(cluster.second, "{a}old")
         target = await cluster.identify(cluster.second[0])
         scene.simulation.set_latency(0.02)
@@ -356,6 +362,7 @@ def test_a_flush_in_the_same_transaction_keeps_a_later_value() -> None:
         requests += [("RENAME", "{a}old", "{b}new"), ("DBSIZE",)]
         reply = (await client.pipeline([("MULTI",), *requests, ("EXEC",)]))[-1]
         assert reply == [b"OK", len(ITEMS), b"OK", 1]
+        await check_nothing_is_left(scene)
         assert describe(scene.cluster.first, "{b}new") == [(ITEMS, None)] * 2
 
     play(scenario, CHUNKS)
@@ -374,6 +381,7 @@ def test_peeking_at_a_staged_key_during_commit_does_not_delete_it() -> None:
         scene.master.keyspace.observe(Onlooker(observes_keys=True))
         script = "redis.call('RENAME', KEYS[1], KEYS[2]) return redis.call('LLEN', KEYS[2])"
         assert await client.call("EVAL", script, 2, "{a}old", "{b}new") == len(ITEMS)
+        await check_nothing_is_left(scene)
         assert describe(scene.cluster.first, "{b}new") == [(ITEMS, None)] * 2
 
     play(scenario, CHUNKS)

@@ -18,7 +18,7 @@ from tests.simulation.test_exactly_once import Pipeline, Scene, play
 KEYS: Final = [f"{{{tag}}}{number}" for number in range(10) for tag in "ab"]
 REQUESTS: Final[list[Pipeline]] = [
     TRANSFER,
-    [("MSET", *[word for key in KEYS for word in (key, 1)])],
+    [("MSET", *[word for key in KEYS for word in (key, "1")])],
     [("SET", key, 2) for key in KEYS],
     [("DEL", *KEYS)],
     [each for key in KEYS for each in [("SET", key, 3), ("PUBLISH", "news", key)]],

@@ -71,10 +71,10 @@ def never_ask(shard: Shard, questions: list[tuple[int, bytes]]) -> None:
 
 # With the first seed that has shown each bug. If the world changes, later ones are tried.
 BUGS: Final = [
-    (Shard, "answer", keep_token, TORN, 129),
-    (Shard, "encode", trust_readers, "not strictly serializable", 452),
-    (Shard, "ask", abort_alone, TORN, 2),
-    (Shard, "may_give_away", move_with_outcome, TORN, 17),
+    (Shard, "answer", keep_token, "not atomic|is lost", 122),
+    (Shard, "encode", trust_readers, "not strictly serializable", 289),
+    (Shard, "ask", abort_alone, TORN, 1),
+    (Shard, "may_give_away", move_with_outcome, TORN, 24),
     (Shard, "hold", reply_at_once, "not atomic|is lost", 1),
     (Shard, "ask", never_ask, "is left with", 1),
     (Router, "rank", rank_differently, "deadlock", 1),
