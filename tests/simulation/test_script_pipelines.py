@@ -1,14 +1,16 @@
-"""A pipeline of single-slot scripts takes few round trips, and behaves as on one server."""
+"""Pipelined and concurrent scripts share their round trips, and behave as on one server."""
 
 from __future__ import annotations
 
 from typing import Final
 
 import pytest
+import trio
 
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.info import parse_info
 from tests.simulation.everything import Node
 from tests.simulation.test_exactly_once import Scene, count_calls, play
 
@@ -88,5 +90,24 @@ def test_each_script_runs_once_across_a_failover(loses_writes: bool) -> None:
         (scene.lose_writes if loses_writes else scene.lose_replies)()
         assert await scene.send_and_kill(client, requests) == [6 + at // 2 for at in range(10)]
         assert await client.call("MGET", "{a}count", "{b}count") == [b"10", b"10"]
+
+    play(scenario)
+
+
+def test_the_clients_of_a_hot_key_end_up_in_one_batch() -> None:
+    script, runs = COUNT % "redis.call('INCR', KEYS[2])", 12
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def work() -> None:
+            with scene.connect() as worker:
+                for _ in range(runs):
+                    await worker.call("EVAL", script, 2, "{a}count", "{b}count")
+
+        scene.simulation.set_latency(0.001)
+        async with trio.open_nursery() as nursery:
+            for _ in range(6):
+                nursery.start_soon(work)
+        info = parse_info(await client.call("INFO", "router"))
+        assert int(info["router_transaction_batches"]) < 1.5 * runs
 
     play(scenario)

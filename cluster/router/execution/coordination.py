@@ -10,12 +10,20 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
+
+import trio
 
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.execution.batch import MAX_LOCK_WAIT_NS, BatchDriver, TransactionBatch
 from sentrio.cluster.router.execution.job import Follower, Job
-from sentrio.cluster.router.execution.linger import Linger
+from sentrio.cluster.router.execution.linger import (
+    MIN_CLIENTS,
+    SKIPPED_BATCHES,
+    HotKeyLinger,
+    Linger,
+)
 from sentrio.cluster.router.execution.masters import Masters
 from sentrio.cluster.router.planning.planner import Planner, is_one_step, is_script
 from sentrio.cluster.router.planning.scripts import identify_script
@@ -74,11 +82,14 @@ class Coordination(BatchDriver):
         self._current: TransactionBatch | None = None
         self._serial_until_ns = 0
         self._linger = Linger(dispatcher.hub)
+        self._hot: HotKeyLinger | None = None
+        self._hot_skips = 0  # how many more batches end without such a wait
         dispatcher.distribute = self._distribute
 
     def count_jobs(self) -> int:
         """Return how many requests (jobs) are running or queued."""
-        return len(self._queue) + sum([len(each.jobs + each.held_back) for each in self.batches])
+        queued = len(self._queue) + (0 if self._hot is None else len(self._hot.jobs))
+        return queued + sum([len(each.jobs + each.held_back) for each in self.batches])
 
     def submit(
         self, client: Client, command: Command, argv: list[bytes], on_end: Callable[[bytes], None]
@@ -139,7 +150,11 @@ class Coordination(BatchDriver):
 
     def _enqueue(self, job: Job) -> None:
         if job.request.may_share:
-            self._queue.append(job)
+            hot = self._hot
+            if hot is None or not hot.try_to_add(job):
+                self._queue.append(job)
+            if hot is not None and not hot.clients:
+                self._end_hot_linger(hot)
             self.dispatcher.before_flush = self._start_next
         else:
             self._start(TransactionBatch(self, [job]))
@@ -270,15 +285,41 @@ class Coordination(BatchDriver):
             batch.held_back = []
             self.dispatcher.before_flush = self._start_next
 
+    def _begin_hot_linger(self, batch: TransactionBatch, now_ns: int) -> None:
+        if self._hot_skips:
+            self._hot_skips -= 1
+        elif self._hot is None:
+            hot = HotKeyLinger(batch.jobs, batch.held_back)
+            if hot.clients and len(hot.clients) + len(hot.jobs) >= MIN_CLIENTS:
+                self._hot, batch.held_back = hot, []
+                delay_ns = min((now_ns - batch.created_ns) // 3, MAX_DELAY_NS)
+                self.start(partial(self._time_out, hot, len(hot.clients), delay_ns))
+
+    async def _time_out(self, hot: HotKeyLinger, clients: int, delay_ns: int) -> None:
+        await trio.sleep(delay_ns / 1e9)
+        if self._hot is hot:
+            if 2 * len(hot.clients) > clients:
+                self._hot_skips = SKIPPED_BATCHES
+            self.dispatcher.engine.refresh()
+            self._end_hot_linger(hot)
+            self.dispatcher.flush()
+
+    def _end_hot_linger(self, hot: HotKeyLinger) -> None:
+        self._hot = None
+        self._queue.extendleft(reversed(hot.jobs))
+        self.dispatcher.before_flush = self._start_next
+
     def end(self, batch: TransactionBatch, unexecuted: list[Job]) -> None:
         del self.batches[batch]
         now_ns = self.dispatcher.engine.ended_ns
         if batch.has_conflicted and any(job.request.name in SCRIPTS for job in batch.jobs):
             self._serial_until_ns = now_ns + SERIAL_PERIOD_NS
+        if not unexecuted and batch.jobs[0].request.name in SCRIPTS:
+            self._begin_hot_linger(batch, now_ns)
         self._release(batch)
         if self._current is batch:
             self._current = None
-            if not unexecuted:
+            if not unexecuted and self._hot is None:
                 clients = len({job.client for job in batch.jobs})
                 self._linger.note_end(clients, len(self._queue), batch.created_ns, now_ns)
         executed = len(batch.jobs) - len(unexecuted)

@@ -10,7 +10,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.transactions.protocol.locks import Locks, share_a_lock
+
 if TYPE_CHECKING:
+    from sentrio.cluster.router.execution.job import Job
     from sentrio.node.server.hub import Hub
 
 MIN_CLIENTS: Final = 4  # with fewer clients, delaying a batch gains too little
@@ -19,6 +22,27 @@ MAX_LINGER_NS: Final = 4_000_000
 # How many batches start without delay after a wait in which fewer than half of the clients sent
 # another request.
 SKIPPED_BATCHES: Final = 32
+
+
+class HotKeyLinger:
+    """Keeps the ``jobs`` for a hot key until the clients of its last batch of scripts are back.
+
+    Such a batch takes several round trips, so it pays to wait for a whole round trip to the
+    ``clients``. That is too long for :class:`Linger`, which also delays the jobs for other keys.
+    """
+
+    def __init__(self, ended: list[Job], jobs: list[Job]) -> None:
+        self.jobs = jobs
+        self._locks: Locks = (jobs or ended)[0].find_locks()
+        self.clients = {job.client for job in ended if share_a_lock(self._locks, job.find_locks())}
+
+    def try_to_add(self, job: Job) -> bool:
+        """Note a new job, and keep it if it needs the same keys. Return whether it was kept."""
+        self.clients.discard(job.client)
+        is_kept = share_a_lock(self._locks, job.find_locks())
+        if is_kept:
+            self.jobs.append(job)
+        return is_kept
 
 
 class Linger:
