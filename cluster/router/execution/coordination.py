@@ -314,7 +314,7 @@ class Coordination(BatchDriver):
         now_ns = self.dispatcher.engine.ended_ns
         if batch.has_conflicted and any(job.request.name in SCRIPTS for job in batch.jobs):
             self._serial_until_ns = now_ns + SERIAL_PERIOD_NS
-        if not unexecuted and batch.jobs[0].request.name in SCRIPTS:
+        if len(unexecuted) < len(batch.jobs) and batch.jobs[0].request.name in SCRIPTS:
             self._begin_hot_linger(batch, now_ns)
         self._release(batch)
         if self._current is batch:
