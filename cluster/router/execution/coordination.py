@@ -17,7 +17,7 @@ import trio
 
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.execution.batch import MAX_LOCK_WAIT_NS, BatchDriver, TransactionBatch
-from sentrio.cluster.router.execution.job import Follower, Job
+from sentrio.cluster.router.execution.job import Job, PipelinedRequest
 from sentrio.cluster.router.execution.linger import (
     MIN_CLIENTS,
     SKIPPED_BATCHES,
@@ -41,6 +41,8 @@ REQUEST_BYTES: Final = 256  # what each request counts besides its arguments
 # waits for the previous one, but at most for MAX_DELAY_NS.
 SERIAL_PERIOD_NS: Final = 1_000_000_000
 MAX_DELAY_NS: Final = 20_000_000
+# If no round is faster than this, the network limits the clients, and lingering only adds latency.
+SLOW_NETWORK_NS: Final = 3_000_000
 MAX_HOLD_NS: Final = MAX_LOCK_WAIT_NS  # how long a batch may hold back jobs that need its locks
 # How often a job may join another batch after its batch has failed and was dissolved (see
 # `batch.py`). After that, the job runs alone, since it may be the job that makes the batches fail.
@@ -172,11 +174,7 @@ class Coordination(BatchDriver):
         """
         now_ns = self.dispatcher.engine.ended_ns
         while self._queue:
-            current = self._current
-            if current is not None and now_ns - current.created_ns < MAX_DELAY_NS:
-                if now_ns < self._serial_until_ns or not self._linger.may_overlap(now_ns):
-                    return
-            if self._linger.must_wait(len(self._queue), now_ns):
+            if self._must_wait(now_ns):
                 return
             jobs = self._take_jobs()
             if len(jobs) == 1 and not (jobs[0].request.is_distributed or jobs[0].followers):
@@ -188,6 +186,17 @@ class Coordination(BatchDriver):
                 self._current = TransactionBatch(self, jobs)
                 self._start(self._current)
         self.dispatcher.before_flush = None
+
+    def _must_wait(self, now_ns: int) -> bool:
+        current = self._current
+        is_running = current is not None and now_ns - current.created_ns < MAX_DELAY_NS
+        if is_running and now_ns < self._serial_until_ns:
+            return True
+        if self.masters.fastest_round_ns > SLOW_NETWORK_NS:
+            return False
+        if is_running and not self._linger.may_overlap(now_ns):
+            return True
+        return self._linger.must_wait(len(self._queue), now_ns)
 
     def _take_jobs(self) -> list[Job]:
         """Dequeue the jobs of the next batch, along with the requests pipelined behind them.
@@ -230,7 +239,7 @@ class Coordination(BatchDriver):
         """Give a job the simple requests behind it, up to ``room`` bytes. Return the job's size."""
         table = self.dispatcher.engine.table
         size = job.measure() + REQUEST_BYTES
-        followers: list[Follower] = []
+        followers: list[PipelinedRequest] = []
         request = (
             None
             if job.may_be_slow or job.request.is_distributed or job.request.name in SCRIPTS
@@ -242,7 +251,7 @@ class Coordination(BatchDriver):
                 break
             is_write = command.flags & WRITE != 0
             job.is_read = job.is_read and not is_write
-            followers.append(Follower(request, is_write))
+            followers.append(PipelinedRequest(request, is_write))
             size += REQUEST_BYTES
             for word in request.argv:
                 size += len(word)

@@ -24,7 +24,7 @@ from sentrio.node.engine.command import Command
 from sentrio.node.protocol.replies import ERROR
 
 
-class Follower:
+class PipelinedRequest:
     """A pipelined request for one key. It is a single step, so it needs no job or plan."""
 
     __slots__ = ("request", "lock", "is_write")
@@ -78,7 +78,7 @@ class Job:
         self.is_optimistic = False
         self.is_cancelled = False
         self.regroupings = self.holds = 0
-        self.followers: list[Follower] = []
+        self.followers: list[PipelinedRequest] = []
         self._replies: list[Step] = []  # the steps of the followers, once they are committed
         self.read_keys: list[bytes] | None = None
         self.commits: list[Request] | None = None
@@ -110,7 +110,7 @@ class Job:
         self._replies = steps
         return finish()
 
-    def set_followers(self, followers: list[Follower]) -> None:
+    def set_followers(self, followers: list[PipelinedRequest]) -> None:
         """Choose the requests that share this job. They stay linked until they are answered."""
         if followers or self.followers:
             self.followers = followers
