@@ -5,8 +5,8 @@ credentials. A node never blocks on this connection, so a request that waits for
 the request that releases the lock.
 
 Replies come in order, and that to a PREPARE waits for replicas and disks. So a transaction with
-several rounds prepares on a second connection, where it does not delay the rounds of others. A first
-request never goes there, since it must follow the COMMIT that frees its keys.
+several rounds prepares on a second connection, where it does not delay the rounds of others. A
+first request never goes there, since it must follow the COMMIT that frees its keys.
 """
 
 # Compiled by mypyc with -O2.
