@@ -116,19 +116,9 @@ NOT_EXECUTED: Final = (*retries.NOT_EXECUTED, *retries.DENIALS, *REFUSALS)
 # once, and any other spends a second round trip on the shards that turn out to be unchanged.
 UNCONDITIONAL_WRITES: Final = frozenset(
     (
-        *(
-            b"SETEX",
-            b"PSETEX",
-            b"MSET",
-            b"GETSET",
-            b"APPEND",
-            b"HSET",
-            b"HMSET",
-            b"LPUSH",
-            b"RPUSH",
-        ),
+        *(b"SETEX", b"PSETEX", b"MSET", b"GETSET", b"APPEND", b"HSET", b"HMSET"),
         *(b"INCR", b"INCRBY", b"INCRBYFLOAT", b"DECR", b"DECRBY", b"HINCRBY", b"HINCRBYFLOAT"),
-        *(b"ZINCRBY", b"XADD", b"PUBLISH"),
+        *(b"LPUSH", b"RPUSH", b"ZINCRBY", b"XADD", b"PUBLISH"),
     )
 )
 REFUSED_SHORTCUTS: Final = {NEEDS_LINKS: IGNORING_LINKS, NEEDS_ROUTER: DELEGATION}
@@ -658,7 +648,8 @@ class Coordinator(Execution):
             # a changed shard would need a commit, which its node might refuse too.
             for step in shard.sent[len(items) - FIRST_REPLY - 1 :]:
                 shard.writes -= step.is_write
-            raise StepRefused(items[-1])
+            shortcut = REFUSED_SHORTCUTS.get(items[-1], 0)
+            raise ShortcutFailed(shortcut) if shortcut else StepRefused(items[-1])
         at = FIRST_REPLY
         for step in shard.sent:
             step.reply = items[at]
