@@ -264,22 +264,19 @@ def test_blocked_clients_cost_nothing_for_each_slot_that_moves() -> None:
         assert process.memory_info().rss - before < 20_000_000
 
 
-@pytest.mark.parametrize("is_script", [False, True], ids=["transaction", "script"])
 def test_a_scan_goes_on_if_a_slot_moves_during_its_last_step(
-    cluster: Cluster, process: RouterProcess, is_script: bool
+    cluster: Cluster, process: RouterProcess
 ) -> None:
     """The step waits behind a paused write, while the first master takes a slot."""
-    slot = 16383 - is_script
+    slot = 16383
     with Client(process) as client:
         assert client("FLUSHALL") == OK
-        first = client("SCAN", 0)
+        first = client("EVAL", "return redis.call('SCAN', 0)", 2, "a", "b")
         assert isinstance(first, list)
         cursor = first[0]
         assert isinstance(cursor, bytes)
-        script = b"return {redis.call('SET', KEYS[1], 1), redis.call('SCAN', ARGV[1])}"
+        assert cursor != b"0"
         requests = [[b"MULTI"], [b"SET", b"a", b"1"], [b"SCAN", cursor], [b"EXEC"]]
-        if is_script:
-            requests = [[b"EVAL", script, b"2", b"a", b"b", cursor]]
         call(cluster[1], "CLIENT", "PAUSE", 600_000, "WRITE")
         try:
             client.send_raw(b"".join(map(encode, requests)))

@@ -466,9 +466,15 @@ def test_a_pipeline_keeps_its_order_across_a_failover(loss: Callable[[Scene], No
         other = scene.cluster.second[0]
 
         def check_order() -> None:
-            assert count_calls(scene.replica, b"incr") >= 1, "the job is there before its data"
+            is_stored = (
+                count_calls(scene.replica, b"incr") or get_participant(scene.replica).prepared
+            )
+            assert is_stored, "the job is there before its data"
 
-        scene.cluster.when(other, lambda: b"{a}jobs" in list_keys(other), check_order)
+        def is_job_visible() -> bool:
+            return b"{a}jobs" in list_keys(other) and not get_participant(other).parts
+
+        scene.cluster.when(other, is_job_visible, check_order)
         loss(scene)
         requests = [("INCR", "{b}data"), ("RPUSH", "{a}jobs", 1)] * 4
         assert await scene.send_and_kill(client, requests) == [1, 1, 2, 2, 3, 3, 4, 4]

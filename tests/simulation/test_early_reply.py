@@ -2,24 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import pytest
 import trio
 
-from sentrio.cluster.router.execution.masters import Masters
+from sentrio.cluster.transactions.protocol.messages import (
+    COMMIT,
+    MORE,
+    TransactionRequest,
+    make_request,
+)
+from sentrio.cluster.transactions.shard.component import ShardTransactions
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.engine.session import Session
+from sentrio.node.protocol.resp import OK
 from tests.plugins.suites import long
 from tests.simulation.everything import Helper, Node
+from tests.simulation.test_cross_slot import get_participant
 from tests.simulation.test_exactly_once import Scene, count_calls, play
 from tests.workload.platform import Process
 
 DELAY_SECONDS: Final = 0.04
-Commits = list[Callable[[], None]]
+
 
 # What is stored beforehand, the transaction's writes on one shard, and requests that observe them.
 OBSERVATIONS: Final = (
@@ -49,23 +56,30 @@ def parse(text: str) -> list[list[str]]:
 
 
 @pytest.fixture
-def commits(monkeypatch: pytest.MonkeyPatch) -> Commits:
-    """The COMMITs that routers have held back. Calling one sends it."""
-    held: Commits = []
-    complete = Masters.complete
+def lost_commits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the shards ignore the COMMITs of routers, unless a client waits for them."""
+    receive = ShardTransactions.receive
 
-    def hold(*arguments: Any) -> None:
-        held.append(partial(complete, *arguments))
+    def hold(
+        shard: ShardTransactions, link: Session, request: TransactionRequest, obstacle: bytes
+    ) -> bytes:
+        part = shard.participant.parts.get(request.txid)
+        if not (link.is_proxy and request.ending == COMMIT and part and part.serial):
+            return receive(shard, link, request, obstacle)
+        return OK.wire
 
-    monkeypatch.setattr(Masters, "complete", hold)
-    return held
+    monkeypatch.setattr(ShardTransactions, "receive", hold)
 
 
-async def send_late(scene: Scene, commits: Commits, count: int | None = None) -> None:
+async def send_late(scene: Scene, count: int | None = None) -> None:
+    """Commit the oldest ``count`` parts of each shard after a delay."""
     await trio.sleep(DELAY_SECONDS)
-    for _ in commits[:count]:
-        commits.pop(0)()
-    await scene.cluster.call(scene.router, "PING")  # an idle router would not flush them
+    for master in (scene.master, scene.cluster.second[0]):
+        parts = [part for part in get_participant(master).parts.values() if part.serial]
+        for part in parts[:count]:
+            await scene.cluster.call(
+                master, *make_request(part.txid, MORE, {}, COMMIT, part.slots[:1], True)
+            )
 
 
 async def transact(client: AsyncConnection, writes: str, other: str = "{a}k") -> None:
@@ -74,7 +88,8 @@ async def transact(client: AsyncConnection, writes: str, other: str = "{a}k") ->
 
 
 @pytest.mark.parametrize("role", ["router", long("master")])
-def test_an_acknowledged_write_is_seen_before_its_commit(role: str, commits: Commits) -> None:
+@pytest.mark.usefixtures("lost_commits")
+def test_an_acknowledged_write_is_seen_before_its_commit(role: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         async def observe(setup: str, writes: str, reads: str, is_early: bool) -> list[Reply]:
             await client.call("FLUSHALL")
@@ -82,10 +97,10 @@ def test_an_acknowledged_write_is_seen_before_its_commit(role: str, commits: Com
                 await observer.pipeline(parse(setup))
                 await transact(client, writes)
                 if not is_early:
-                    await send_late(scene, commits)
+                    await send_late(scene)
                     await client.call("EXISTS", "{a}k", "{b}k")
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(send_late, scene, commits)
+                    nursery.start_soon(send_late, scene)
                     replies = await observer.pipeline(parse(reads))
             return replies
 
@@ -100,7 +115,8 @@ def test_an_acknowledged_write_is_seen_before_its_commit(role: str, commits: Com
     play(scenario)
 
 
-def test_a_waiting_listing_sees_a_clients_writes_in_order(commits: Commits) -> None:
+@pytest.mark.usefixtures("lost_commits")
+def test_a_waiting_listing_sees_a_clients_writes_in_order() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         async def list_keys() -> None:
             keys = await scene.cluster.call(scene.master, "KEYS", "*")
@@ -113,13 +129,13 @@ def test_a_waiting_listing_sees_a_clients_writes_in_order(commits: Commits) -> N
             await trio.sleep(DELAY_SECONDS)
             await transact(client, "SET {b}second 1", "{a}second")
             nursery.start_soon(client.call, "SET", "{b}third", 1)
-            while commits:
-                await send_late(scene, commits, 1)
+            while get_participant(scene.master).prepared:
+                await send_late(scene, 1)
 
     play(scenario)
 
 
-@pytest.mark.usefixtures("commits")
+@pytest.mark.usefixtures("lost_commits")
 @pytest.mark.parametrize("is_undone", [False, long(True)])
 def test_a_commit_without_the_router_wakes_and_invalidates(is_undone: bool) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
@@ -143,7 +159,7 @@ def test_a_commit_without_the_router_wakes_and_invalidates(is_undone: bool) -> N
     play(scenario)
 
 
-@pytest.mark.usefixtures("commits")
+@pytest.mark.usefixtures("lost_commits")
 @pytest.mark.parametrize(
     "event", ["eviction", *map(long, ("expiry", "move", "rewrite", "failover"))]
 )
@@ -198,7 +214,8 @@ def test_queued_reads_share_their_wait_for_commits() -> None:
     play(scenario)
 
 
-def test_a_write_that_its_batch_has_read_outlasts_a_power_cut(commits: Commits) -> None:
+@pytest.mark.usefixtures("lost_commits")
+def test_a_write_that_its_batch_has_read_outlasts_a_power_cut() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster
         scene.simulation.set_latency(0.0005)
@@ -208,7 +225,7 @@ def test_a_write_that_its_batch_has_read_outlasts_a_power_cut(commits: Commits) 
         pipeline = "GET {a}k; GET {b}k; SET {a}k 1; SET {b}k 1; SET {a}other 1; GET {b}k"
         with trio.fail_after(0.9):  # later, the shards would have committed by themselves
             assert (await client.pipeline(parse(pipeline)))[-1] == b"1"
-        assert commits
+        assert get_participant(scene.master).prepared
         for node in cluster.second:
             node.crash(power=True)
         cluster.repair()

@@ -31,13 +31,11 @@ def test_writes_with_known_keys_need_one_prepare_and_one_commit() -> None:
         await client.pipeline(TRANSFER)
         for pipeline in REQUESTS:
             await cluster.wait_until(lambda: not get_participant(scene.master).parts)
-            await client.call("CONFIG", "RESETSTAT")
+            await cluster.call(scene.master, "CONFIG", "RESETSTAT")
             assert not any(isinstance(each, Exception) for each in await client.pipeline(pipeline))
             await cluster.wait_until(lambda: not get_participant(scene.master).parts)
             fields = parse_info((await cluster.call(scene.master, "INFO", "commandstats")).decode())
-            batches = int(
-                parse_info(await client.call("INFO", "router"))["router_transaction_batches"]
-            )
+            batches = get_participant(scene.master).committed
             assert batches <= 3, pipeline  # the network may deliver a pipeline in chunks
             assert fields["cmdstat_cluster|transaction"].startswith(f"calls={2 * batches},"), (
                 pipeline
