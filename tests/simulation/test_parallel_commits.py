@@ -21,7 +21,7 @@ REQUESTS: Final[list[Pipeline]] = [
     [("MSET", *[word for key in KEYS for word in (key, "1")])],
     [("SET", key, 2) for key in KEYS],
     [("DEL", *KEYS)],
-    [each for key in KEYS for each in [("SET", key, 3), ("PUBLISH", "news", key)]],
+    [each for key in KEYS for each in [("SET", key, "3"), ("PUBLISH", "news", key)]],
 ]
 
 
