@@ -244,7 +244,6 @@ def test_all_consumers_get_an_error_when_their_group_is_destroyed() -> None:
     play_with_workers(scenario)
 
 
-@pytest.mark.long
 def test_a_consumer_claims_an_entry_that_becomes_idle() -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         await create_groups(client)

@@ -196,7 +196,7 @@ def test_a_script_for_which_a_master_was_replaced_is_not_sent_again() -> None:
         assert await client.call("GET", KEY) is None
         assert count_calls(scene.replica, b"time") == 0
 
-    play(scenario, "busy-reply-threshold 500")
+    play(scenario, "busy-reply-threshold 500", "sync-busy-timeout 500")
 
 
 @pytest.mark.long

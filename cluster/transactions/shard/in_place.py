@@ -66,11 +66,12 @@ class _Applied:
     They are the first ``count`` of :attr:`TransactionPart.changes`, and ``undo`` can revert them.
     """
 
-    __slots__ = ("undo", "count", "kept_until_ns")
+    __slots__ = ("undo", "count", "is_dirty", "kept_until_ns")
 
     def __init__(self, undo: UndoLog) -> None:
         self.undo = undo
         self.count = 0
+        self.is_dirty = False  # something may have changed, even if it is not logged
         self.kept_until_ns = 0
 
 
@@ -97,12 +98,14 @@ class InPlaceWrites:
         engine = self._engine
         self.catch_up(part)
         applied = self._begin(part)
+        dirty = engine.keyspace.dirty
         self.writer = part.txid
         try:
             if not engine.keyspace.expiring:
                 _delete_expired_keys(session.db, command, argv)
             reply = engine.call(session, command, argv)
         finally:
+            applied.is_dirty = applied.is_dirty or engine.keyspace.dirty != dirty
             self.writer = b""
             effects = self._end(applied)
         self._add_changes(part, applied, effects)
@@ -115,6 +118,7 @@ class InPlaceWrites:
         """
         self.catch_up(part)
         applied = self._begin(part)
+        applied.is_dirty = True
         self.writer = part.txid
         try:
             reply = function()
@@ -166,6 +170,7 @@ class InPlaceWrites:
         keyspace, clock = self._engine.keyspace, self._engine.clock
         began_ns = clock.monotonic_ns()
         applied = self._begin(part)
+        applied.is_dirty = True
         try:
             for change in part.changes[applied.count :]:
                 db = keyspace.databases[int(change[1])]
@@ -234,8 +239,14 @@ class InPlaceWrites:
     def undo(self, txid: bytes) -> None:
         """Undo the uncommitted changes that one transaction has applied to the keys."""
         applied = self._applied.pop(txid, None)
-        if applied is not None:
+        if applied is None:
+            return
+        if applied.count or applied.is_dirty:
             applied.undo.roll_back()
+        else:
+            # A rollback would invalidate the unchanged keys. A blocked command whose attempt has
+            # found nothing would thereby wake itself.
+            applied.undo.commit()
 
     def undo_all(self) -> None:
         """Undo all uncommitted changes, except those of a transaction that is writing now."""
