@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from bench.benchmark import benchmark, count_option
 from bench.programs import Servers
 from bench.results import Measurement, Table, min_ratio
-from tests.simulation.router_scaling import MIN_GAIN_OF_FOUR, measure_write_rate
+from tests.simulation.router_scaling import measure_write_rate
+
+MIN_GAIN_OF_FOUR: Final = 3.2
 
 
 @benchmark(

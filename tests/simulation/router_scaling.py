@@ -15,7 +15,6 @@ from sentrio.node.protocol.slots import SLOTS
 from tests.simulation.everything import Simulation, simulate
 from tests.simulation.two_shards import TwoShards
 
-MIN_GAIN_OF_FOUR: Final = 3.2
 LATENCY_SECONDS: Final = 0.0005
 SEED: Final = 1
 

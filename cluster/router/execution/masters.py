@@ -123,8 +123,11 @@ class Masters(CoordinatorDriver):
         if message.delivery == PREPARING:
             assert isinstance(message.node, UpstreamNode)
             request.pinned = True
-            pool = self._prepare_pool if message.argv[3] == MORE else self.pool
-            pool.open(message.node).post(request)
+            # Opening the second connection may time out while the node executes a slow step.
+            has_second = (
+                message.argv[3] == MORE and self._prepare_pool.open(message.node).stream != b""
+            )
+            (self._prepare_pool if has_second else self.pool).open(message.node).post(request)
         else:
             self.dispatcher.send(self.pool, request)
         return request
