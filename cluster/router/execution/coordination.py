@@ -41,8 +41,6 @@ REQUEST_BYTES: Final = 256  # what each request counts besides its arguments
 # waits for the previous one, but at most for MAX_DELAY_NS.
 SERIAL_PERIOD_NS: Final = 1_000_000_000
 MAX_DELAY_NS: Final = 20_000_000
-# If no round is faster than this, the network limits the clients, and lingering only adds latency.
-SLOW_NETWORK_NS: Final = 3_000_000
 MAX_HOLD_NS: Final = MAX_LOCK_WAIT_NS  # how long a batch may hold back jobs that need its locks
 # How often a job may join another batch after its batch has failed and was dissolved (see
 # `batch.py`). After that, the job runs alone, since it may be the job that makes the batches fail.
@@ -174,7 +172,11 @@ class Coordination(BatchDriver):
         """
         now_ns = self.dispatcher.engine.ended_ns
         while self._queue:
-            if self._must_wait(now_ns):
+            current = self._current
+            if current is not None and now_ns - current.created_ns < MAX_DELAY_NS:
+                if now_ns < self._serial_until_ns or not self._linger.may_overlap(now_ns):
+                    return
+            if self._linger.must_wait(len(self._queue), now_ns):
                 return
             jobs = self._take_jobs()
             if len(jobs) == 1 and not (jobs[0].request.is_distributed or jobs[0].followers):
@@ -186,17 +188,6 @@ class Coordination(BatchDriver):
                 self._current = TransactionBatch(self, jobs)
                 self._start(self._current)
         self.dispatcher.before_flush = None
-
-    def _must_wait(self, now_ns: int) -> bool:
-        current = self._current
-        is_running = current is not None and now_ns - current.created_ns < MAX_DELAY_NS
-        if is_running and now_ns < self._serial_until_ns:
-            return True
-        if self.masters.fastest_round_ns > SLOW_NETWORK_NS:
-            return False
-        if is_running and not self._linger.may_overlap(now_ns):
-            return True
-        return self._linger.must_wait(len(self._queue), now_ns)
 
     def _take_jobs(self) -> list[Job]:
         """Dequeue the jobs of the next batch, along with the requests pipelined behind them.

@@ -3,10 +3,6 @@
 All transactions share one connection to each master, on which the router logs in with its own
 credentials. A node never blocks on this connection, so a request that waits for a lock cannot delay
 the request that releases the lock.
-
-Replies come in order, and that to a PREPARE waits for replicas and disks. So a transaction with
-several rounds prepares on a second connection, where it does not delay the rounds of others. A
-first request never goes there, since it must follow the COMMIT that frees its keys.
 """
 
 # Compiled by mypyc with -O2.
@@ -21,7 +17,7 @@ from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Receiver, Request
 from sentrio.cluster.transactions.protocol.coordinator import AttemptFailed, CoordinatorDriver
-from sentrio.cluster.transactions.protocol.messages import GRANTED, LOCKED, MORE, encode_response
+from sentrio.cluster.transactions.protocol.messages import GRANTED, LOCKED, encode_response
 from sentrio.cluster.transactions.protocol.steps import PREPARING, Message, Round
 
 # The floor for the round-trip estimate, and thus for the timeouts that are counted in round trips.
@@ -56,10 +52,8 @@ class Masters(CoordinatorDriver):
         self.dispatcher = dispatcher
         self.pool = dispatcher.open_pool(Identity(b"", b"", 3, 0), on_loss=self._fail_waits)
         self.round_trip_ns = MIN_ROUND_TRIP_NS
-        self.fastest_round_ns = 0  # approximates the delay of the network; 0 until it is measured
         self._waits: dict[bytes, _LockWait] = {}  # by the ID of the transaction's attempt
         self._heartbeats: dict[object, None] = {}
-        self._prepare_pool = dispatcher.open_pool(self.pool.identity)
         self._cleanup = OutcomeCleanup(dispatcher)
         self._secret = b"%024x" % dispatcher.engine.keyspace.random.getrandbits(96)
         self._serial = 0
@@ -67,7 +61,7 @@ class Masters(CoordinatorDriver):
     def log_in(self, user: bytes, password: bytes) -> None:
         """Set the router's own login for new connections."""
         self.pool.identity = Identity(user if password else b"", password, 3, 0)
-        self._prepare_pool.identity = self._cleanup.pool.identity = self.pool.identity
+        self._cleanup.pool.identity = self.pool.identity
 
     def make_id(self) -> bytes:
         """Return a unique transaction ID for a new attempt."""
@@ -76,8 +70,6 @@ class Masters(CoordinatorDriver):
 
     def note_round_trip(self, duration_ns: int) -> None:
         """Update the round-trip estimate. A sample changes it by at most 25%, to damp outliers."""
-        if duration_ns > 0:
-            self.fastest_round_ns = min(self.fastest_round_ns or duration_ns, duration_ns)
         step = self.round_trip_ns // 4
         change = max(-step, min(step, duration_ns - self.round_trip_ns))
         self.round_trip_ns = max(self.round_trip_ns + change, MIN_ROUND_TRIP_NS)
@@ -123,11 +115,7 @@ class Masters(CoordinatorDriver):
         if message.delivery == PREPARING:
             assert isinstance(message.node, UpstreamNode)
             request.pinned = True
-            # Opening the second connection may time out while the node executes a slow step.
-            has_second = (
-                message.argv[3] == MORE and self._prepare_pool.open(message.node).stream != b""
-            )
-            (self._prepare_pool if has_second else self.pool).open(message.node).post(request)
+            self.pool.open(message.node).post(request)
         else:
             self.dispatcher.send(self.pool, request)
         return request
