@@ -1,4 +1,4 @@
-"""A client has its reply before the shards have the COMMIT. Nobody may be able to tell."""
+"""A client has its reply before the shards have the COMMIT. That delay must not be visible."""
 
 from __future__ import annotations
 

@@ -6,6 +6,5 @@ from tests.simulation.router_scaling import measure_write_rate
 
 
 def test_four_routers_carry_several_times_the_writes_of_one() -> None:
-    four, one = (measure_write_rate(count, clients=2, length=100, pipelines=6) for count in (4, 1))
-    # So short a run varies with its random delays. `bench router-scaling` measures the figure.
-    assert four / one >= 2.5
+    four, one = (measure_write_rate(count, clients=4, length=100, pipelines=10) for count in (4, 1))
+    assert four / one >= 3.2

@@ -4,7 +4,7 @@ A transaction's *part* at a shard is **open** at first: it holds locks and colle
 the master's memory. The master may abort an open part at any time, and a failover always aborts it.
 A **prepared** part has its locks and changes in the log.
 
-**A transaction is committed exactly if all its parts have been prepared.** Nobody logs a decision.
+**A transaction is committed as soon as all its parts have been prepared.** No decision is logged.
 A prepared part learns the outcome from the coordinator, or else by asking all participants.
 
 Invariants:

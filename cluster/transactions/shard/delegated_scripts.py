@@ -21,7 +21,7 @@ from sentrio.node.protocol.resp import Reply, encode_error
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.scripting.runner import Runner
 
-# The limit for the scripts of one request, during which the node serves nobody else. Beyond it,
+# The time limit for the scripts of one request, which hold up all other clients. Beyond it,
 # the batch is dissolved, and each script comes again as an ordinary request.
 MAX_DURATION_NS: Final = 1_000_000_000
 KEYLESS_COMMANDS: Final = (b"time", b"publish")  # the ones that such a script may call
