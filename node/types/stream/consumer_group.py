@@ -88,6 +88,14 @@ class PendingEntry:
             self.id, self.owner, self.delivery_time, self.delivery_count, self.delivery_order
         )
 
+    def idle_ms(self, now: int) -> int:
+        """Return the milliseconds from the last delivery until the Unix time ``now``.
+
+        The result is 0 if the delivery was timed by a clock that is ahead, such as that of the
+        slot's previous master.
+        """
+        return max(now - self.delivery_time, 0)
+
     def count_delivery(self) -> None:
         """Increment the delivery count, saturating at the maximum that XNACK FATAL sets."""
         if self.delivery_count < MAX_INTEGER:

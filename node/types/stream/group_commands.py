@@ -440,12 +440,12 @@ def xpending(ctx: Session, argv: list[bytes]) -> Reply:
     while pel_entry is not None and pel_entry.id <= end and len(found) < count:
         if pel_entry.owner is None:
             found.append([format_id(pel_entry.id), b"", -1, pel_entry.delivery_count])
-        elif now - pel_entry.delivery_time >= idle:
+        elif pel_entry.idle_ms(now) >= idle:
             found.append(
                 [
                     format_id(pel_entry.id),
                     pel_entry.owner,
-                    max(now - pel_entry.delivery_time, 0),
+                    pel_entry.idle_ms(now),
                     pel_entry.delivery_count,
                 ]
             )
@@ -569,7 +569,7 @@ def xclaim(ctx: Session, argv: list[bytes]) -> Reply:
         if pel_entry is None:
             pel_entry = group.deliver(identifier, consumer, claim.time, 1)
             value.account_pending(1)
-        elif idle > 0 and now - pel_entry.delivery_time < idle and pel_entry.owner is not None:
+        elif pel_entry.idle_ms(now) < idle and pel_entry.owner is not None:
             continue
         group.reassign(pel_entry, consumer, claim.time)
         if claim.count >= 0:
@@ -648,7 +648,7 @@ def xautoclaim(ctx: Session, argv: list[bytes]) -> Reply:
             value.account_pending(-1)
             deleted.append(text)
             count -= 1
-        elif idle <= 0 or now - pel_entry.delivery_time >= idle or pel_entry.owner is None:
+        elif pel_entry.idle_ms(now) >= idle or pel_entry.owner is None:
             group.reassign(pel_entry, consumer, now)
             consumer.active_time = now
             text = format_id(identifier)

@@ -551,14 +551,12 @@ def _claim(
     pel_entries: list[PendingEntry] = []
     while len(pel_entries) < count and response.can_add(len(pel_entries), len(out)):
         pel_entry = queue.peek()
-        if pel_entry is None or now - pel_entry.delivery_time < options.min_idle:
+        if pel_entry is None or pel_entry.idle_ms(now) < options.min_idle:
             break
         group.dequeue(pel_entry)
         entry = value.get(pel_entry.id)
         if entry is not None:
-            _write_delivery(
-                out, entry, max(now - pel_entry.delivery_time, 0), pel_entry.delivery_count
-            )
+            _write_delivery(out, entry, pel_entry.idle_ms(now), pel_entry.delivery_count)
             pel_entries.append(pel_entry)
     # Reassigning puts an entry back in the queue. If that were done inside the loop above, a
     # minimum idle time of 0 would make the loop claim the same entries again.

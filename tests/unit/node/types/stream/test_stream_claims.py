@@ -43,6 +43,17 @@ def pending(client: LocalClient, name: str = "s") -> Reply:
     return client("XPENDING", name, "g", "-", "+", 100)
 
 
+def test_a_delivery_in_the_future_has_been_idle_for_no_time(
+    server: LocalServer, client: LocalClient
+) -> None:
+    """After a failover or a slot move, the new master's clock may be behind the old one's."""
+    server.clock.start -= 10
+    server.advance(0)
+    assert pending(client) == [[b"1-0", b"a", 0, 1], [b"2-0", b"a", 0, 1]]
+    assert client("XPENDING", "s", "g", "IDLE", 1, "-", "+", 100) == []
+    assert read(client, "b", "CLAIM", 0, "COUNT", 1) == [[b"s", [delivery(1, 0, 1)]]]
+
+
 # --- CLAIM ---------------------------------------------------------------------------------------
 
 
