@@ -1,11 +1,12 @@
-"""What simulated servers learn about their process: the same in each run.
+"""What simulated servers learn about their process: the same in each run, on each machine.
 
-INFO reports the process ID, processor time and resident memory. The length of its reply decides how
-the network splits it, and so everything that happens afterwards.
+INFO reports the process ID, processor time and resident memory, the interpreter and the system. The
+length of its reply decides how the network splits it, and so everything that happens afterwards.
 """
 
 from __future__ import annotations
 
+import os
 import resource
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,6 +17,7 @@ from sentrio.node.system.heap import HeapUsage
 
 NO_HEAP: Final = HeapUsage(0, 0, 0, 0, 0)
 PID: Final = 1000
+SYSTEM: Final = os.uname_result(("Linux", "host", "6.1.0", "", "x86_64"))
 NO_USAGE: Final = resource.struct_rusage([0] * resource.struct_rusage.n_sequence_fields)
 
 
@@ -24,6 +26,10 @@ def constant_usage() -> Iterator[None]:
     """Replace the system's figures about this process by constants."""
     with (
         patch("os.getpid", lambda: PID),
+        patch("os.uname", lambda: SYSTEM),
+        patch("sys.executable", "/usr/bin/python3"),
+        patch("platform.python_version", lambda: "3.11.0"),
+        patch("platform.python_compiler", lambda: "GCC 12.2.0"),
         patch("resource.getrusage", lambda _: NO_USAGE),
         patch("time.thread_time_ns", lambda: 0),
         patch("sentrio.node.system.usage.resident_memory", lambda: 1 << 24),
