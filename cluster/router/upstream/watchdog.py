@@ -59,7 +59,7 @@ class Watchdog:
                     is_waiting = upstream.is_busy or pool.on_push is not None
                     if is_waiting and now_ns - upstream.last_read_ns > PROBE_INTERVAL_NS:
                         suspects.add(target)
-        for target in suspects - self._asking:
+        for target in sorted(suspects - self._asking, key=lambda each: (each.host, each.port)):
             self._asking.add(target)
             self._start(partial(self._probe, target))
 
