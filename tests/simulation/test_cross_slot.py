@@ -13,25 +13,16 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.transactions.protocol.participant import Participant
-from sentrio.cluster.transactions.shard.component import ShardTransactions
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
-from sentrio.node.engine.component import find_component
 from tests.plugins.suites import long
-from tests.simulation.everything import Node
 from tests.simulation.test_exactly_once import SCRIPT, Pipeline, Scene, play
-from tests.workload.platform import Process
+from tests.simulation.two_shards import get_participant
 
 FIRST_KEY: Final = b"{b}account"
 SECOND_KEY: Final = b"{a}account"
 TRANSFER: Final[Pipeline] = [("MULTI",), ("INCR", FIRST_KEY), ("INCR", SECOND_KEY), ("EXEC",)]
-
-
-def get_participant(node: Process) -> Participant:
-    assert isinstance(node, Node)
-    return find_component(node.engine.components, ShardTransactions).participant
 
 
 # Each step is shown by a node, named by its place, in an attribute of its participant.

@@ -21,8 +21,8 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from tests.simulation.everything import Node
-from tests.simulation.test_cross_slot import get_participant
 from tests.simulation.test_exactly_once import Pipeline, Scene, count_calls, play
+from tests.simulation.two_shards import get_participant
 from tests.workload.platform import Process
 
 # With this, the large keys can move only in chunks.

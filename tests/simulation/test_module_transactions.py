@@ -17,9 +17,8 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.engine.component import find_component
 from sentrio.node.module_api.component import Modules
 from tests.simulation.everything import Helper, Node
-from tests.simulation.test_cross_slot import get_participant
 from tests.simulation.test_exactly_once import Scene, play
-from tests.simulation.two_shards import SLOT, get_machine
+from tests.simulation.two_shards import SLOT, get_machine, get_participant
 from tests.workload.platform import Process
 
 SCHEMA: Final = ("PREFIX", 1, "doc:", "SCHEMA", "t", "TEXT")

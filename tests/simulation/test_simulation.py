@@ -21,7 +21,8 @@ from sentrio.cluster.operator.backup.loader import Loader
 from sentrio.cluster.operator.backup.write_pause import WritePause
 from sentrio.cluster.protocol.slot_moves import SlotMove, SlotMoves
 from sentrio.cluster.router.upstream.recovery import Recovery
-from sentrio.cluster.transactions.protocol.locks import LockTable
+from sentrio.cluster.transactions.protocol.messages import TransactionRequest
+from sentrio.cluster.transactions.shard.component import ShardTransactions
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.session import Session
@@ -32,6 +33,7 @@ from sentrio.node.replication.acknowledgements import Acknowledgements, WaitCond
 from sentrio.node.replication.failover import WAITING, Failover
 from sentrio.node.replication.history import History
 from sentrio.node.replication.safeguard import Safeguard
+from sentrio.node.replication.sync.component import SyncReplication
 from sentrio.node.services.clients.pause import Pause
 from sentrio.sentinel.monitor import selection
 from sentrio.sentinel.monitor.election import LeaderElection
@@ -217,9 +219,28 @@ def test_the_workload_finds_a_restore_that_ignores_errors(monkeypatch: pytest.Mo
 
 @pytest.mark.long
 def test_the_workload_finds_transactions_without_locks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(LockTable, "find_holder", lambda *_: b"")
-    with pytest.raises(Broken, match=r"not atomic|not strictly serializable"):
-        run_cluster(1, [["pause"], ["pause"], ["pause"]])
+    receive = ShardTransactions.receive
+
+    def unlock(
+        shard: ShardTransactions, link: Session, request: TransactionRequest, obstacle: bytes
+    ) -> bytes:
+        """Drop the locks of a prepared part. The lock table is compiled, and cannot be patched."""
+        reply = receive(shard, link, request, obstacle)
+        if request.txid in shard.participant.prepared:
+            shard.participant.locks.release(request.txid)
+            shard.participant.locks.restore(request.txid, {})
+        return reply
+
+    monkeypatch.setattr(ShardTransactions, "receive", unlock)
+    with pytest.raises(Broken, match=r"not atomic|not strictly serializable|rolled back|differ"):
+        run_until_broken("commits")
+
+
+@pytest.mark.long
+def test_the_workload_finds_a_prepare_without_fsync(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(SyncReplication, "require_durability", lambda *_: None)
+    with pytest.raises(Broken, match=r"not atomic|is lost|rolled back"):
+        run_until_broken("commits")
 
 
 def run_cluster(seed: int, plan: list[list[str]]) -> None:

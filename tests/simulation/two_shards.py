@@ -17,11 +17,14 @@ import trio
 
 from sentrio.cluster.managed.component import ManagedCluster
 from sentrio.cluster.managed.protocol.machine import ManagedMachine
+from sentrio.cluster.transactions.protocol.participant import Participant
+from sentrio.cluster.transactions.shard.component import ShardTransactions
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
+from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.node.replication.sync.protocol.record import Record
 from tests.simulation.clockwork import run
@@ -43,6 +46,12 @@ def get_machine(node: Process) -> ManagedMachine:
     """Return the cluster machine of a node that is running."""
     assert isinstance(node, Node)
     return next(each for each in node.engine.components if isinstance(each, ManagedCluster)).machine
+
+
+def get_participant(node: Process) -> Participant:
+    """Return the state of the transactions on a node that is running."""
+    assert isinstance(node, Node)
+    return find_component(node.engine.components, ShardTransactions).participant
 
 
 def is_recorded(node: Process) -> bool:

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Final, TextIO
 
 from tests.simulation.cluster import ClusterWorld
+from tests.simulation.commits import run_commits
 from tests.simulation.cross_slot.world import CrossSlotWorld
 from tests.simulation.disks import run_disks
 from tests.simulation.everything import (
@@ -36,6 +37,7 @@ World = Callable[[int, TextIO | None], tuple[Trace, dict[str, int]]]
 WORLDS: Final[dict[str, World]] = {
     "backups": run_backups,
     "cluster": ClusterWorld.run_seed,
+    "commits": run_commits,
     "cross-slot": CrossSlotWorld.run_seed,
     "disks": run_disks,
     "everything": run_everything,

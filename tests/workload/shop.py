@@ -91,6 +91,25 @@ class Shop:
         if len(lists[self.done]) > len(self.deliveries) + unknown:
             raise Broken(f"{self.done.decode()} has tokens that no consumer has received")
 
+    def excuse_loss(self, tags: Iterable[bytes], cut_at: float, tokens: set[bytes]) -> None:
+        """Let :meth:`check` accept that the shard with these tags has lost the end of its log.
+
+        ``tokens`` are those that have survived. Writes across shards must be among them, and all
+        that a surviving write has read must still hold.
+        """
+        prefixes = tuple(tags)
+        self.unfinished_passes += 1
+        for order in self.history:
+            if order.sent_at > cut_at or order.token in tokens:
+                continue
+            if not order.appends:
+                for seen in (order.found, order.counters):
+                    for key in [key for key in seen if key.startswith(prefixes)]:
+                        del seen[key]
+            # The history does not say on which shard the moving journal has been.
+            elif all(key.startswith(prefixes) or key in self.shelves for key in order.appends):
+                order.outcome = Outcome.UNKNOWN
+
     def check_survival(self, lists: Mapping[bytes, list[bytes]], tags: Iterable[bytes]) -> None:
         """Raise Broken if the accounts with these tags lack an acknowledged transfer."""
         prefixes = tuple(tags)
