@@ -10,6 +10,9 @@ import trio
 from sentrio.cluster.managed.commands.routers import ANNOUNCE_INTERVAL_SECONDS
 from sentrio.cluster.operator.observer.health import assess
 from sentrio.cluster.operator.observer.observer import DeploymentObserver, observe_once
+from sentrio.cluster.transactions.protocol.locks import key_lock
+from sentrio.cluster.transactions.protocol.messages import KEEP, TRY, make_request
+from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.login import Credentials
@@ -67,6 +70,42 @@ def test_a_wrong_clock_neither_steals_nor_shortens_a_lock(role: str) -> None:
                 for key in LEASES:
                     assert 7500 < await client.call("PTTL", key) <= 8250
                 step_clock(getattr(scene, role), -seconds)
+
+    play(scenario)
+
+
+def test_a_value_that_changes_shards_keeps_its_time_to_live() -> None:
+    async def check(client: AsyncConnection, source: str, target: str, member: str) -> None:
+        await client.pipeline([("SADD", source, member), ("PEXPIRE", source, 8000)])
+        await client.call("SADD", target, member + "s", member * 2)
+        assert await client.call("SUNIONSTORE", target, target, source) == 3
+        assert await client.call("DEL", source, target) == 2
+        await client.call("HSETEX", source, "PX", 4000, "FIELDS", 1, "field", member)
+        await client.call("PEXPIRE", source, 8000)
+        for command in ("COPY", "RENAME"):
+            await client.call(command, source, target)
+            assert 7000 < await client.call("PTTL", target) <= 8250
+            assert 3000 < (await client.call("HPTTL", target, "FIELDS", 1, "field"))[0] <= 4250
+            await client.call("DEL", target)
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        step_clock(scene.master, 10)
+        for member in ("small", "large" * 30_000):
+            await check(client, "a", "b", member)
+            await check(client, "b", "a", member)
+
+    play(scenario)
+
+
+def test_a_wait_for_locks_does_not_hide_that_the_router_is_ahead() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.pipeline(RENEW)
+        step_clock(scene.router, COORDINATOR_TIMEOUT_MS / 1000)
+        with scene.connect(scene.master) as silent:
+            locks = {key_lock(b"{b}lease"): True}
+            await silent.call(*make_request(b"other", TRY, locks, KEEP, [], False))
+            await client.pipeline(RENEW)
+        assert await client.call("PTTL", "{b}lease") <= 8250
 
     play(scenario)
 

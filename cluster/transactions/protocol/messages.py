@@ -91,7 +91,7 @@ EXPORT: Final = b"EXPORT"
 ADOPT: Final = b"ADOPT"
 # Reads one chunk of a large value. The words are the chunk's number (from 0), a source such as
 # KEY_SOURCE, and the name that the receiver gives the value. The reply is the chunk. After the last
-# chunk it is the value's expiry time, or 0 if it has none.
+# chunk it is the value's time to live in ms, or 0 if it has none.
 SEND: Final = b"SEND"
 # Receives a chunk of a command's input. The words are the chunk's number, the chunk and a name.
 RECEIVE: Final = b"RECEIVE"
@@ -153,12 +153,12 @@ IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
 GRANTED: Final = b">2\r\n+granted\r\n+"
 
 # How a transaction's step (operation) encodes a value. The encoding is empty if the key does not
-# exist. A small value is its expiry time, a colon and its DUMP payload. Any other value is, or
+# exist. A small value is its time to live, a colon and its DUMP payload. Any other value is, or
 # begins with, one of these markers.
 EXISTING: Final = b"?"  # the key exists, but the command only overwrites or moves its value
 KEY_SOURCE: Final = b"k"  # a source for SEND: the value of the key that follows
 RESULT_SOURCE: Final = b"r"  # a source for SEND: the EXPORT result whose number follows
-RECEIVED: Final = b"@"  # the value was sent in chunks; its expiry time, ":" and name follow
+RECEIVED: Final = b"@"  # the value was sent in chunks; its time to live, ":" and name follow
 
 # Commands that give their second key the value of their first key, regardless of the value.
 MOVING_COMMANDS: Final = (b"rename", b"renamenx", b"copy")

@@ -247,6 +247,10 @@ class Participant(ParticipantState):
                 return True
             if request.time and abs(request.clock - self._driver.read_clock()) > MAX_CLOCK_SKEW_MS:
                 return True
+        elif part is not None and request.time != part.time:
+            # A wait for locks can hide from the coordinator that its clock is ahead.
+            if request.clock - self._driver.read_clock() > MAX_CLOCK_SKEW_MS:
+                return True
         time = request.time or (0 if part is None else part.time)
         if not time or not request.locks or WHOLE_SHARD in self.locks.held.get(request.txid, ()):
             return False

@@ -23,6 +23,11 @@ from sentrio.cluster.transactions.shard.events import decode_events, encode_even
 from sentrio.cluster.transactions.shard.in_place import EFFECT, PUBLICATION, add_change, add_event
 from sentrio.cluster.transactions.shard.module_values import check_readable, check_storable
 from sentrio.cluster.transactions.shard.scratch import ScratchEngine
+from sentrio.cluster.transactions.shard.serialization import (
+    serialize,
+    split_serialized,
+    to_deadline,
+)
 from sentrio.cluster.transactions.shard.transfers import MAX_COPIED_ELEMENTS, Transfers
 from sentrio.node.engine.command import MODULE, WRITE, Command, Group
 from sentrio.node.engine.engine import Engine
@@ -33,7 +38,7 @@ from sentrio.node.keyspace.key_table import object_memory
 from sentrio.node.keyspace.observer import KeyspaceEvent
 from sentrio.node.protocol.resp import Reply, encode
 from sentrio.node.rdb.module import MODULE_HEADER_BYTES
-from sentrio.node.rdb.payload import dump, load
+from sentrio.node.rdb.payload import load
 from sentrio.node.structures.collection import Collection, Value
 from sentrio.node.structures.module_value import ModuleValue
 
@@ -88,7 +93,7 @@ class GatheredCommands:
         size = object_memory(value)
         if size > self._transfers.chunk_bytes or 0 < max_bytes < size:
             return size
-        return _serialize(session.db, key, value)
+        return serialize(session.db, key, value)
 
     def receive(self, part: TransactionPart, name: bytes, chunk: bytes, is_first: bool) -> None:
         """Add a chunk to a large value that is the input of a later command."""
@@ -133,7 +138,7 @@ class GatheredCommands:
                     fetched = self._transfers.keep_result(part, value, db.deadline(key) or 0)
                     db.take(key)  # a deletion would free the value
                 else:
-                    fetched = _serialize(db, key, value)
+                    fetched = serialize(db, key, value)
                     room -= len(fetched)
                 if is_large or key in self.given:
                     exports[key] = [key, b"%d" % index, fetched]
@@ -172,7 +177,7 @@ class GatheredCommands:
         """
         fetched = self.given.pop(key, b"")
         if fetched.startswith(RECEIVED):
-            deadline, name = _split_received(fetched)
+            deadline, name = _split_received(fetched, part.time)
             expiry = [b"PEXPIREAT", name, b"%d" % deadline] if deadline else [b"PERSIST", name]
             add_change(part, EFFECT, db, 2, expiry)
             add_change(part, EFFECT, db, 2, [b"RENAME", name, key])
@@ -190,7 +195,7 @@ class GatheredCommands:
             return
         db = keyspace.databases[event.db.index]
         if fetched.startswith(RECEIVED):
-            value = db.stored(_split_received(fetched)[1])
+            value = db.stored(_split_received(fetched, part.time)[1])
         else:
             value = load(keyspace.types.codecs, fetched.partition(b":")[2], keyspace.limits)
         old_type = db.find_old_type(event.key)
@@ -233,7 +238,7 @@ class GatheredCommands:
         target = scratch.keyspace.databases[session.db.index]
         for key, fetched in self.given.items():
             if fetched.startswith(RECEIVED):
-                deadline, name = _split_received(fetched)
+                deadline, name = _split_received(fetched, part.time)
                 may_change = keys.get(key, is_write) or key in overwritten
                 self._lend(target, key, self._transfers.get_input(part, name), deadline, may_change)
             elif fetched:
@@ -280,13 +285,9 @@ class GatheredCommands:
         self.used = []
 
 
-def _split_received(fetched: bytes) -> tuple[int, bytes]:
-    deadline, _, name = fetched[len(RECEIVED) :].partition(b":")
-    return int(deadline), name
-
-
-def _serialize(db: Database, key: bytes, value: Value) -> bytes:
-    return b"%d:%b" % (db.deadline(key) or 0, dump(db.keyspace.types.codecs, value, False))
+def _split_received(fetched: bytes, now: int) -> tuple[int, bytes]:
+    ttl, _, name = fetched[len(RECEIVED) :].partition(b":")
+    return to_deadline(int(ttl), now), name
 
 
 def _load(db: Database, key: bytes, fetched: bytes) -> None:
@@ -294,8 +295,8 @@ def _load(db: Database, key: bytes, fetched: bytes) -> None:
         db.put(key, b"")
         return
     keyspace = db.keyspace
-    deadline, _, payload = fetched.partition(b":")
-    _store(db, key, load(keyspace.types.codecs, payload, keyspace.limits), int(deadline) or None)
+    deadline, payload = split_serialized(keyspace, fetched)
+    _store(db, key, load(keyspace.types.codecs, payload, keyspace.limits), deadline or None)
 
 
 def _store(db: Database, key: bytes, value: Value, deadline: int | None) -> None:
@@ -307,7 +308,7 @@ def _store(db: Database, key: bytes, value: Value, deadline: int | None) -> None
 def _make_effect(session: Session, key: bytes, fetched: bytes) -> list[bytes]:
     if not fetched:
         return [b"DEL", key]
-    deadline, _, payload = fetched.partition(b":")
-    argv = [b"RESTORE", key, deadline, payload, b"REPLACE", b"ABSTTL"]
+    deadline, payload = split_serialized(session.db.keyspace, fetched)
+    argv = [b"RESTORE", key, b"%d" % deadline, payload, b"REPLACE", b"ABSTTL"]
     check_storable(session, argv)
     return argv

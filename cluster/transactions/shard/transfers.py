@@ -31,6 +31,7 @@ from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.in_place import DEFERRED, EFFECT, InPlaceWrites, add_change
 from sentrio.cluster.transactions.shard.module_values import check_storable
 from sentrio.cluster.transactions.shard.scratch import ScratchEngine
+from sentrio.cluster.transactions.shard.serialization import shift_field_deadline, to_ttl
 from sentrio.node.engine.command import WRITE, Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
@@ -76,12 +77,13 @@ class _Sender:
         self._batch = b""  # whole encoded requests; the first `_at` bytes have been sent
         self._at = 0
 
-    def take_chunk(self, chunk_bytes: int) -> bytes:
+    def take_chunk(self, chunk_bytes: int, now: int) -> bytes:
         """Return the next chunk, of at most twice ``chunk_bytes``, or b"" after the last."""
         if self._at == len(self._batch):
             wires: list[bytes] = []
             size = 0
             while size < chunk_bytes and (argv := next(self._requests, None)) is not None:
+                shift_field_deadline(argv, -now)
                 wires.append(encode_request(argv))
                 size += len(wires[-1])
                 if len(wires) == MAX_CHUNK_REQUESTS:
@@ -159,7 +161,7 @@ class Transfers:
     ) -> Reply:
         """Return the next chunk of the requests that rebuild a value under the key ``name``.
 
-        After the last chunk, return the value's deadline instead.
+        After the last chunk, return the value's time to live instead.
         """
         state = self._get(part)
         if is_first:
@@ -169,13 +171,13 @@ class Transfers:
             raise ValueError("no value is being sent")
         if sender.key is not None and db.stored(sender.key) is not sender.value:
             raise TransferFailed  # the data have been reloaded, and the old value is being freed
-        chunk = sender.take_chunk(self.chunk_bytes)
+        chunk = sender.take_chunk(self.chunk_bytes, part.time)
         if chunk:
             return chunk
         state.sender = None
         if sender.key is None:
             db.keyspace.trash.discard(sender.value)
-        return sender.deadline
+        return to_ttl(sender.deadline, part.time)
 
     def _open(self, part: TransactionPart, db: Database, source: bytes, name: bytes) -> _Sender:
         if not source.startswith(KEY_SOURCE):
@@ -294,6 +296,7 @@ class Transfers:
             keys = [argv[at] for at in command.key_positions(argv)]
             if not command.flags & WRITE or keys != [name]:
                 raise StepRefused(encode_error(refusals.VALUE_NOT_REBUILT % argv[0]))
+            shift_field_deadline(argv, self._engine.keyspace.now)
         return requests
 
     # Cleanup.
