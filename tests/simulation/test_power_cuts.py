@@ -134,6 +134,25 @@ def test_a_lost_pipeline_stays_in_the_healthy_shard() -> None:
     play(scenario)
 
 
+def test_a_pipeline_that_reads_its_writes_waits_for_the_disks() -> None:
+    reads: list[Pipeline] = [
+        [("GET", "{a}9")],
+        [("EVAL_RO", "return redis.call('GET', KEYS[1])", 1, "{a}9")],
+        [("MULTI",), ("INCR", "{a}9"), ("GET", "{a}9"), ("EXEC",)],
+    ]
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        master = list_nodes(scene.cluster.first)[0]
+        await client.call(*OPENING)
+        for read in reads:
+            await client.pipeline(read)  # fetching the user's rules would split the batch
+            master.stall_disk(0.3, blocks_writes=False)
+            await client.pipeline([*WRITES, *read, *WRITES])
+            assert trio.current_time() >= master.disk.stalled_until, read
+
+    play(scenario)
+
+
 @pytest.mark.long
 def test_a_flush_is_never_torn() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:

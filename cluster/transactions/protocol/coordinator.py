@@ -273,7 +273,7 @@ class Coordinator(Execution):
         # at the transaction.
         self._by_slot: dict[int, _Shard] = {}
         self._written: dict[ScriptState, _Shard] = {}  # the first shard that each request writes on
-        # The request that has last written each key, by the key's hash, until `_is_durable` is set.
+        # The request that has first written each key, by its hash, until `_is_durable` is set.
         self._writers: dict[int, ScriptState] = {}
         self._participants: list[_Shard] = []  # the shards that have been asked to prepare
         self._is_durable = False  # a request writes on several shards, or reads another's write
@@ -371,10 +371,11 @@ class Coordinator(Execution):
         write that a client has read. Any word may be a key, and a false match only costs an fsync.
         """
         self._is_durable = step.is_global and not step.is_write
+        is_read_only_script = step.kind == SCRIPT and step.argv[0].upper().endswith(b"_RO")
         for word in step.argv[1:2] if step.is_request else step.argv:
             name = hash(word)
-            if step.is_write:
-                self._writers[name] = self.script_state
+            if step.is_write and not is_read_only_script:
+                self._writers.setdefault(name, self.script_state)
             elif (writer := self._writers.get(name)) is not None:
                 self._is_durable |= step.is_request or writer is not self.script_state
 
