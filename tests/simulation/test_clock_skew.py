@@ -110,6 +110,21 @@ def test_a_wait_for_locks_does_not_hide_that_the_router_is_ahead() -> None:
     play(scenario)
 
 
+def test_a_script_does_not_read_the_wrong_clock_of_its_batch() -> None:
+    # SELECT makes the router run the script.
+    expire = "redis.call('SELECT', 0) redis.call('EXPIREAT', '{a}tries', redis.call('TIME')[1] + 8)"
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        # In the end, the router agrees with the wrong clock, as it would on the same host.
+        for process, keys in ((scene.master, ["b", "a"]), (scene.router, ["a"])):
+            step_clock(process, -10)
+            for _ in range(2):
+                await client.pipeline([*COUNT, ("EVAL", expire, len(keys), *keys), *COUNT])
+                assert await client.call("TTL", "{a}tries") > 5
+
+    play(scenario)
+
+
 def test_a_corrected_clock_brings_back_one_time_and_one_attempt() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         async def count_deadlines() -> int:

@@ -216,6 +216,10 @@ class Planner:
             slots = [execution.home_slot]
         elif command.name == b"spublish":
             slots = [key_slot(argv[1])]
+        elif command.name == b"time":
+            # Scripts compute deadlines from it, so another shard's wrong clock must stay out.
+            own = [key_slot(key) for key in execution.script_state.keys] or execution.list_shards()
+            slots = [min(own, key=execution.is_skewed) if own else execution.home_slot]
         else:
             slots = [execution.find_any_slot()]
         merge: Merge = take_first

@@ -229,6 +229,7 @@ class ScriptPlans:
         runner.seed = (state.seed + state.begun * SEED_STEP) & 0x7FFF_FFFF
         runner.longest_ns = 0
         state.begun += 1
+        state.keys = head[3:]
         state.lease_ms = max(state.lease_ms, self._leases_ms.get(hash(argv[1]), 0))
         context = execution.context
         execution.is_in_script = True

@@ -302,6 +302,9 @@ class Coordinator(Execution):
             return shard.slot
         return self.home_slot
 
+    def is_skewed(self, slot: int) -> bool:
+        return self._find_shard(slot).is_skewed
+
     def list_shards(self) -> list[int]:
         return [shard.slot for shard in self.shards.values()]
 

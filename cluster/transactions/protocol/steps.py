@@ -184,15 +184,17 @@ class ScriptState:
 
     seed    the seed for the scripts' random numbers, so that a retry draws the same numbers
     begun   how many scripts the current attempt has begun
+    keys    the keys that the current script declares
     stop    the text of the error with which the scripts have been killed; empty otherwise
     loaded  the texts of the transaction's SCRIPT LOADs by digest. Nodes get them after the commit
     """
 
-    __slots__ = ("seed", "begun", "stop", "loaded", "is_local", "lease_ms")
+    __slots__ = ("seed", "begun", "keys", "stop", "loaded", "is_local", "lease_ms")
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
         self.begun = 0
+        self.keys: list[bytes] = []
         self.stop = b""
         self.is_local = False  # the request is in a transaction only to keep its pipeline's order
         self.lease_ms = 0  # for how long the scripts may keep the router from sending heartbeats
@@ -268,6 +270,10 @@ class Execution(ABC):
     def find_any_slot(self) -> int:
         """Return a slot for an operation (:class:`Step`) that any shard can execute."""
         return self.home_slot
+
+    def is_skewed(self, slot: int) -> bool:
+        """Return whether the clock of a slot's shard disagrees with the router's."""
+        return False
 
     @abstractmethod
     def list_shards(self) -> list[int]:
