@@ -63,6 +63,10 @@ class Defragmentation(Component):
             if not self._is_requested:
                 self._effort = 0
             return
+        if not self._effort and self._is_promising(measure_heap(), now_ns):
+            # The buffers of requests leave empty slabs in many size classes. Those count as waste,
+            # but freeing them needs no pass.
+            free_spare_slabs()
         usage = measure_heap()
         effort = self._choose_effort(usage)
         if effort > self._effort and (self._effort or self._is_promising(usage, now_ns)):
@@ -86,6 +90,8 @@ class Defragmentation(Component):
         return max(low, min(high, int(low + (percent - lower) * (high - low) / span)))
 
     def _is_promising(self, usage: HeapUsage, now_ns: int) -> bool:
+        if not self._choose_effort(usage):
+            return False
         if usage.unused > self._futile_waste * (1 + MIN_GAIN):
             return True
         return now_ns >= self._retry_ns and self.engine.keyspace.used_memory != self._futile_used

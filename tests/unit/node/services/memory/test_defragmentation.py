@@ -306,6 +306,18 @@ def test_directives_set_the_effort(
     scene.play(script)
 
 
+def test_empty_slabs_are_freed_without_a_pass(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def script() -> None:
+        scene.unused = 50 * MEGABYTE
+        await scene.wait(1)
+        assert (scene.unused, scene.steps) == (0, 0)
+
+    monkeypatch.setattr(defragmentation, "free_spare_slabs", lambda: setattr(scene, "unused", 0))
+    scene.play(script)
+
+
 def test_a_pass_waits_for_a_child_and_can_be_stopped(scene: Scene) -> None:
     async def script() -> None:
         scene.client("CONFIG", "SET", "active-defrag-cycle-max", 10)
