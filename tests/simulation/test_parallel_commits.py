@@ -46,6 +46,20 @@ def test_writes_with_known_keys_need_one_prepare_and_one_commit() -> None:
     play(scenario)
 
 
+def test_a_small_result_is_computed_and_stored_by_the_prepare() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        await client.pipeline([("SADD", "{a}set", 1, 2), ("SADD", "{b}set", 3)])
+        await cluster.call(scene.master, "CONFIG", "RESETSTAT")
+        assert await client.call("COPY", "{a}set", "{b}copy") == 1
+        assert await client.call("SUNIONSTORE", "{b}set", "{b}set", "{a}set") == 3
+        assert await client.pipeline([("SCARD", "{b}copy"), ("SCARD", "{b}set")]) == [2, 3]
+        fields = parse_info((await cluster.call(scene.master, "INFO", "commandstats")).decode())
+        assert fields["cmdstat_cluster|transaction_ro"].startswith("calls=2,")
+
+    play(scenario)
+
+
 def test_a_request_that_changes_nothing_logs_nothing() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.pipeline([("SET", KEYS[0], 1), ("SADD", KEYS[1], "x")])
@@ -53,6 +67,8 @@ def test_a_request_that_changes_nothing_logs_nothing() -> None:
         assert await client.call("DEL", *KEYS[2:]) == 0
         queued: Pipeline = [("SET", KEYS[0], 2, "NX"), ("SADD", KEYS[1], "x"), ("GET", KEYS[0])]
         assert (await client.pipeline([("MULTI",), *queued, ("EXEC",)]))[-1] == [None, 0, b"1"]
+        assert await client.call("COPY", *KEYS[:2]) == 0
+        assert await client.call("SINTERSTORE", KEYS[2], KEYS[1], KEYS[3]) == 0
         assert not logged.is_set()
         assert await client.call("DEL", *KEYS[1:]) == 1
         assert logged.is_set()

@@ -85,6 +85,7 @@ class Coordination(BatchDriver):
         self._hot: HotKeyLinger | None = None
         self._hot_skips = 0  # how many more batches end without such a wait
         dispatcher.distribute = self._distribute
+        dispatcher.before_flush = self._flush
 
     def count_jobs(self) -> int:
         """Return how many requests (jobs) are running or queued."""
@@ -155,7 +156,6 @@ class Coordination(BatchDriver):
                 self._queue.append(job)
             if hot is not None and not hot.clients:
                 self._end_hot_linger(hot)
-            self.dispatcher.before_flush = self._start_next
         else:
             self._start(TransactionBatch(self, [job]))
 
@@ -165,12 +165,15 @@ class Coordination(BatchDriver):
         self.batches[batch] = None
         batch.advance()
 
-    def _start_next(self) -> None:
-        """Start the next batch, unless it is better to wait for more jobs.
-
-        The dispatcher calls this just before it sends its buffered requests to the nodes.
-        """
+    def _flush(self) -> None:
+        """Add to the requests that the dispatcher is about to send to the nodes."""
         now_ns = self.dispatcher.engine.ended_ns
+        self._start_next(now_ns)
+        if self.masters.commits:
+            self.masters.send_commits(only_needed=self._linger.expects_batch(now_ns))
+
+    def _start_next(self, now_ns: int) -> None:
+        """Start the next batch, unless it is better to wait for more jobs."""
         while self._queue:
             current = self._current
             if current is not None and now_ns - current.created_ns < MAX_DELAY_NS:
@@ -187,7 +190,6 @@ class Coordination(BatchDriver):
             elif jobs:
                 self._current = TransactionBatch(self, jobs)
                 self._start(self._current)
-        self.dispatcher.before_flush = None
 
     def _take_jobs(self) -> list[Job]:
         """Dequeue the jobs of the next batch, along with the requests pipelined behind them.
@@ -283,7 +285,6 @@ class Coordination(BatchDriver):
         if batch.held_back:
             self._queue.extendleft(reversed(batch.held_back))
             batch.held_back = []
-            self.dispatcher.before_flush = self._start_next
 
     def _begin_hot_linger(self, batch: TransactionBatch, now_ns: int) -> None:
         if self._hot_skips:
@@ -307,13 +308,14 @@ class Coordination(BatchDriver):
     def _end_hot_linger(self, hot: HotKeyLinger) -> None:
         self._hot = None
         self._queue.extendleft(reversed(hot.jobs))
-        self.dispatcher.before_flush = self._start_next
 
     def end(self, batch: TransactionBatch, unexecuted: list[Job]) -> None:
         del self.batches[batch]
         now_ns = self.dispatcher.engine.ended_ns
-        if batch.has_conflicted and any(job.request.name in SCRIPTS for job in batch.jobs):
-            self._serial_until_ns = now_ns + SERIAL_PERIOD_NS
+        if batch.has_conflicted:
+            self.masters.send_commits()  # another router may be waiting for the same locks
+            if any(job.request.name in SCRIPTS for job in batch.jobs):
+                self._serial_until_ns = now_ns + SERIAL_PERIOD_NS
         if len(unexecuted) < len(batch.jobs) and batch.jobs[0].request.name in SCRIPTS:
             self._begin_hot_linger(batch, now_ns)
         self._release(batch)

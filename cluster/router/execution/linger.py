@@ -56,7 +56,7 @@ class Linger:
         self._queued = 0  # requests that were in the queue when the last batch ended
         self._clients = 0  # how many clients the last batch had; 0 if the next starts at once
         self._until_ns = 0
-        self._is_waiting = False
+        self._is_waiting = self._is_expecting = False
         self._overlap_ns = 0  # when the next batch may overlap a running one; 0 if none waits
         self._skipped = 0  # how many more batches start without delay
 
@@ -66,12 +66,26 @@ class Linger:
         The next batch may then wait for one more job from each of these clients.
         """
         self._overlap_ns = 0
+        self._is_expecting = False
         if self._skipped:
             self._skipped -= 1
         elif clients + queued >= MIN_CLIENTS:
             self._clients = clients
             self._queued = queued
             self._until_ns = now_ns + min(now_ns - began_ns, MAX_LINGER_NS)
+
+    def expects_batch(self, now_ns: int) -> bool:
+        """Return whether the next batch is imminent, so that the last COMMITs should go with it.
+
+        That halves the messages that wake each master and its replicas. After True, the event loop
+        soon flushes the dispatcher again.
+        """
+        if not self._clients or now_ns >= self._until_ns:
+            return False
+        if not self._is_expecting:
+            self._is_expecting = True
+            self._hub.linger()
+        return self._hub.is_lingering
 
     def may_overlap(self, now_ns: int) -> bool:
         """Return whether the next batch should start although the last one is still running.

@@ -43,8 +43,8 @@ class _LockWait:
 class Masters(CoordinatorDriver):
     """Gives a router's transaction coordinators access to the masters.
 
-    ``round_trip_ns`` estimates the median time that
-    the nodes take to answer a round of steps.
+    ``round_trip_ns`` estimates the median time that the nodes take to answer a round of steps.
+    ``commits`` has the COMMITs that travel with the next request, or with :meth:`send_commits`.
     """
 
     def __init__(self, dispatcher: Dispatcher) -> None:
@@ -53,6 +53,7 @@ class Masters(CoordinatorDriver):
         self.pool = dispatcher.open_pool(Identity(b"", b"", 3, 0), on_loss=self._fail_waits)
         self.round_trip_ns = MIN_ROUND_TRIP_NS
         self._waits: dict[bytes, _LockWait] = {}  # by the ID of the transaction's attempt
+        self.commits: Round = []
         self._heartbeats: dict[object, None] = {}
         self._cleanup = OutcomeCleanup(dispatcher)
         self._secret = b"%024x" % dispatcher.engine.keyspace.random.getrandbits(96)
@@ -103,13 +104,32 @@ class Masters(CoordinatorDriver):
         )
 
     def complete(self, txid: bytes, commits: Round) -> None:
-        for message in commits:
-            if not message.reply:
-                self.send_logged(message, None)
+        self.commits += [message for message in commits if not message.reply]
         self._cleanup.add(txid, commits)
 
-    def send_logged(self, message: Message, receiver: Receiver | None) -> Request:
+    def send_commits(self, only_needed: bool = False) -> None:
+        """Send the queued ``commits``, or only those for nodes at which other requests may wait."""
+        if not self.commits:
+            return
+        commits, self.commits = self.commits, []
+        dispatcher = self.dispatcher
+        for message in commits:
+            if only_needed and not self._has_requests(message.node):
+                self.commits.append(message)
+            else:
+                dispatcher.send(self.pool, dispatcher.make(message.argv, message.slot, False))
+
+    def _has_requests(self, node: object) -> bool:
+        assert isinstance(node, UpstreamNode)
+        for pool in self.dispatcher.shared.values():
+            upstream = pool.upstreams.get(node)
+            if upstream is not None and upstream.is_busy:
+                return True
+        return False
+
+    def send_logged(self, message: Message, receiver: Receiver) -> Request:
         """Send a PREPARE or a COMMIT. If its reply is lost, the shard is asked for it."""
+        self.send_commits()
         request = self.dispatcher.make(message.argv, message.slot, False)
         request.receiver = receiver
         if message.delivery == PREPARING:
@@ -122,6 +142,7 @@ class Masters(CoordinatorDriver):
 
     def post(self, node: object, argv: list[bytes], receiver: Receiver | None) -> None:
         """Send a request to a node once. If that fails, ``receiver`` gets an error."""
+        self.send_commits()
         assert isinstance(node, UpstreamNode)
         request = self.dispatcher.make(argv, 0, True)
         request.pinned = True

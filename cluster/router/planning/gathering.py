@@ -29,6 +29,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     MOVING_COMMANDS,
     READ,
     RESULT_SOURCE,
+    STORE,
     USE,
     StepRefused,
     is_overwritten,
@@ -41,7 +42,7 @@ from sentrio.cluster.transactions.protocol.steps import (
     Step,
     reply_with,
 )
-from sentrio.node.engine.command import WRITE, Command
+from sentrio.node.engine.command import MODULE, WRITE, Command
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.services.keys.sort import SortPattern, select_unsorted
 
@@ -77,6 +78,10 @@ class _Inputs:
         """Return the approximate size of a key's value, in bytes."""
         return self.sizes.get(key) or len(self.values[key])
 
+    def measure_all(self) -> int:
+        """Return the approximate size of all values, in bytes."""
+        return sum([self.measure(key) for key in self.keys])
+
 
 def plan_at_one_shard(
     execution: Execution, command: Command, argv: list[bytes], unnamed: list[bytes]
@@ -103,6 +108,9 @@ def plan_at_one_shard(
         yield from _fetch(execution, inputs, inputs.keys, [MAX_SMALL_BYTES], [check, *tests])
         for key, test in zip(targets, tests, strict=True):
             inputs.values.setdefault(key, EXISTING if test.reply == b":1\r\n" else b"")
+        if len(written_keys) == 1 and not unnamed and _is_small_store(execution, command, inputs):
+            if _has_effect(command, argv, inputs.values[written_keys[0]] != b""):
+                return (yield from _store(execution, argv, inputs, keys, key_slot(written_keys[0])))
         if command.name == b"copy":
             slot = key_slot(argv[2])  # only the destination's shard can check COPY's target DB
         else:
@@ -352,6 +360,36 @@ def _read(
             execution.defer(each)  # run at the commit, so that no writer waits for a slow read
     else:
         yield from execution.run([*given, step])
+    return lambda: step.reply
+
+
+def _is_small_store(execution: Execution, command: Command, inputs: _Inputs) -> bool:
+    """Return whether a command is a built-in write whose inputs exist, and fit in one request."""
+    if inputs.sizes or not command.flags & WRITE or command.flags & MODULE:
+        return False
+    return 0 < inputs.measure_all() <= MAX_HELD_BYTES - execution.adopted_bytes
+
+
+def _has_effect(command: Command, argv: list[bytes], has_destination: bool) -> bool:
+    """Return whether a command with inputs is sure to write. Others may have nothing to log."""
+    if command.name == b"copy":
+        return not has_destination or argv[-1].upper() == b"REPLACE"
+    return has_destination or b"union" in command.name
+
+
+def _store(
+    execution: Execution, argv: list[bytes], inputs: _Inputs, keys: list[bytes], slot: int
+) -> Plan:
+    """Defer a command that writes only to ``slot``, so that it travels with the PREPARE."""
+    execution.adopted_bytes += inputs.measure_all()
+    given = yield from _provide(execution, inputs, keys, slot, False)
+    step = execution.make(STORE, argv, slot)
+    runner = execution.group(slot)
+    step.slots = [key_slot(key) for key in keys if execution.group(key_slot(key)) == runner]
+    step.sources = set(step.slots) - {slot}
+    for each in [*given, step]:
+        each.slots = step.slots  # steps with the same slots are sent together
+        execution.defer(each)
     return lambda: step.reply
 
 

@@ -18,6 +18,7 @@ Only the nodes know which, so a node must accept the client's login before the r
 client.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import contextlib

@@ -189,7 +189,7 @@ class CoordinatorDriver:
 
 
 class KnownLocks:
-    """The locks that a request's attempts have asked for so far.
+    """The locks that a request's failed attempts have asked for.
 
     ``shards`` has the locks on whole shards. Each shard is identified by any one of its slots.
     ``has_read_only_shard`` is set if a shard that is only read has refused to log its locks.
@@ -209,7 +209,7 @@ class _Shard:
     __slots__ = (
         "node",
         "slot",
-        "locks",
+        "whole",
         "missing",
         "steps",
         "sent",
@@ -224,7 +224,7 @@ class _Shard:
     def __init__(self, node: object, slot: int) -> None:
         self.node = node
         self.slot = slot  # a locked slot, by which other participants find this shard
-        self.locks: Locks = {}
+        self.whole: Locks = {}  # the lock on the whole shard, if it is wanted
         self.missing: Locks = {}  # the locks that have not been requested yet
         self.steps: list[Step] = []  # the operations (steps) to send in the next request
         self.sent: list[Step] = []  # the steps whose replies the last request returns
@@ -269,6 +269,7 @@ class Coordinator(Execution):
         self._sent_at = 0  # the clock when the current round began; 0 between rounds
         self._driver = driver
         self._known = known
+        self._locks: Locks = {}  # the keys and slots that this attempt wants
         # Each slot's shard is cached, so that a change of the slot map does not affect this attempt
         # at the transaction.
         self._by_slot: dict[int, _Shard] = {}
@@ -290,7 +291,7 @@ class Coordinator(Execution):
             if shard is None:
                 shard = self.shards[node] = _Shard(node, slot)
                 shard.is_skewed = node in self._driver.skewed
-                _want(shard, intention_lock(slot), False)
+                shard.missing[intention_lock(slot)] = False
             self._by_slot[slot] = shard
         return shard
 
@@ -327,20 +328,22 @@ class Coordinator(Execution):
         return messages
 
     def lock(self, lock: int, is_exclusive: bool) -> None:
-        add_lock(self._known.slots, lock, is_exclusive)
-        _want(self._find_shard(lock & SLOT_MASK), lock, is_exclusive)
+        if add_lock(self._locks, lock, is_exclusive):
+            self._find_shard(lock & SLOT_MASK).missing[lock] = is_exclusive
 
     def lock_shard(self, slot: int, is_exclusive: bool) -> None:
         add_lock(self._known.shards, slot, is_exclusive)
-        _want(self._find_shard(slot), WHOLE_SHARD, is_exclusive)
+        shard = self._find_shard(slot)
+        if add_lock(shard.whole, WHOLE_SHARD, is_exclusive):
+            shard.missing[WHOLE_SHARD] = is_exclusive
 
     def conflicts_with(self, locks: Locks) -> bool:
         """Return whether any of ``locks`` has been requested so far in a conflicting mode."""
-        return share_a_lock(self._known.slots, locks)
+        return share_a_lock(self._locks, locks)
 
     def wait_for_locks(self) -> Rounds:
         """Acquire the locks that earlier attempts asked for, waiting until they are free."""
-        for lock, is_exclusive in list(self._known.slots.items()):
+        for lock, is_exclusive in self._known.slots.items():
             self.lock(lock, is_exclusive)
         for slot, is_exclusive in list(self._known.shards.items()):
             self.lock_shard(slot, is_exclusive)
@@ -521,6 +524,8 @@ class Coordinator(Execution):
         return len(self._participants) > 0 and all(each.is_prepared for each in self._participants)
 
     def abort(self) -> Round:
+        for lock, is_exclusive in self._locks.items():
+            add_lock(self._known.slots, lock, is_exclusive)
         messages: Round = []
         # If all shards may be prepared, they find the outcome by asking each other.
         if not self._may_be_committed():
@@ -719,8 +724,3 @@ def _take_deferred(shard: _Shard, commit: Message) -> None:
     for step, reply in zip(shard.deferred, items[first:], strict=True):
         step.reply = reply
         step.origin = commit.origin
-
-
-def _want(shard: _Shard, lock: int, is_exclusive: bool) -> None:
-    if add_lock(shard.locks, lock, is_exclusive):
-        shard.missing[lock] = is_exclusive

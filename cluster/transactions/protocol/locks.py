@@ -48,33 +48,49 @@ def intention_lock(slot: int) -> int:
 
 def add_lock(locks: Locks, lock: int, is_exclusive: bool) -> bool:
     """Add a lock to ``locks``, or upgrade it to exclusive. Return whether ``locks`` changed."""
-    had = locks.get(lock)
-    if had is not None and (had or not is_exclusive):
-        return False
-    locks[lock] = is_exclusive
+    count = len(locks)
+    if locks.setdefault(lock, is_exclusive) or not is_exclusive:
+        return len(locks) > count
+    locks[lock] = True
     return True
 
 
 def share_a_lock(one: Locks, other: Locks) -> bool:
     """Return whether both have the same lock, and at least one of them has it exclusively."""
+    if one.keys().isdisjoint(other.keys()):
+        return False
     return any(one[lock] or other[lock] for lock in one.keys() & other.keys())
 
 
 class _LockCounts:
     """A multiset of locks, which tells in constant time whether another lock conflicts."""
 
-    __slots__ = ("total", "by_lock", "by_slot")
+    __slots__ = ("total", "by_lock", "_coarse", "_by_slot")
 
     def __init__(self) -> None:
         self.total = 0
         self.by_lock: dict[int, int] = {}
-        self.by_slot: dict[int, int] = {}  # includes the locks on the slot's keys
+        self._coarse = 0  # how many of the locks are on slots or on the shard
+        self._by_slot: dict[int, int] | None = None
+
+    @property
+    def by_slot(self) -> dict[int, int]:
+        """The counts for each slot and its keys. Most workloads never need this index."""
+        if self._by_slot is None:
+            self._by_slot = {}
+            for lock, weight in self.by_lock.items():
+                _count(self._by_slot, lock & SLOT_MASK, weight)
+        return self._by_slot
 
     def count(self, lock: int, is_exclusive: bool, sign: int) -> None:
-        change = sign * EXCLUSIVE_WEIGHT if is_exclusive else sign
+        weight = EXCLUSIVE_WEIGHT if is_exclusive else 1
+        change = weight if sign > 0 else -weight
         self.total += change
         _count(self.by_lock, lock, change)
-        _count(self.by_slot, lock & SLOT_MASK, change)
+        if lock <= SLOT_MASK:
+            self._coarse += sign
+        if self._by_slot is not None:
+            _count(self._by_slot, lock & SLOT_MASK, change)
 
     def count_all(self, locks: Locks, sign: int) -> None:
         for lock, is_exclusive in locks.items():
@@ -82,11 +98,12 @@ class _LockCounts:
 
     def conflicts(self, lock: int, is_exclusive: bool) -> bool:
         weight = self.total
-        if weight and lock != WHOLE_SHARD:
-            weight = self.by_slot.get(lock & SLOT_MASK, 0)
-            if weight and lock > SLOT_MASK:
-                weight = self.by_lock.get(lock, 0) + self.by_lock.get(lock & SLOT_MASK, 0)
-            weight += self.by_lock.get(WHOLE_SHARD, 0)
+        if weight and lock > SLOT_MASK:
+            weight = self.by_lock.get(lock, 0)
+            if self._coarse:
+                weight += self.by_lock.get(lock & SLOT_MASK, 0) + self.by_lock.get(WHOLE_SHARD, 0)
+        elif weight and lock != WHOLE_SHARD:
+            weight = self.by_slot.get(lock, 0) + self.by_lock.get(WHOLE_SHARD, 0)
         return weight >= (1 if is_exclusive else EXCLUSIVE_WEIGHT)
 
     def conflicts_with_any(self, locks: Locks) -> bool:
@@ -116,10 +133,13 @@ class LockTable:
 
     def find_holder(self, lock: int, is_exclusive: bool, asker: bytes = b"") -> bytes:
         """Return a transaction other than ``asker`` that holds a conflicting lock, or b""."""
-        if self._taken.conflicts(lock, is_exclusive):
-            for txid, locks in self.held.items():
-                if txid != asker and _has_conflict(locks, lock, is_exclusive):
-                    return txid
+        if not self._taken.conflicts(lock, is_exclusive):
+            return b""
+        if asker in self.held and self.held[asker].get(lock):
+            return b""
+        for txid, locks in self.held.items():
+            if txid != asker and _has_conflict(locks, lock, is_exclusive):
+                return txid
         return b""
 
     def has_holders(self) -> bool:
@@ -156,7 +176,8 @@ class LockTable:
 
     def release(self, txid: bytes) -> None:
         """Give up a transaction's locks, or its place in the queue."""
-        self._queued.count_all(self.waiting.pop(txid, {}), -1)
+        if txid in self.waiting:
+            self._queued.count_all(self.waiting.pop(txid), -1)
         locks = self.held.pop(txid, {})
         if self.held:
             self._taken.count_all(locks, -1)
@@ -166,6 +187,8 @@ class LockTable:
     def grant(self) -> list[bytes]:
         """Give waiting transactions their locks where possible, and return their IDs."""
         granted: list[bytes] = []
+        if not self.waiting:
+            return granted
         earlier = _LockCounts()
         for txid, locks in list(self.waiting.items()):
             if not self._must_queue(locks, earlier) and self._try_to_take(txid, locks):
@@ -228,8 +251,11 @@ def _has_conflict(locks: Locks, lock: int, is_exclusive: bool) -> bool:
 
 
 def _count(counts: dict[int, int], lock: int, change: int) -> None:
-    count = counts.get(lock, 0) + change
-    if count:
-        counts[lock] = count
+    size = len(counts)
+    count = counts.setdefault(lock, change)
+    if len(counts) > size:
+        return
+    if count + change:
+        counts[lock] = count + change
     else:
         del counts[lock]

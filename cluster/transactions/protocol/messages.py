@@ -19,8 +19,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from librt.strings import BytesWriter
+
 from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, Locks
 from sentrio.node.protocol import retries
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ReplySplitter
 
 # A request's mode, which says how its locks are acquired.
@@ -86,6 +89,9 @@ APPLY: Final = b"APPLY"  # a command for several slots that changes nothing
 # database, its value and its events. A key of this shard with a large value gets such an array too.
 # If a module's command has used keys that were not provided, the reply is null and those keys.
 EXPORT: Final = b"EXPORT"
+# Like EXPORT, for a command with small inputs that changes only this shard's keys. The reply is the
+# command's.
+STORE: Final = b"STORE"
 # Stores a key that an EXPORT on another shard has changed. A preceding GIVE carries the value. The
 # words are the key, its database and its keyspace events.
 ADOPT: Final = b"ADOPT"
@@ -168,6 +174,8 @@ ENDING_INDEX: Final = 6
 FIRST_STEP: Final = 8
 FIRST_REPLY: Final = 3  # the position of the first step's reply in a response
 
+_COUNTS: Final = [b"%d" % count for count in range(32)]
+
 
 class StepRefused(Exception):
     """A step was refused. ``wire`` is the encoded error that gives the reason."""
@@ -185,7 +193,7 @@ class TransactionRequest:
     """A parsed request. ``steps`` has (kind, words) for each step but TIME, TOKEN and DURABLE."""
 
     __slots__ = (
-        *("txid", "mode", "locks", "ending", "slots"),
+        *("txid", "mode", "locks", "lock_texts", "ending", "slots"),
         *("time", "clock", "token", "is_durable", "steps"),
     )
 
@@ -194,6 +202,7 @@ class TransactionRequest:
         self.txid = argv[2]
         self.mode = argv[3]
         self.locks = parse_locks(argv[4], argv[5])
+        self.lock_texts = argv[4], argv[5]
         self.ending = argv[ENDING_INDEX]
         self.slots = parse_numbers(argv[7])
         self.time = self.clock = 0
@@ -209,7 +218,7 @@ class TransactionRequest:
         at = FIRST_STEP
         while at < len(argv):
             kind = argv[at]
-            end = at + 2 + (int(argv[at + 1]) if at + 1 < len(argv) else 0)
+            end = at + 2 + (_parse_natural(argv[at + 1]) if at + 1 < len(argv) else 0)
             if not (at + 2 < end <= len(argv) or (kind == DURABLE and end == at + 2)):
                 raise ValueError("a step is incomplete")
             if self.steps or not self._read_option(kind, argv[at + 2 : end]):
@@ -271,7 +280,7 @@ def make_request(
 def add_step(request: list[bytes], kind: bytes, words: list[bytes]) -> None:
     """Append a step (one operation for the shard) to a CLUSTER TRANSACTION request."""
     request.append(kind)
-    request.append(b"%d" % len(words))
+    request.append(_COUNTS[len(words)] if len(words) < len(_COUNTS) else b"%d" % len(words))
     request.extend(words)
 
 
@@ -294,9 +303,10 @@ def format_locks(locks: Locks) -> tuple[bytes, bytes]:
     """Return the shared locks and the exclusive locks, as text."""
     if not locks:
         return b"", b""
-    shared = [lock for lock, is_exclusive in locks.items() if not is_exclusive]
-    exclusive = [lock for lock, is_exclusive in locks.items() if is_exclusive]
-    return format_numbers(shared), format_numbers(exclusive)
+    shared, exclusive = BytesWriter(), BytesWriter()
+    for lock, is_exclusive in locks.items():
+        _write_number(exclusive if is_exclusive else shared, lock)
+    return shared.getvalue(), exclusive.getvalue()
 
 
 def parse_locks(shared: bytes, exclusive: bytes) -> Locks:
@@ -311,13 +321,32 @@ def parse_locks(shared: bytes, exclusive: bytes) -> Locks:
 
 def format_numbers(numbers: list[int]) -> bytes:
     """Return slots or locks as text."""
-    return (b" %d" * len(numbers))[1:] % tuple(numbers) if numbers else b""
+    out = BytesWriter()
+    for number in numbers:
+        _write_number(out, number)
+    return out.getvalue()
+
+
+def _write_number(out: BytesWriter, number: int) -> None:
+    if len(out):
+        out.append(32)
+    out.write(b"%d" % number)
 
 
 def parse_numbers(text: bytes) -> list[int]:
     """Parse space-separated slots or locks. Raises ValueError."""
-    numbers = [int(word) for word in text.split()] if text else []
-    for number in numbers:
-        if number < 0 or (number & WHOLE_SHARD and number != WHOLE_SHARD):
-            raise ValueError(f"there is no slot {number}")
+    numbers: list[int] = []
+    if text:
+        for word in text.split():
+            number = _parse_natural(word)
+            if number & WHOLE_SHARD and number != WHOLE_SHARD:
+                raise ValueError(f"there is no slot {number}")
+            numbers.append(number)
     return numbers
+
+
+def _parse_natural(word: bytes) -> int:
+    number = parse_integer(word)
+    if number is None or number < 0:
+        raise ValueError(f"{word[:20]!r} is not a natural number")
+    return number

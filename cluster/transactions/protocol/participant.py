@@ -236,7 +236,7 @@ class Participant(ParticipantState):
         elif request.ending == PREPARE_IF_CHANGED and not part.changes:
             return UNCHANGED
         elif request.prepares:
-            self._prepare(part, request.slots, now)
+            self._prepare(part, request, now)
             return NEEDS_COMMIT if part.needs_commit else DONE
         return DONE
 
@@ -353,14 +353,15 @@ class Participant(ParticipantState):
 
     # Preparing, committing and aborting a part.
 
-    def _prepare(self, part: TransactionPart, slots: list[int], now: int) -> None:
+    def _prepare(self, part: TransactionPart, request: TransactionRequest, now: int) -> None:
         assert part.is_started
         assert not part.slots
         part.since = now
-        self._mark_prepared(part, slots)
-        shared, exclusive = format_locks(self.locks.held[part.txid])
+        self._mark_prepared(part, request.slots)
+        locks = self.locks.held[part.txid]
+        shared, exclusive = request.lock_texts if locks == request.locks else format_locks(locks)
         changes = b"".join([encode_request(change) for change in part.changes])
-        numbers = [format_numbers(slots), b"%d" % part.time]
+        numbers = [format_numbers(part.slots), b"%d" % part.time]
         record = [PREPARE_RECORD, part.txid, *numbers, shared, exclusive, changes]
         self.prepared[part.txid] = record
         self._driver.append(encode_request(record))

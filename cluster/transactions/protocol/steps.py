@@ -32,6 +32,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     PERMIT,
     RUNNING,
     STAGE,
+    STORE,
     WRITE,
 )
 from sentrio.cluster.transactions.protocol.shortcuts import (
@@ -52,6 +53,9 @@ YIELD: Final = 5  # nothing is sent; the generator resumes after `delay_ns`, let
 # connection. The message's only word is the ticket that the node returned for the read. The reply
 # is meant for the client, and if it is long, the plan sees only a part of it.
 CLAIM: Final = 6
+
+WRITING_KINDS: Final = frozenset((WRITE, EXPORT, STORE, ADOPT, STAGE, DEFER))
+KEYLESS_KINDS: Final = frozenset((CHECK, GIVE, ADMIT, PERMIT, RUNNING))
 
 
 class StepContext:
@@ -133,10 +137,10 @@ class Step:
         self.slots = [slot]
         self.sources: set[int] | None = None
         self.context = context
-        self.is_write = kind in (WRITE, EXPORT, ADOPT, STAGE, DEFER)
+        self.is_write = kind in WRITING_KINDS
         self.is_checked = True
         self.is_global = False
-        self.has_keys = kind not in (CHECK, GIVE, ADMIT, PERMIT, RUNNING)
+        self.has_keys = kind not in KEYLESS_KINDS
         self.is_request = False
         self.is_awaited = True
         self.may_offload = False

@@ -10,8 +10,6 @@ import trio
 from sentrio.cluster.member.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.member.tasks import TaskComponent
 from sentrio.cluster.transactions.protocol.locks import (
-    SLOT_MASK,
-    WHOLE_SHARD,
     Locks,
     key_lock,
 )
@@ -39,6 +37,7 @@ from sentrio.cluster.transactions.shard.delegated_scripts import DelegatedScript
 from sentrio.cluster.transactions.shard.expirations import Expirations
 from sentrio.cluster.transactions.shard.guard import LockGuard
 from sentrio.cluster.transactions.shard.long_scripts import LongScripts
+from sentrio.cluster.transactions.shard.ownership import owns_all
 from sentrio.cluster.transactions.shard.workspace import LOG_NAME, Workspace
 from sentrio.node.composition import DATA_GROUPS, NodeComponents
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
@@ -159,6 +158,7 @@ class ShardTransactions(TaskComponent):
             self._start_guarding()
         if link.is_proxy and self._may_reply_early(link, request):
             link.marks.next = 0
+            self._cluster.sync.replies.renew_leases()  # in time for the part's last reply
         self.workspace.use_link(link)
         self._delegated.begin_request()
         replies: list[bytes] = []
@@ -282,22 +282,7 @@ class ShardTransactions(TaskComponent):
         # because a transaction may publish a message that those subscribers would miss.
         leaving |= self._migration.subscribers.slots
         shrinking = self._migration.list_shrinking_slots()
-        for lock in locks:
-            slot = lock & SLOT_MASK
-            if slot == WHOLE_SHARD:
-                # Refuse a lock on the whole shard while slots are being handed over, or while keys
-                # are migrating to a master without slots. Coordinators find masters by their slots,
-                # so they would miss the keys on that master.
-                if leaving or any(not node.slot_count for node in state.migrating.values()):
-                    return False
-            elif (
-                state.owners[slot] is not state.myself
-                or slot in state.migrating
-                or (leaving and leaving >> slot & 1)
-                or slot in shrinking
-            ):
-                return False
-        return state.up
+        return state.up and owns_all(state, locks, leaving, shrinking)
 
     def read_clock(self) -> int:
         return self.engine.keyspace.now

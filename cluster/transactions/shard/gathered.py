@@ -156,6 +156,27 @@ class GatheredCommands:
         finally:
             self._clear(scratch)
 
+    def store(
+        self, part: TransactionPart, session: Session, command: Command, argv: list[bytes]
+    ) -> Reply:
+        """Execute a command that writes only this shard's keys, and add its changes to ``part``."""
+        scratch = self._get_scratch()
+        try:
+            reply = self._run(part, scratch, session, command, argv)
+            results: dict[bytes, bytes] = {}
+            for index, key in scratch.changed:
+                if key not in self.given:
+                    db = scratch.keyspace.databases[index]
+                    value = db.stored(key)
+                    results[key] = b"" if value is None else serialize(db, key, value)
+                    add_change(part, EFFECT, index, 2, _make_effect(session, key, results[key]))
+            for event in scratch.events:
+                if event.key not in self.given:
+                    self._add_event(part, event, results.get(event.key, b""))
+            return reply
+        finally:
+            self._clear(scratch)
+
     def _use_stand_in(self, session: Session, key: bytes) -> bool:
         """Return whether the command can run on a placeholder instead of the key's value.
 

@@ -39,6 +39,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     SCRIPT,
     SEND,
     STAGE,
+    STORE,
     TRIAL,
     UNLINKED,
     USE,
@@ -226,6 +227,8 @@ class Workspace:
             return self.in_place.try_write(session, command, argv)
         if kind == APPLY:
             return self.gathered.apply(part, session, command, argv)
+        if kind == STORE:
+            return self.gathered.store(part, session, command, argv)
         if kind == EXPORT:
             return self.gathered.export(part, session, command, argv)
         raise ValueError(f"the step {kind!r} is unknown")

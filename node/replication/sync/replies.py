@@ -189,11 +189,14 @@ class ReplyQueue(Confirmer):
     def probe(self) -> None:
         """Ask the replicas and the disk to confirm the data, even if no reply is waiting."""
         commit = self.commit
-        if commit is not None:
-            if commit.renew(self.now()):
-                self._request_leases(commit)
-            if commit.needs_disk and self._feed.written > commit.offset:
-                self._sync_disk(commit)
+        self.renew_leases()
+        if commit is not None and commit.needs_disk and self._feed.written > commit.offset:
+            self._sync_disk(commit)
+
+    def renew_leases(self) -> None:
+        """Ask the replicas for new leases if that is due, so that a later reply need not wait."""
+        if self.commit is not None and self.commit.renew(self.now()):
+            self._request_leases(self.commit)
 
     def _sync_disk(self, commit: CommitPoint) -> None:
         if not self._writer.is_delayed and self._writer.make_durable():

@@ -61,3 +61,20 @@ async def test_silence_ends_the_wait_and_the_next_batches_start_at_once(hub: Hub
     for count in range(SKIPPED_BATCHES + 1):
         linger.note_end(8, 0, BEGAN, NOW)
         assert linger.must_wait(1, NOW) == (count == SKIPPED_BATCHES)
+
+
+async def test_commits_wait_only_for_an_imminent_batch(hub: Hub) -> None:
+    linger, sent = Linger(hub), trio.Event()
+
+    def send_commits() -> None:
+        if not linger.expects_batch(NOW):
+            sent.set()
+
+    linger.note_end(1, 0, BEGAN, NOW)
+    assert not linger.expects_batch(NOW)
+    linger.note_end(8, 0, BEGAN, NOW)
+    assert linger.expects_batch(NOW)
+    assert not linger.expects_batch(NOW + MAX_LINGER_NS)
+    hub.barriers.add(BARRIER_ROUTER, send_commits)
+    with trio.fail_after(scale_timeout(30)):
+        await sent.wait()
