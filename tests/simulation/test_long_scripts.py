@@ -54,6 +54,27 @@ def test_an_endless_script_is_reported_and_any_shard_can_kill_it(kind: str) -> N
     play(scenario, "busy-reply-threshold 1000")
 
 
+@pytest.mark.parametrize("source", ["{c}jobs", "{d}jobs"], ids=["same shard", "other shard"])
+def test_a_blocked_client_waits_for_a_busy_script(source: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def disturb() -> None:
+            await trio.sleep(0.5)
+            with scene.connect() as runner, scene.connect() as other:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(runner.pipeline, [("EVAL", ENDLESS, 2, "{a}", "{b}")])
+                    await trio.sleep(3)
+                    await other.call("RPUSH", source, "job")
+                    await trio.sleep(1.5)
+                    await other.call("SCRIPT", "KILL")
+
+        scene.simulation.set_latency(0.01)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(disturb)
+            assert await client.call("BRPOPLPUSH", source, "{b}", 0) == b"job"
+
+    play(scenario, "busy-reply-threshold 1000")
+
+
 def test_a_script_that_stalls_its_router_finishes(monkeypatch: pytest.MonkeyPatch) -> None:
     script = """
     redis.call('INCR', KEYS[1]) redis.call('INCR', '{a}undeclared') redis.call('TIME')

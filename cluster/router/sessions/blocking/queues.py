@@ -101,6 +101,8 @@ class KeyQueue:
     - ``members``: the commands in order of arrival, each with the smallest offer that can serve it.
     - ``is_current``: the last reading has arrived, and the key is not known to have changed since.
     - ``is_wrong_type``: the last reading has found a value of another type.
+    - ``is_polled``: a failed attempt may succeed later although the key has not changed, because
+      pending entries become claimable, or a busy script releases the command's other keys.
     - ``covered``: the serial of the newest command at the time when the last reading was sent. It
       is not advanced if the reading found elements that are left for other routers.
     - ``version``: increases whenever the key may have changed.
@@ -113,6 +115,7 @@ class KeyQueue:
         self.members: dict[QueueMember, int] = {}
         self.is_current = False
         self.is_wrong_type = False
+        self.is_polled = name[2] == CLAIM
         self.covered = 0
         self.version = 0
         self.read_ns = 0
@@ -415,8 +418,7 @@ class QueueTable:
         for queue in list(islice(self.queues.values(), MAX_REPEATED_READINGS)):
             if now_ns - queue.read_ns >= MAX_READING_AGE_NS and queue.name in self.queues:
                 self._note_reading(queue)
-                if queue.name[2] == CLAIM:
-                    # Pending entries can become claimable without any change of the key.
+                if queue.is_polled:
                     queue.version += 1
                 queue.refresh()
         if self._pools and not self.queues and now_ns - self._used_ns > MAX_UNUSED_NS:

@@ -41,7 +41,7 @@ from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import WRITE
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NULL_ARRAY, Encoded, encode
-from sentrio.node.protocol.retries import NOT_EXECUTED
+from sentrio.node.protocol.retries import BUSY, NOT_EXECUTED
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.types.stream.entry_id import parse_id
 
@@ -193,7 +193,7 @@ class Waiter(QueueMember):
             # Resume reading from the client, now that the wait can be cancelled again.
             self._client.connection.wake()
         is_refused = wire[0] == ERROR and wire.startswith(NOT_EXECUTED)
-        if not is_refused and wire not in NULLS:
+        if not is_refused and not self._keeps_waiting(wire):
             self._succeed(wire)
         elif self._client.connection.input_ended:
             self._time_out()
@@ -220,10 +220,17 @@ class Waiter(QueueMember):
         self._job = None
         if self._state == ENDED:
             return
-        if wire in NULLS or (self._is_expired and wire.startswith(NOT_EXECUTED)):
+        if self._keeps_waiting(wire) or (self._is_expired and wire.startswith(NOT_EXECUTED)):
             self._wait_in_queues()
         else:
             self._succeed(wire)
+
+    def _keeps_waiting(self, wire: bytes) -> bool:
+        """Return whether an attempt took nothing. As in Redis, only a new command gets BUSY."""
+        if self._woken_by is not None and wire.startswith(BUSY):
+            self._woken_by.is_polled = True
+            return True
+        return wire in NULLS
 
     def _succeed(self, wire: bytes) -> None:
         """Reply to the client. For a cross-shard pop, remember which key has served it.
@@ -261,6 +268,10 @@ class Waiter(QueueMember):
         elif wire == NEEDS_TRANSACTION:
             self._client.dispatcher.refresh_soon()
             self._wait_in_router()
+        elif wire.startswith(BUSY) and not (self._arguments.ids_at or self._is_withdrawn):
+            self._is_distributed = True
+            self._set_alarm(0)
+            self._wait_in_queues()
         else:
             self.finish(wire)
 
