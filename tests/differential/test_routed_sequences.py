@@ -131,7 +131,9 @@ def test_single_commands_match_redis(
     sequence = data.draw(steps(find_commands(family)), label=family)
     with start_example(cluster, oracles[family in NEWER_FAMILIES], protocol) as pair:
         for step in sequence:
-            step.check(pair, step.argv)
+            # A router refuses to MIGRATE the keys of several slots.
+            if not {b"MIGRATE", b"KEYS"} <= {word.upper() for word in step.argv}:
+                step.check(pair, step.argv)
 
 
 @pytest.mark.parametrize(

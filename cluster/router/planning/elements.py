@@ -168,7 +168,10 @@ def plan_stream_read(
         execution.make(kind, [*head, argv[at], argv[at + len(positions)]], key_slot(argv[at]))
         for at in positions
     ]
-    limits = _find_limits(argv, kind == WRITE)
+    try:
+        options = ReadOptions(argv, kind == WRITE, 0)
+    except ReplyError as error:
+        return reply_with(encode_error(error.text))  # each of the reads might be valid
     if kind == WRITE:
         # If XREADGROUP fails for one stream, it must deliver nothing from the other streams. So
         # test all streams first.
@@ -180,20 +183,11 @@ def plan_stream_read(
             if find_error(each) or read.argv[-1] in (b"$", b"+"):
                 reads = [read]
                 break
-    if limits is not None and len(reads) > 1:
-        return (yield from _read_in_turn(execution, reads, limits))
+    if (options.max_count or options.max_size) and len(reads) > 1:
+        return (yield from _read_in_turn(execution, reads, options))
     for read in reads:
         execution.defer(read)
     return merge_replies(reads, partial(_join_streams, execution.context.protocol))
-
-
-def _find_limits(argv: list[bytes], has_group: bool) -> ReadOptions | None:
-    """Return a stream read's options if they are valid and set MAXCOUNT or MAXSIZE."""
-    try:
-        options = ReadOptions(argv, has_group, 0)
-    except ReplyError:
-        return None  # the nodes report the error
-    return options if options.max_count or options.max_size else None
 
 
 def _read_in_turn(execution: Execution, reads: list[Step], limits: ReadOptions) -> Plan:
