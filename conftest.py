@@ -19,6 +19,7 @@ pytest_plugins = [
     "tests.plugins.bug_reports",
     "tests.plugins.durations",
     "tests.plugins.implementations",
+    "tests.plugins.hash_seed",
     "tests.plugins.pace",
     "tests.plugins.second_run",
     "tests.plugins.suites",
