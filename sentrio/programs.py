@@ -146,18 +146,27 @@ def run_router(arguments: Sequence[str]) -> int:
     """Run `sentrio router` and return its exit code."""
     # These are imported late, to save memory in nodes.
     from sentrio.cluster.router import composition
+    from sentrio.cluster.router.processes import compose_router
     from sentrio.node.server.succession import Succession
 
+    succession = Succession(arguments, composition.await_cluster)
     program = Program(
         "router",
         "router",
         ROLE_MASTER,
         lambda config: None,
         refuse_statement,
-        composition.compose,
+        partial(compose_router, succession, run_worker),
         lambda config: "router",
     )
-    return run_program(program, arguments, Succession(arguments, composition.await_cluster))
+    return run_program(program, arguments, succession)
+
+
+def run_worker(server: Server) -> None:
+    """Run a worker of a router until its main process stops it."""
+    OomScore(server.config, server.log, lambda: MASTER)
+    tune_collector()
+    trio.run(run_server, server, None, None, [collect_garbage])
 
 
 def run_program(
@@ -379,8 +388,8 @@ def maintain_process_attributes(server: Server, mode: str) -> None:
 
 async def run_server(
     server: Server,
-    initialized: Callable[[], None],
-    ready: Callable[[], None],
+    initialized: Callable[[], None] | None,
+    ready: Callable[[], None] | None,
     tasks: Sequence[Callable[[], Awaitable[None]]],
 ) -> int:
     """Serve until SHUTDOWN or a signal, running ``tasks`` concurrently. Return the exit code."""
@@ -390,7 +399,8 @@ async def run_server(
         install_allocator()
     take_short_slices()
     async with trio.open_nursery() as nursery:
-        await nursery.start(watch_signals, server)
+        if server.has_listeners:
+            await nursery.start(watch_signals, server)
         for task in tasks:
             nursery.start_soon(task)
         try:

@@ -79,7 +79,8 @@ class Deployment:
 
     def find_roles(self) -> dict[int, str]:
         """Return the current roles of the router and the nodes, by process ID."""
-        roles = {self._router: "router"}
+        workers = psutil.Process(self._router).children(recursive=True) if self._router else []
+        roles = dict.fromkeys([self._router, *(each.pid for each in workers)], "router")
         for pid, port in self._nodes.items():
             with Client(port) as client:
                 is_master = info(client, "replication")["role"] == "master"

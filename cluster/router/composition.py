@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.administration.clients import RouterClients
@@ -10,6 +10,8 @@ from sentrio.cluster.router.administration.rotation import RouterRotation
 from sentrio.cluster.router.directives import read_seeds, refuse_ignored
 from sentrio.cluster.router.router import Router
 from sentrio.cluster.router.sessions.unsupported import CLUSTER_GROUP
+from sentrio.cluster.router.workers.main import MainProcess
+from sentrio.cluster.router.workers.siblings import Siblings
 from sentrio.node.composition import BUNDLED_MODULES, DATA_GROUPS
 from sentrio.node.engine.component import Component, find_component
 from sentrio.node.engine.guards import STAGE_ROUTE, STAGE_ROUTER_PAUSE
@@ -77,8 +79,12 @@ def compose(
     network: Network,
     files: Files = SYSTEM_FILES,
     seed: int | None = None,
+    role: Callable[[Server], Siblings] | None = None,
 ) -> Server:
-    """Build a router from its configuration. Raises ConfigFileError."""
+    """Build a router from its configuration. Raises ConfigFileError.
+
+    With a ``role``, the result is the main process or a worker of a router.
+    """
     refuse_ignored(config)
     seeds = read_seeds(config)
 
@@ -96,9 +102,12 @@ def compose(
             CertificateRenewal(server),
             Introspection(server),
             ServerCommands(server),
-            Telemetry(server),
+            telemetry := Telemetry(server),
         ]
-        router = Router(server, seeds, connections)
+        siblings = None if role is None else role(server)
+        if siblings is not None:
+            components.append(siblings)
+        router = Router(server, seeds, connections, telemetry, siblings)
         server.engine.guards.add(STAGE_ROUTE, router.guard.admit)
         for group in REMOTE:
             server.engine.table.install(group, router)
@@ -110,4 +119,7 @@ def compose(
 
 async def await_cluster(server: Server) -> None:
     """Wait until a router has found its cluster, which also shows that it can log in there."""
-    await find_component(server.engine.components, Router).discovery.known.wait()
+    router = find_component(server.engine.components, Router)
+    await router.discovery.known.wait()
+    if isinstance(router.siblings, MainProcess):
+        await router.siblings.wait_until_ready()

@@ -14,6 +14,8 @@ from sentrio.cluster.router.administration.monitoring import MonitorRouting
 from sentrio.cluster.router.administration.peers import Peers
 from sentrio.cluster.router.administration.reports import list_report_merges
 from sentrio.cluster.router.administration.server_commands import add_server_handlers
+from sentrio.cluster.router.administration.worker_state import WorkerState
+from sentrio.cluster.router.administration.worker_totals import WorkerTotals
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.execution.coordination import Coordination
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
@@ -39,6 +41,7 @@ from sentrio.cluster.router.upstream.recovery import Recoveries
 from sentrio.cluster.router.upstream.request import Request
 from sentrio.cluster.router.upstream.slow_reads import Claims
 from sentrio.cluster.router.upstream.watchdog import Watchdog
+from sentrio.cluster.router.workers.siblings import Siblings
 from sentrio.node.client.login import Credentials
 from sentrio.node.config.logins import CONTROL_DIRECTIVES, find_control_secret
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
@@ -53,6 +56,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.connection import Connection
     from sentrio.node.server.server import Server
     from sentrio.node.services.clients.connection import Connections
+    from sentrio.node.telemetry.telemetry import Telemetry
 
 MIN_POOL_LIMIT: Final = 16  # shared connection pools allowed before unused ones are closed
 
@@ -60,10 +64,18 @@ MIN_POOL_LIMIT: Final = 16  # shared connection pools allowed before unused ones
 class Router(Component):
     """Serves the clients of a router."""
 
-    def __init__(self, server: Server, seeds: Iterable[Address], connections: Connections) -> None:
+    def __init__(
+        self,
+        server: Server,
+        seeds: Iterable[Address],
+        connections: Connections,
+        telemetry: Telemetry,
+        siblings: Siblings | None,
+    ) -> None:
         """Build the router's parts. It discovers the cluster from the nodes in ``seeds``."""
         super().__init__(server.engine)
         config = server.config
+        self.siblings = siblings  # None if the router is a single process
         self._nursery: trio.Nursery | None = None
         self._delayed = trio.Event()  # set when a request is waiting to be retried
         self._pool_limit = MIN_POOL_LIMIT  # above this many shared pools, unused ones are closed
@@ -103,13 +115,13 @@ class Router(Component):
         transactions = TransactionRouter(handlers, cross_slot, broadcasting)
         self.blocking = BlockingRouter(handlers, cross_slot, self._start)
         self._subscriptions = Subscriptions(handlers, dispatcher)
-        Caching(handlers, dispatcher)
+        Caching(handlers, dispatcher, siblings, self._start)
         Scans(handlers, dispatcher)
         self.guard = RouterGuard(
             handlers, logins, self.rights, transactions, cross_slot, broadcasting, self.blocking
         )
 
-        self._peers = Peers(server, dispatcher, self.discovery, self._isolation)
+        self._peers = Peers(server, dispatcher, self.discovery, self._isolation, siblings)
         add_server_handlers(handlers, broadcasting)
         clients = ClusterClients(handlers, dispatcher, self._peers, self._start)
         broadcasting.observers[b"acl|deluser"] = clients.disconnect_users
@@ -117,7 +129,12 @@ class Router(Component):
         self._monitoring = MonitorRouting(handlers, dispatcher, self._peers, scripts, self._start)
         affinity = self.coordination.affinity
         self._colocation = Colocation(dispatcher, self.discovery, affinity, self._start)
-        self._drain = Drain(server, self._peers, self.coordination)
+        self._drain = Drain(server, self._peers, self.coordination, siblings)
+        if siblings is not None:
+            WorkerState(handlers, siblings, broadcasting, clients, self.rights.log)
+            totals = WorkerTotals(siblings)
+            broadcasting.relays[b"info"] = totals.complete_info
+            telemetry.totals.append(totals.collect)
         config.on_change(("router-order", "router-timeout"), self._configure)
         config.on_change(
             ("masteruser", "masterauth", "requirepass", *CONTROL_DIRECTIVES), self._log_in
@@ -155,6 +172,7 @@ class Router(Component):
     def _collect(self) -> Fields:
         return [
             ("router_state", self._isolation.state),
+            ("router_workers", 1 if self.siblings is None else sum(self.siblings.table.is_ready)),
             ("router_mem_clients", self.engine.client_stats.clients_memory),
             ("router_links", self._links),
             ("router_mem_links", self._link_memory),
@@ -280,6 +298,8 @@ class Router(Component):
             self._nursery.start_soon(self.discovery.run)
             self._start(self._peers.run)
             self._nursery.start_soon(self._drain.run)
+            if self.siblings is not None:
+                self._nursery.start_soon(self.siblings.serve, self.discovery, self.dispatcher)
             try:
                 await self._keep_retrying()
             finally:

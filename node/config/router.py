@@ -7,6 +7,7 @@ from sentrio.node.config.directive import Bool, Directive, Enum, Integer, Text
 from sentrio.node.config.syntax import INT64_MAX
 
 DRAIN_TIMEOUT_MS: Final = 15_000
+MAX_WORKERS: Final = 64
 
 ROUTER: Final[list[Directive]] = [
     Text(
@@ -53,6 +54,15 @@ ROUTER: Final[list[Directive]] = [
         INT64_MAX,
         "How many milliseconds requests wait for a shard without a master before they get "
         "CLUSTERDOWN.",
+    ),
+    Integer(
+        "router-workers",
+        1,
+        0,
+        MAX_WORKERS,
+        "How many processes serve the router's clients. 0 means one for each shard, as far as the "
+        "cores and the memory that the router may use allow.",
+        mutable=False,
     ),
 ]
 

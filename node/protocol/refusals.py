@@ -152,6 +152,9 @@ CONNECTION_LOST: Final = (
     b"UNCONFIRMED Connection to the node was lost before its reply. The command may have been "
     b"executed, so it was not sent again. Read the data before you repeat it."
 )
+WORKER_SILENT: Final = (
+    b"UNCONFIRMED A process of the router has not answered in time. Repeat the command."
+)
 ROUTER_STOPPED: Final = (
     b"UNCONFIRMED The router has stopped, and no reply came within router-drain-timeout. The "
     b"command may have been executed. Read the data before you repeat it."

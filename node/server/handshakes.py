@@ -57,9 +57,9 @@ class TlsHandshakes:
             self.fail(handshake, f"no handshake within {self.timeout_ns // 10**9} s")
 
     @property
-    def idle(self) -> bool:
-        """Whether no handshake is in progress."""
-        return not self._open
+    def count(self) -> int:
+        """The number of handshakes in progress."""
+        return len(self._open)
 
     def fail(self, handshake: TlsHandshake, reason: str) -> None:
         """Disconnect a client, and log why."""

@@ -65,6 +65,7 @@ MAX_SEPARATE_PARTS: Final = 6  # unsent reply parts beyond this number are joine
 # of them into one buffer would block other clients.
 MAX_JOINED_BYTES: Final = 4 * 1024 * 1024
 MAX_ACCEPTS_PER_EVENT: Final = 1000
+TOO_MANY_CLIENTS: Final = b"-ERR max number of clients reached\r\n"
 # The maximum number of reads that discard unread requests before a connection is closed.
 MAX_DISCARD_READS: Final = 64
 # How long the poller waits for clients before other tasks run, in milliseconds. The short timeout
@@ -271,9 +272,7 @@ class Hub:
         """
         if not self.has_room():
             self.statistics.refused += 1
-            _send_and_close(
-                wire or SocketWire(sock), sock, encode_error(b"ERR max number of clients reached")
-            )
+            _send_and_close(wire or SocketWire(sock), sock, TOO_MANY_CLIENTS)
             return None
         connection = Connection(self, sock, self.engine.open_session(), wire)
         self.connections[connection.fd] = connection

@@ -76,18 +76,19 @@ def detach() -> Callable[[], None]:
     os.setsid()
     if os.fork():
         os._exit(0)
-    _redirect_to_null(0, 1)
+    redirect_to_null(0, 1)
 
     def release() -> None:
         sys.stderr.flush()
-        _redirect_to_null(2)
+        redirect_to_null(2)
         os.write(write_end, b".")
         os.close(write_end)
 
     return release
 
 
-def _redirect_to_null(*descriptors: int) -> None:
+def redirect_to_null(*descriptors: int) -> None:
+    """Point these descriptors at /dev/null."""
     null = os.open(os.devnull, os.O_RDWR)
     for descriptor in descriptors:
         os.dup2(null, descriptor)

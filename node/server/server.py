@@ -9,7 +9,7 @@ import signal
 import socket
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from types import FrameType
 from typing import Final, Protocol
 
@@ -157,11 +157,14 @@ class Server:
         self.stall_watch = network.open_stall_watch()  # not started until a component needs it
         self.engine.recorder.mark = self.stall_watch.mark
         self.tls = Tls(config, log, network)
-        self._handshakes: TlsHandshakes | None = None  # created with the first TLS listener
+        self._handshakes = TlsHandshakes(self.hub, self.tls)
 
         # Listening.
         self.ports: list[int] = []  # the TCP port for clients, if any
         self.tls_ports: list[int] = []  # the TLS port for clients, if any
+        self.has_listeners = True  # False if another process accepts this server's clients
+        # Takes each accepted connection: whether it uses TLS, its socket and the peer's address.
+        self.receive_socket: Callable[[bool, socket.socket, object], None] = self._serve_socket
         self._listening = False  # :meth:`listen` has succeeded
         # Called in order to open further listening sockets. Each may raise CannotListen.
         self.listen_hooks: list[Callable[[], None]] = []
@@ -286,6 +289,10 @@ class Server:
             except ConfigError:
                 self.log.warning("Failed to configure TLS. Check logs for more info.")
                 raise CannotListen from None
+        if not self.has_listeners:
+            self.ports = list(filter(None, [self.config.integer("port")]))
+            self.tls_ports = list(filter(None, [self.config.integer("tls-port")]))
+            return
         plain, encrypted = self._open_listeners()
         sockets = plain + encrypted
         path = self.config.text("unixsocket")
@@ -333,14 +340,14 @@ class Server:
         self, listeners: Sequence[socket.socket], encrypted: Sequence[socket.socket]
     ) -> None:
         """Accept clients from all ``listeners``. Those that are also in ``encrypted`` use TLS."""
-        if encrypted and self._handshakes is None:
-            self._handshakes = TlsHandshakes(self.hub, self.tls)
         for listener in listeners:
-            if listener in encrypted:
-                assert self._handshakes is not None
-                self.hub.add_listener(listener, self._handshakes.begin)
-            else:
-                self.hub.add_listener(listener)
+            self.hub.add_listener(listener, partial(self.receive_socket, listener in encrypted))
+
+    def _serve_socket(self, is_encrypted: bool, sock: socket.socket, peer: object) -> None:
+        if is_encrypted:
+            self._handshakes.begin(sock, peer)
+        else:
+            self.hub.adopt(sock, peer)
 
     def listen_on_port(self, port: int, kind: str, directive: str = "bind") -> list[socket.socket]:
         """Return sockets that listen on ``port`` at all addresses of a directive.
@@ -393,11 +400,9 @@ class Server:
             raise ConfigError(refusal) from None
         self._add_listeners(plain + encrypted, encrypted)
 
-    @property
-    def has_clients(self) -> bool:
-        """Whether any client is connected, or is in its TLS handshake."""
-        is_handshaking = self._handshakes is not None and not self._handshakes.idle
-        return is_handshaking or bool(self.hub.connections)
+    def count_clients(self) -> int:
+        """Return how many clients are connected, or in their TLS handshake."""
+        return len(self.hub.connections) + self._handshakes.count
 
     # Running and shutting down.
 
@@ -437,8 +442,7 @@ class Server:
                     await self._stop.wait()
                 nursery.cancel_scope.cancel()
         finally:
-            if self._handshakes is not None:
-                self._handshakes.close()
+            self._handshakes.close()
             self.hub.close()
             self.stall_watch.stop()
         if failed:
@@ -568,7 +572,7 @@ class Server:
     def _ask_idle_time(self, components: tuple[Component, ...]) -> float:
         if self.loading or self.async_loading or self.shutdown_postponed:
             return 0.0
-        if self._handshakes is not None and not self._handshakes.idle:
+        if self._handshakes.count:
             return 0.0
         times = {each: each.idle_time() for each in components}
         self._active_components = tuple([each for each in times if times[each] < SLOW_TICK_SECONDS])
@@ -588,8 +592,7 @@ class Server:
         self._ticked_cycles = cycles
         engine.refresh()
         now = engine.ended_ns
-        if self._handshakes is not None:
-            self._handshakes.tick(now)
+        self._handshakes.tick(now)
         # While a script is suspended, only call `keep_alive`, and repeat the tick when the script
         # ends. If the tick were skipped instead, back-to-back long scripts would starve it.
         is_deferred = engine.suspension.defer_if_active(self._tick, components)

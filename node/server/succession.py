@@ -115,6 +115,12 @@ class Succession:
             server.listen_hooks.append(self.network.close_unused)
             server.loaders.append(lambda: self._await_readiness(server))
 
+    def abandon(self) -> None:
+        """Close what the previous process has passed on, in a child forked before listening."""
+        self.network.close_unused()
+        if self.is_successor:
+            os.close(self._ready_fd)
+
     def take_over(self, server: Server) -> None:
         """Tell the previous process that this one is ready, and start accepting clients."""
         with contextlib.suppress(BrokenPipeError):  # the previous process may have been killed

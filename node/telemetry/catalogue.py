@@ -169,6 +169,7 @@ MEMORY: Final = [
     _gauge("mem_clients_normal", "", "Memory of clients' buffers."),
     _gauge("mem_cluster_links", "mem_cluster_links_bytes", "Memory of the cluster bus's buffers."),
     _gauge("router_mem_clients", "router_mem_clients_bytes", "Memory of a router's clients."),
+    _gauge("router_workers", "", "Processes of a router that serve clients."),
     _gauge("router_links", "", "Connections of a router to nodes."),
     _gauge("router_mem_links", "router_mem_links_bytes", "Buffer memory of a router's node links."),
     _gauge(

@@ -7,7 +7,7 @@ memory on them.
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING
 
 import trio
@@ -31,7 +31,8 @@ class Telemetry(Component):
 
     Metrics are derived from the fields of INFO. ``fields`` lists functions that return further
     fields, such as those of CLUSTER INFO; the readiness check uses these too. ``sources`` lists
-    functions that return samples directly.
+    functions that return samples directly. The fields that ``totals`` return are sums over several
+    processes, and replace this process's own.
     """
 
     def __init__(
@@ -42,6 +43,7 @@ class Telemetry(Component):
         self._config = server.config
         self.fields: list[Callable[[], Fields]] = []
         self.sources: list[Callable[[], Iterable[Sample]]] = [self._sample_databases]
+        self.totals: list[Callable[[], Awaitable[Fields]]] = []
         self._slow_log = slow_log
         self._latency = latency
         if slow_log is not None:
@@ -114,12 +116,13 @@ class Telemetry(Component):
 
     async def collect(self, pause: Pause) -> list[Sample]:
         """Return the samples of all metrics. Awaits ``pause`` between steps, so other tasks run."""
-        samples: list[Sample] = []
+        totals = {name: value for gather in self.totals for name, value in await gather()}
+        samples = list(read_fields(list(totals.items())))
         info: dict[str, object] = {}
         for collect in self._collectors():
             fields = collect()
             info.update(fields)
-            samples += read_fields(fields)
+            samples += read_fields([field for field in fields if field[0] not in totals])
             await pause()
         samples += read_identity(info, self._server.clock.wall())
         for source in self.sources:

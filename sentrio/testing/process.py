@@ -573,6 +573,11 @@ class RouterProcess(ServerProcess):
     def _announce(self) -> None:
         """Do nothing, since no node connects to a router."""
 
+    def send_signal(self, number: int, *, to_children: bool = False) -> None:
+        """Send a signal to the router. SIGSTOP and SIGCONT always reach its workers, too."""
+        to_children |= number in (signal.SIGSTOP, signal.SIGCONT)
+        super().send_signal(number, to_children=to_children)
+
 
 def list_logs(servers: Iterable[ServerProcess]) -> list[tuple[str, str]]:
     """Return a title and the recent log of each server, for the report of a failure.

@@ -40,7 +40,7 @@ OWN = {
     *("cluster-announce-for", "cluster-transaction-chunk-size", "cluster-open-slot-timeout"),
     *("cluster-secret", "cluster-previous-secret", "cluster-secret-optional"),
     *("protected-control", "redis-version"),
-    *("cluster", "router-timeout", "router-drain-timeout", "router-order"),
+    *("cluster", "router-timeout", "router-drain-timeout", "router-order", "router-workers"),
     *("router-colocation", "router-colocation-threshold"),
     *(
         "sync-replication",

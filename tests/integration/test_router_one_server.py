@@ -624,7 +624,10 @@ def test_a_plain_cluster_is_refused_with_the_remedy(kind: str) -> None:
         for request in ("SET a 1", "MSET a 1 b 2", "BLPOP a b 0", "DBSIZE", "SUBSCRIBE news"):
             error = get_error(client(*request.split()))
             assert error.startswith(b"REFUSED A router needs a managed cluster"), request
-        assert router.log.count("sentrio migrate") == 1
+        pids = [
+            line.partition(":")[0] for line in router.log.splitlines() if "sentrio migrate" in line
+        ]
+        assert len(pids) == len(set(pids)) > 0
         assert cluster[0].call("DBSIZE") == 0
 
 

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import socket
 import sys
@@ -84,7 +85,7 @@ def test_a_stopping_router_answers_what_it_has_forwarded(cluster: Cluster) -> No
             assert [client.read() for _ in replies] == replies
             assert client.read_rest() == b""
         assert router.wait_for_exit() == 0
-        assert "Connections closed: 3 between pipelines" in router.log
+        assert sum(map(int, re.findall(r"closed: (\d+) between pipelines", router.log))) == 3
 
 
 def test_blocked_clients_and_subscribers_do_not_delay_a_stop(cluster: Cluster) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -96,6 +97,14 @@ def parse_entries(_context: click.Context, _option: click.Parameter, text: str) 
     metavar="HOST:PORT,...",
     help="Inject no faults. Check the cluster behind these nodes or routers until standard input "
     "ends.",
+)
+@click.option(
+    "--router",
+    "routers",
+    callback=parse_entries,
+    default="",
+    metavar="HOST:PORT",
+    help="Send the clients' requests through this router, instead of straight to the masters.",
 )
 @click.option(
     "--seed",
@@ -207,6 +216,7 @@ def chaos(
     compose: bool,
     project: str,
     entries: list[Address],
+    routers: list[Address],
     seed: int,
     seconds: float,
     count: int | None,
@@ -232,7 +242,14 @@ def chaos(
     """
     import trio
 
-    from sentrio.cluster.operator.chaos import containers, external, processes, report, run
+    from sentrio.cluster.operator.chaos import (
+        containers,
+        deployment,
+        external,
+        processes,
+        report,
+        run,
+    )
     from sentrio.cluster.operator.cli.entry import adopt_url
     from sentrio.cluster.operator.deployment.local import certificates, control
     from sentrio.node.client.login import Credentials
@@ -241,6 +258,10 @@ def chaos(
         raise click.UsageError("--length: MIN must not be greater than MAX.")
     if entries and (compose or dry_run):
         raise click.UsageError("--observe injects no faults. Leave out --compose and --dry-run.")
+    if len(routers) > 1:
+        raise click.UsageError("--router takes one address.")
+    cluster = partial(deployment.ClusterDeployment, router=routers[0] if routers else None)
+    make_run = partial(run.Chaos, make_deployment=cluster)
     settings = run.ChaosSettings(
         seed=seed,
         seconds=seconds,
@@ -264,7 +285,7 @@ def chaos(
     async def observe() -> int:
         target = external.ExternalTarget(entries)
         await target.find(given, credentials, recovery_timeout)
-        chaos = run.Chaos(target, settings, [], {}, given, credentials, log)
+        chaos = make_run(target, settings, [], {}, given, credentials, log)
         return show(await chaos.run(external.wait_for_end_of_input), is_json, svg)
 
     async def work() -> int:
@@ -299,7 +320,7 @@ def chaos(
         network = given
         if not compose and not access["tls"] and (await control.ask(folder, "options"))["tls"]:
             network = certificates.open_local_network(folder, True)
-        chaos = run.Chaos(target, settings, faults, unsupported, network, credentials, log)
+        chaos = make_run(target, settings, faults, unsupported, network, credentials, log)
         return show(await chaos.run(), is_json, svg)
 
     main = observe if entries else work

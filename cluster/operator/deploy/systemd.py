@@ -39,6 +39,8 @@ OOMScoreAdjust=-500
 # The router starts a successor, which takes over its sockets and becomes the main process.
 ExecReload=/bin/kill -USR2 $MAINPID
 NotifyAccess=all
+# If a worker runs out of memory, the router replaces it.
+OOMPolicy=continue
 """,
     "form": f"""\
 Type=exec

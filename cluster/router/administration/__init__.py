@@ -4,5 +4,6 @@
 - :mod:`.info` and :mod:`.reports`: merge the masters' INFO, logs and statistics.
 - :mod:`.clients` and :mod:`.monitoring`: CLIENT and MONITOR over all nodes and routers.
 - :mod:`.colocation`: moves hot slots together, to the master that :mod:`.placement` chooses.
+- :mod:`.worker_state` and :mod:`.worker_totals`: make a router's processes look like one.
 - :mod:`.peers`: finds the nodes and the other routers, and connects to them on a client's behalf.
 """

@@ -18,12 +18,13 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sentrio.cluster.router.administration.peers import CLIENT_BITS, Peers, find_id_base
+from sentrio.cluster.router.administration.peers import Peers, find_id_base
 from sentrio.cluster.router.call import Call
-from sentrio.cluster.router.client import Client, Handlers
+from sentrio.cluster.router.client import Client, Handler, Handlers
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import NO_NODE
 from sentrio.cluster.router.upstream.node import ServerInstance, UpstreamNode
+from sentrio.cluster.router.workers.siblings import CLIENT_BITS
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.proxies import is_internal, is_internal_name
@@ -99,12 +100,14 @@ class ClusterClients:
             (b"client|list", self._list),
             (b"client|kill", self._kill),
             (b"client|unblock", self._unblock),
-            (b"client|pause", self._pause),
-            (b"client|unpause", self._pause),
+            (b"client|pause", self.pause),
+            (b"client|unpause", self.pause),
         ):
-            handlers[name] = partial(self._begin, operation)
+            handlers[name] = partial(self.begin, operation)
+        handlers[b"script|flush"] = partial(self._flush_scripts, handlers[b"script|flush"])
 
-    def _begin(self, operation: Operation, client: Client, call: Call) -> Reply:
+    def begin(self, operation: Operation, client: Client, call: Call) -> Reply:
+        """Block the client until ``operation`` has returned its reply."""
         if client.count:
             return client.wait_for_replies(call)
         self._start(partial(self._run, operation, client, client.block(call)))
@@ -145,8 +148,8 @@ class ClusterClients:
             found = _select_lines(text, process, ids).values()
             return b"".join(b"id=%d %b\n" % (id_, line.partition(b" ")[2]) for id_, line in found)
 
-        if self._concerns_others(session, ids.wanted):
-            texts += await self._ask_nodes(client, self._dispatcher.list_nodes(), list_node)
+        if self._concerns_others(ids.wanted):
+            texts += await self._ask_nodes(client, self._list_nodes(client), list_node)
             texts += await self._ask_routers(client, argv)
         return Verbatim(b"".join(texts))
 
@@ -168,8 +171,8 @@ class ClusterClients:
             return await connection.call("CLIENT", "KILL", "ID", *numbers, *ids.others)
 
         count = 0
-        if self._concerns_others(session, ids.wanted):
-            count += sum(await self._ask_nodes(client, self._dispatcher.list_nodes(), kill_at_node))
+        if self._concerns_others(ids.wanted):
+            count += sum(await self._ask_nodes(client, self._list_nodes(client), kill_at_node))
             count += sum(await self._ask_routers(client, argv))
         for victim in own.choose(list(self._engine.sessions.values())):
             if not is_internal(victim):
@@ -191,12 +194,12 @@ class ClusterClients:
                 return 0
             return await connection.call(*argv[:2], number, *argv[3:])
 
-        if not self._concerns_others(client.session, {wanted}):
+        if not self._concerns_others({wanted}):
             return reply
-        counts = await self._ask_nodes(client, self._dispatcher.list_nodes(), unblock_at_node)
+        counts = await self._ask_nodes(client, self._list_nodes(client), unblock_at_node)
         return sum(counts) or sum(await self._ask_routers(client, argv))
 
-    async def _pause(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+    async def pause(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Handle CLIENT PAUSE and UNPAUSE on all routers and nodes.
 
         Masters pause only writes, even for PAUSE ALL. A fully paused master would not answer its
@@ -215,7 +218,7 @@ class ClusterClients:
         if not replies:
             raise ReplyError(NO_NODE)
         if not client.session.is_proxy:
-            await self._ask_routers(client, argv)
+            await self._ask(client, argv, await self._peers.find_routers())
         return command.handler(client.session, argv)
 
     def disconnect_users(self, client: Client, argv: list[bytes], wire: bytes) -> None:
@@ -239,16 +242,26 @@ class ClusterClients:
 
         async def repeat() -> None:
             with suppress(ErrorReply):
-                await self._ask_routers(client, argv)
+                # The workers of the client's own router have flushed before it got its reply.
+                if client.session.is_proxy:
+                    await self._ask_routers(client, argv)
+                else:
+                    await self._ask(client, argv, await self._peers.find_routers())
 
-        if wire[0] != ERROR and not client.session.is_proxy:
+        if wire[0] != ERROR:
             self._start(repeat)
+
+    def _flush_scripts(self, flush: Handler, client: Client, call: Call) -> Reply:
+        if client.session.is_proxy:
+            self.flush_scripts_elsewhere(client, call.argv, OK.wire)
+        return flush(client, call)
 
     # Sending requests to the nodes and the other routers.
 
-    def _concerns_others(self, session: Session, ids: set[int] | None) -> bool:
-        if session.is_proxy:
-            return False
+    def _list_nodes(self, client: Client) -> list[UpstreamNode]:
+        return [] if client.session.is_proxy else self._dispatcher.list_nodes()
+
+    def _concerns_others(self, ids: set[int] | None) -> bool:
         return ids is None or any(n >> CLIENT_BITS > 0 and not self._peers.is_own(n) for n in ids)
 
     async def _ask_nodes(
@@ -264,8 +277,12 @@ class ClusterClients:
         return await self._gather([partial(ask, *each) for each in found.items()])
 
     async def _ask_routers(self, client: Client, argv: list[bytes]) -> list[PlainReply]:
-        """Return the other routers' replies to a request. Raises ErrorReply."""
+        """Return the other routers' and workers' replies to a request. Raises ErrorReply."""
+        return await self._ask(client, argv, await self._peers.find_peers(client))
 
+    async def _ask(
+        self, client: Client, argv: list[bytes], addresses: list[Address]
+    ) -> list[PlainReply]:
         async def ask(address: Address) -> PlainReply:
             connection = await self._peers.connect_to_router(client, address)
             if connection is None:
@@ -273,7 +290,7 @@ class ClusterClients:
             with closing(connection):
                 return await connection.call(*argv)
 
-        return await self._gather([partial(ask, each) for each in await self._peers.find_routers()])
+        return await self._gather([partial(ask, each) for each in addresses])
 
     async def _gather(self, calls: list[Callable[[], Awaitable[PlainReply]]]) -> list[PlainReply]:
         results: list[PlainReply] = [None] * len(calls)

@@ -26,6 +26,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.router.client import Client
+from sentrio.cluster.router.workers.main import MainProcess
+from sentrio.cluster.router.workers.siblings import Siblings
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Error, encode_error
 from sentrio.node.server.server import ShutdownRequest
@@ -71,7 +73,10 @@ class Drain:
     :meth:`run` must be running as a task.
     """
 
-    def __init__(self, server: Server, peers: Peers, coordination: Coordination) -> None:
+    def __init__(
+        self, server: Server, peers: Peers, coordination: Coordination, siblings: Siblings | None
+    ) -> None:
+        self._main = siblings if isinstance(siblings, MainProcess) else None
         self._server = server
         self._peers = peers
         self._coordination = coordination
@@ -102,21 +107,24 @@ class Drain:
             nursery.start_soon(self._retire)
             await self._requested.wait()
             began, timeout = trio.current_time(), self._timeout_seconds
-            server.log.notice(f"Draining {len(server.hub.connections)} connections")
+            server.log.notice(f"Draining {self._count_clients()} connections")
             if not server.replaced.is_set():
                 nursery.start_soon(self._peers.withdraw)
                 if self._peers.has_others:
                     await self._wait_for_clients(min(NOTICE_SECONDS, timeout / 4))
             server.hub.remove_listeners()
+            if self._main is not None:
+                await self._main.drain(began + timeout)
             while trio.current_time() < began + timeout and (
-                server.has_clients or self._coordination.batches
+                server.count_clients() or self._coordination.batches
             ):
                 self._advance((trio.current_time() - began) / timeout)
                 await trio.sleep(POLL_INTERVAL_SECONDS)
             nursery.cancel_scope.cancel()
         for each in self._list_open():
             each.give_up()
-        self._report()
+        if self._main is None:
+            self._report()
         server.finish_shutdown(self._request)
 
     async def _retire(self) -> None:
@@ -126,9 +134,12 @@ class Drain:
         await self._wait_for_clients(self._timeout_seconds)
         self._server.shut_down(ShutdownRequest())
 
+    def _count_clients(self) -> int:
+        return (self._main or self._server).count_clients()
+
     async def _wait_for_clients(self, seconds: float) -> None:
         with trio.move_on_after(seconds):
-            while self._server.has_clients:  # noqa: ASYNC110 no event reports the last one
+            while self._count_clients():  # noqa: ASYNC110 no event reports the last one
                 await trio.sleep(POLL_INTERVAL_SECONDS)
 
     def _list_open(self) -> list[ClosingConnection]:

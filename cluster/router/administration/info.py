@@ -57,7 +57,7 @@ MAXIMUM: Final = re.compile(
     r"loading|async_loading|.*_in_progress|.*_scheduled|aof_pending_rewrite|active_defrag_running"
     r"|.*_time_sec|.*_consecutive_failures|current_cow_size_age|loading_eta_seconds|.*stale_perc"
     r"|latest_fork_usec|current_.*_time|instantaneous_eventloop_duration_usec|.*_max"
-    r"|used_memory_peak_time|number_of_.*|tracking_total_prefixes|hotkeys-.*"
+    r"|used_memory_peak_time|number_of_.*|tracking_total_prefixes|hotkeys-.*|client_recent_max_.*"
 )
 MINIMUM: Final = frozenset(("rdb_last_save_time", "aof_enabled", "loading_start_time"))
 # The fields that are recomputed after merging, each as (dividend, divisor, factor, suffix).
@@ -81,12 +81,12 @@ def merge_info(
 
     ``engine`` is the router's engine, and ``hosts`` has the host of each master.
     """
-    sections = _parse([read_text(part) for part in parts])
+    sections = parse_sections([read_text(part) for part in parts])
     for name in DROPPED_SECTIONS:
         sections.pop(name, None)
     wanted = [name.lower() for name in (*OWN_SECTIONS, "Stats", *COUNTED_SECTIONS, *ADDED_SECTIONS)]
     information = find_component(engine.components, Information)
-    own = _parse([information.print(wanted)])
+    own = parse_sections([information.print(wanted)])
     _count_own(sections, own)
     if "Memory" in sections:
         _count_hosts_once(sections["Memory"], hosts)
@@ -105,7 +105,8 @@ def merge_info(
     return write_text("\r\n".join(texts).encode("latin-1"), parts[0])
 
 
-def _parse(texts: list[bytes]) -> Sections:
+def parse_sections(texts: list[bytes]) -> Sections:
+    """Parse the INFO texts of several servers."""
     sections: Sections = {}
     for text in texts:
         fields: dict[str, list[str]] = {}
@@ -156,7 +157,7 @@ def _merge_section(title: str, fields: dict[str, list[str]], own: Sections) -> d
         return {name: f"\r\n{name}:".join(dict.fromkeys(values)) for name, values in fields.items()}
     if title in OWN_SECTIONS:
         return _describe_router(fields, own[title])
-    merged = {name: _merge_field(name, values) for name, values in fields.items()}
+    merged = {name: merge_field(name, values) for name, values in fields.items()}
     if title == "Stats":
         merged |= {name: own[title][name][0] for name in OWN_FIELDS if name in merged}
     elif title == "Keyspace":
@@ -186,7 +187,8 @@ def _parse_version(text: str) -> list[int]:
     return [int(number) for number in re.findall(r"\d+", text)]
 
 
-def _merge_field(name: str, values: list[str]) -> str:
+def merge_field(name: str, values: list[str]) -> str:
+    """Return one value for a field that several servers have."""
     if "=" in values[0]:
         return _merge_records(name, values)
     if not all(map(NUMBER.fullmatch, values)):

@@ -170,12 +170,12 @@ class MonitorFeed:
                 session.monitor = True
                 session.set_gate(GATE_NO_KEYSPACE, True)
                 self._reply(OK)
-                if session.is_proxy:  # the client is another router, which follows the nodes itself
-                    nursery.cancel_scope.cancel()
-                    return
+                if session.is_proxy:
+                    await self._update(nursery)
                 while True:
                     await trio.sleep(DISCOVERY_INTERVAL_SECONDS)
-                    self._monitoring.dispatcher.refresh_soon()
+                    if not session.is_proxy:
+                        self._monitoring.dispatcher.refresh_soon()
                     await self._update(nursery)
 
     def _reply(self, reply: Reply) -> None:
@@ -187,9 +187,11 @@ class MonitorFeed:
 
         Return one event per new server, which is set once that server has answered or failed.
         """
-        wanted: list[Source] = [*self._client.dispatcher.list_nodes()]
-        if not self._session.is_proxy:
-            wanted += await self._peers.find_routers()
+        wanted: list[Source] = []
+        # Another router follows the nodes itself, so they are asked only for its permission.
+        if not (self._session.is_proxy and self._session.monitor):
+            wanted += self._client.dispatcher.list_nodes()
+        wanted += await self._peers.find_peers(self._client)
         for source, scope in self._sources.items():
             if source not in wanted:
                 scope.cancel()

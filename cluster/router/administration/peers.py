@@ -1,6 +1,7 @@
 """Finds and connects to the other nodes and routers, for deployment-wide commands.
 
-Routers find each other in the nodes' registry (`cluster/managed/commands/routers.py`).
+Routers find each other in the nodes' registry (`cluster/managed/commands/routers.py`). Only the
+main process of a router registers. The worker that gets a request asks the other workers.
 """
 
 from __future__ import annotations
@@ -22,6 +23,13 @@ from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.isolation import IsolationDetector
 from sentrio.cluster.router.upstream.node import UNKNOWN, ServerInstance, UpstreamNode
+from sentrio.cluster.router.workers.siblings import (
+    CLIENT_BITS,
+    MAX_SERVER_NUMBER,
+    Siblings,
+    WorkerNetwork,
+)
+from sentrio.cluster.router.workers.worker import WorkerProcess
 from sentrio.cluster.transactions.protocol.messages import MAX_CLOCK_SKEW_MS
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.client.address import Address, parse_address
@@ -35,10 +43,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 REPLY_TIMEOUT_SECONDS: Final = 3.0
-# The low bits of a client ID identify the client, and the bits above them identify its server. The
-# whole ID has at most 53 bits, so a double represents it exactly.
-CLIENT_BITS: Final = 32
-MAX_SERVER_NUMBER: Final = (1 << 21) - 1
+WORKER_HOST: Final = "(worker)"  # in the address of another worker, whose port is its number
 # Values of `bind` that stand for all addresses.
 WILDCARD_ADDRESSES: Final = frozenset(("*", "::*", "0.0.0.0", "::"))
 
@@ -69,31 +74,38 @@ class Peers:
         dispatcher: Dispatcher,
         discovery: Discovery,
         isolation: IsolationDetector,
+        siblings: Siblings | None,
     ) -> None:
         self.id_base = find_id_base(server.run_id)
+        self._siblings = siblings
+        self._worker = siblings if isinstance(siblings, WorkerProcess) else None
         self._config = server.config
         self._log = server.log
         self._network = server.tls.to_nodes
         self._dispatcher = dispatcher
         self._discovery = discovery
         self._isolation = isolation
-        isolation.on_cut_off.append(self._retract_announcement)
+        if self._worker is None:
+            isolation.on_cut_off.append(self._retract_announcement)
+        else:
+            self.id_base = self._worker.table.id_bases[self._worker.number]
+            self._worker.procedures["leave_address"] = self.leave_address
         self._own_addresses: set[Address] = set()
         self._has_warned = False
         # How far this clock is ahead of the node's that differs most, or 0 within the bound.
         self._skew_ms = 0
-        self._is_announcing = True
+        self._is_announcing = self._worker is None
         self.has_others = False  # whether the nodes last reported another live router
         server.engine.number_sessions_from(self.id_base + 1)
 
     def is_own(self, client_id: int) -> bool:
-        """Return whether a client ID was issued by this router."""
+        """Return whether a client ID was issued by this process."""
         return client_id >> CLIENT_BITS == self.id_base >> CLIENT_BITS
 
     async def run(self) -> None:
         """Register this router with all nodes periodically, so that other programs can find it."""
         await self._discovery.known.wait()
-        while True:
+        while self._worker is None:
             was_skewed = bool(self._skew_ms)
             await self.find_routers()
             if bool(self._skew_ms) != was_skewed:
@@ -105,6 +117,9 @@ class Peers:
         """Stop announcing this router, because a new router process has taken over its address."""
         self._is_announcing = False
         self._own_addresses.clear()
+        if self._siblings is not None and self._worker is None:
+            for number in self._siblings.list_others():
+                self._siblings.post(number, "leave_address")
 
     async def withdraw(self) -> None:
         """Stop announcing this router, and retract the last announcement."""
@@ -145,6 +160,15 @@ class Peers:
             for node in found:
                 nursery.start_soon(ask, node)
         return {node: process for node, process in found.items() if process is not UNKNOWN}
+
+    async def find_peers(self, client: Client) -> list[Address]:
+        """Return the routers and workers to which a client's request must be passed on."""
+        found = [] if client.session.is_proxy else await self.find_routers()
+        worker = self._worker
+        if worker is not None and client.session not in worker.peers:
+            numbers = worker.table.list_workers()
+            found += [Address(WORKER_HOST, each) for each in numbers if each != worker.number]
+        return found
 
     async def find_routers(self) -> list[Address]:
         """Announce this router to all nodes, and return the other recently seen routers."""
@@ -224,7 +248,7 @@ class Peers:
         """Connect to another router with a client's rights. Raises Unreachable and ErrorReply.
 
         Return None if the address turns out to be this router's own. On this connection, the other
-        router answers only for itself and does not ask further servers.
+        router answers only for itself and its workers.
         """
         password = client.password
         is_operator = self._dispatcher.logins.is_operator(client.user, password)
@@ -233,7 +257,8 @@ class Peers:
             # password.
             password = self._config.raw_bytes("requirepass")
         connection, client_id = await self._log_in_as(client, address, password)
-        if not self.is_own(client_id):
+        is_sibling = self._worker is not None and self._worker.find_owner(client_id)
+        if address.host == WORKER_HOST or not (is_sibling or self.is_own(client_id)):
             return connection
         self._own_addresses.add(address)
         connection.close()
@@ -259,7 +284,9 @@ class Peers:
         self, address: Address, user: bytes, password: bytes
     ) -> tuple[AsyncConnection, int]:
         """Connect and log in. Return the connection and its client ID at the server."""
-        connection = AsyncConnection(self._network, address, Credentials(), REPLY_TIMEOUT_SECONDS)
+        worker = self._worker if address.host == WORKER_HOST else None
+        network = self._network if worker is None else WorkerNetwork(worker.table)
+        connection = AsyncConnection(network, address, Credentials(), REPLY_TIMEOUT_SECONDS)
         hello: list[Word] = ["HELLO", 2, "SETNAME", ROUTER_NAME, "PROXY"]
         try:
             if user or password:

@@ -54,7 +54,8 @@ def _route_info(
     nodes = [*(master for _, master in dispatcher.masters()), *dispatcher.slotless_nodes]
     addresses = ",".join(str(Address(node.host, node.port)) for node in nodes)
     section = find_component(dispatcher.engine.components, Information).print(["router"])
-    return Verbatim(b"%srouter_nodes:%s\r\n" % (section, addresses.encode()))
+    reply = Verbatim(b"%srouter_nodes:%s\r\n" % (section, addresses.encode()))
+    return broadcasting.answer_locally(client, call, reply)
 
 
 def _route_debug(

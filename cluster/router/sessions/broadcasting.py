@@ -41,7 +41,7 @@ from sentrio.node.engine.promises import ReplyBatch
 from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.protocol.resp import NO_REPLY, Reply, encode_error
+from sentrio.node.protocol.resp import NO_REPLY, Reply, encode, encode_error
 from sentrio.node.protocol.retries import NOT_EXECUTED
 
 # The minimum time for retrying a broadcast whose replies do not cover each slot exactly once. After
@@ -72,6 +72,7 @@ class Broadcasting:
     Other components register callbacks by command name:
 
     - ``reply_filters`` take the arguments and the merged reply, and return the client's reply.
+    - ``relays`` then take the client, too, and involve the router's other processes.
     - ``observers`` get the client, the arguments and the merged reply, once the reply is queued.
     - ``own_parts`` return the router's own contribution, which is merged with the nodes' replies.
     """
@@ -88,6 +89,7 @@ class Broadcasting:
         self.observers: dict[bytes, Callable[[Client, list[bytes], bytes], None]] = {}
         self.own_parts: dict[bytes, Callable[[Client, list[bytes]], bytes]] = {}
         self.reply_filters: dict[bytes, Callable[[list[bytes], bytes], bytes]] = {}
+        self.relays: dict[bytes, Callable[[Client, list[bytes], bytes], Awaitable[bytes]]] = {}
         self._dispatcher = dispatcher
         self._discovery = discovery
         self._start = start
@@ -102,6 +104,14 @@ class Broadcasting:
                 return client.forward(call, NO_SLOT)
             now_ns = self._dispatcher.engine.ended_ns
             self._send(_Broadcast(client, call, *client.add(), now_ns, is_shared), parts, merge)
+        return NO_REPLY
+
+    def answer_locally(self, client: Client, call: Call, reply: Reply) -> Reply:
+        """Answer a request without the nodes. Return ``reply``, or NO_REPLY if it is relayed."""
+        if call.command.name not in self.relays:
+            return reply
+        wire = encode(reply, client.session.protocol)
+        self._reply(_Broadcast(client, call, *client.add(), 0, False), wire)
         return NO_REPLY
 
     def _send(self, broadcast: _Broadcast, parts: Parts, merge: Merge) -> None:
@@ -198,13 +208,10 @@ class Broadcasting:
         """
 
         def reply() -> None:
-            merged = read_items(wire)
-            filtered = list(merged)
-            for at, queued in settings.items():
-                filtered[at] = self._filter_reply(queued.command, queued.argv, merged[at])
-            fulfill(write_items(filtered))
-            for at, queued in settings.items():
-                self._notify_observer(client, queued.command, queued.argv, merged[at])
+            requests = {at: (each.command, each.argv) for at, each in settings.items()}
+            self._finish(
+                client, requests, read_items(wire), lambda items: fulfill(write_items(items))
+            )
 
         dispatcher = self._dispatcher
         dispatcher.expire_topology()
@@ -237,18 +244,39 @@ class Broadcasting:
         command, argv = broadcast.call.command, broadcast.call.argv
         if changes_settings(command):
             self._dispatcher.expire_topology()
-        broadcast.batch.fulfill(broadcast.index, self._filter_reply(command, argv, wire))
-        self._notify_observer(broadcast.client, command, argv, wire)
+        fulfill = partial(broadcast.batch.fulfill, broadcast.index)
+        self._finish(broadcast.client, {0: (command, argv)}, [wire], lambda items: fulfill(*items))
 
-    def _filter_reply(self, command: Command, argv: list[bytes], wire: bytes) -> bytes:
-        rewrite_reply = self.reply_filters.get(command.name)
-        return wire if rewrite_reply is None else rewrite_reply(argv, wire)
-
-    def _notify_observer(
-        self, client: Client, command: Command, argv: list[bytes], wire: bytes
+    def _finish(
+        self,
+        client: Client,
+        requests: dict[int, tuple[Command, list[bytes]]],
+        merged: list[bytes],
+        fulfill: Callable[[list[bytes]], None],
     ) -> None:
-        if command.name in self.observers:
-            self.observers[command.name](client, argv, wire)
+        """Run the callbacks of ``requests``, whose keys are positions in the replies ``merged``."""
+        replies = list(merged)
+        for at, (command, argv) in requests.items():
+            if command.name in self.reply_filters:
+                replies[at] = self.reply_filters[command.name](argv, merged[at])
+
+        def reply() -> None:
+            fulfill(replies)
+            for at, (command, argv) in requests.items():
+                if command.name in self.observers:
+                    self.observers[command.name](client, argv, merged[at])
+
+        async def relay() -> None:
+            for at, (command, argv) in requests.items():
+                if command.name in self.relays:
+                    replies[at] = await self.relays[command.name](client, argv, replies[at])
+            reply()
+            self._dispatcher.flush()
+
+        if any(command.name in self.relays for command, _ in requests.values()):
+            self._start(relay)
+        else:
+            reply()
 
     def _end_in_chunks(
         self, broadcast: _Broadcast, coverage: Coverage, chunks: list[bytes]

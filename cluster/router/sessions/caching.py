@@ -6,6 +6,7 @@ and the router relays the invalidations that arrive on them.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -16,11 +17,17 @@ from sentrio.cluster.router.client import Client, ClientTracker, Handlers
 from sentrio.cluster.router.encoded import read_pairs, read_text
 from sentrio.cluster.router.execution.collector import ReplyCollector
 from sentrio.cluster.router.planning.merging import take_first
+from sentrio.cluster.router.sessions.redirects import (
+    INVALIDATE_ALL,
+    INVALIDATE_PREFIX,
+    InvalidationTargets,
+)
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Pool
 from sentrio.cluster.router.upstream.request import Callback
+from sentrio.cluster.router.workers.siblings import Siblings
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.protocol import refusals
@@ -29,16 +36,10 @@ from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply, encode
 from sentrio.node.protocol.retries import CLUSTER_DOWN, DENIALS
 from sentrio.node.services.tracking.commands import NO_CLIENT
-from sentrio.node.services.tracking.invalidations import MESSAGE
 
 if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
-    from sentrio.node.engine.session import Session
 
-# The push message that invalidates a client's whole cache.
-INVALIDATE_ALL: Final = b">2\r\n$10\r\ninvalidate\r\n_\r\n"
-INVALIDATE_PREFIX: Final = INVALIDATE_ALL[:-3]
-CHANNEL: Final = b"__redis__:invalidate"
 PROBE: Final = [b"HELLO"]  # needs no permission, and its reply has the ID of the connection
 NEEDS_RESP3: Final = Error(refusals.TRACKING_NEEDS_RESP3)
 
@@ -46,7 +47,15 @@ NEEDS_RESP3: Final = Error(refusals.TRACKING_NEEDS_RESP3)
 class Caching:
     """Routes CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR."""
 
-    def __init__(self, handlers: Handlers, dispatcher: Dispatcher) -> None:
+    def __init__(
+        self,
+        handlers: Handlers,
+        dispatcher: Dispatcher,
+        siblings: Siblings | None,
+        start: Callable[[Callable[[], Awaitable[None]]], None],
+    ) -> None:
+        self._targets = InvalidationTargets(dispatcher.engine, siblings)
+        self._start = start
         self._dispatcher = dispatcher
         handlers |= {
             b"client|tracking": self.track,
@@ -67,17 +76,35 @@ class Caching:
             return OK
         if options[0] != b"ON":
             return Error(SYNTAX_ERROR)
-        target = session
+        target = session.id
         if b"REDIRECT" in options[:-1]:
             at = options.index(b"REDIRECT")
-            found = session.engine.sessions.get(parse_integer(options[at + 1]) or 0)
-            if found is None:
-                return Error(NO_CLIENT)
-            target = found
+            target = parse_integer(options[at + 1]) or 0
             argv = argv[: at + 2] + argv[at + 4 :]
         elif session.protocol != 3:
             return NEEDS_RESP3
-        wait = client.block(call)
+        if target in session.engine.sessions:
+            self._enable(client, client.block(call), target, argv)
+        elif self._targets.is_elsewhere(target):
+            self._start(partial(self._enable_if_found, client, client.block(call), target, argv))
+        else:
+            return Error(NO_CLIENT)
+        return NO_REPLY
+
+    async def _enable_if_found(
+        self, client: Client, wait: Wait, target: int, argv: list[bytes]
+    ) -> None:
+        error = await self._targets.check(target)
+        if client.session.blocked is not wait:
+            return
+        if error is None:
+            self._enable(client, wait, target, argv)
+            self._dispatcher.flush()
+        else:
+            client.session.engine.blocking.finish(wait, error)
+
+    def _enable(self, client: Client, wait: Wait, target: int, argv: list[bytes]) -> None:
+        options = [word.upper() for word in argv[2:]]
         previous = client.tracker if isinstance(client.tracker, _UpstreamTracker) else None
         if previous is not None:
             argv = argv + _list_prefixes(previous.argv)  # as in Redis, the earlier prefixes remain
@@ -87,19 +114,18 @@ class Caching:
         begin = partial(self._begin, client, wait, previous)
         if not slots:
             self._dispatcher.ask(own_pool, PROBE, client.home_slot, begin, True)
-            return NO_REPLY
+            return
         collector = ReplyCollector(client, len(slots), take_first, begin)
         for number, slot in enumerate(slots):
             request = self._dispatcher.make(PROBE, slot, True)
             request.is_optional = True
             request.receiver = Callback(partial(collector.take, number))
             self._dispatcher.send(own_pool, request)
-        return NO_REPLY
 
-    def _track(self, client: Client, target: Session, argv: list[bytes]) -> Pool:
+    def _track(self, client: Client, target: int, argv: list[bytes]) -> Pool:
         """Give the client new private connections, set up with the tracking request ``argv``."""
         client.close_own_pool()
-        client.tracker = _UpstreamTracker(client, target, argv)
+        client.tracker = _UpstreamTracker(client, self._targets, target, argv)
         return client.get_own_pool()
 
     def _end(self, client: Client) -> None:
@@ -152,13 +178,16 @@ def _list_prefixes(argv: list[bytes]) -> list[bytes]:
 
 
 class _UpstreamTracker(ClientTracker):
-    """The tracking state of one client. The session ``target`` gets the invalidations.
+    """The tracking state of one client. The client with the ID ``target`` gets the invalidations.
 
     If ``target`` is another client (REDIRECT), the nodes send the invalidations to a separate set
     of connections, the redirect pool.
     """
 
-    def __init__(self, client: Client, target: Session, argv: list[bytes]) -> None:
+    def __init__(
+        self, client: Client, targets: InvalidationTargets, target: int, argv: list[bytes]
+    ) -> None:
+        self._targets = targets
         self._dispatcher = client.dispatcher
         self._client = client
         self.target = target
@@ -166,7 +195,7 @@ class _UpstreamTracker(ClientTracker):
         self._is_broadcast = b"BCAST" in (word.upper() for word in argv)
         self._recovered_ns = -1
         self._redirect_pool: Pool | None = None
-        if target is not client.session:
+        if target != client.session.id:
             identity = client.identity
             identity.protocol = 3
             self._redirect_pool = self._dispatcher.open_pool(
@@ -238,15 +267,7 @@ class _UpstreamTracker(ClientTracker):
         return [*self.argv, b"REDIRECT", read_text(read_pairs(replies[0])[b"id"])]
 
     def _invalidate(self, wire: bytes) -> None:
-        """Send an invalidation to the client ``target``, as a push or a RESP2 pub/sub message."""
-        target = self.target
-        if target.engine.sessions.get(target.id) is not target:
-            return
-        if target.protocol == 3:
-            target.send(wire)
-        elif CHANNEL in target.subscriptions.channels and wire.startswith(INVALIDATE_PREFIX):
-            keys = wire[len(INVALIDATE_PREFIX) :]
-            target.send(MESSAGE + (b"$-1\r\n" if keys == b"_\r\n" else keys))
+        self._targets.send(self._client.session, self.target, wire)
 
     def _restart(self, node: UpstreamNode) -> None:
         """Reopen the tracking connection to a node after the loss of its REDIRECT connection."""

@@ -97,7 +97,13 @@ class Rights:
 
     def log_in(self, user: bytes, password: bytes) -> None:
         """Set the router's own login for new connections."""
+        was_anonymous = not self._pool.identity.password
         self._pool.identity = Identity(user if password else b"", password, 2, 0)
+        if was_anonymous and password:
+            # A connection that was opened just after the nodes got the password would stay refused.
+            for upstream in list(self._pool.upstreams.values()):
+                upstream.close()
+                self._pool.driver.reroute(upstream)
 
     def check(self, client: Client, call: Call) -> Reply:
         """Return None if the client's user may send a request, and otherwise the error.
@@ -254,7 +260,7 @@ class Rights:
 
     def _report_denials(self, client: Client, argv: list[bytes]) -> bytes:
         """Execute ACL LOG on the router's own log, after the nodes have accepted the request."""
-        reply = self.log.execute(client.session, argv)
+        reply = self.log.execute(client.session.now, argv)
         return encode(reply, client.session.protocol)
 
 

@@ -294,7 +294,10 @@ class _ExecReceiver(Receiver):
         settings: dict[int, QueuedCommand] = {}
         executed = self._plan.queue if wire[0] == ARRAY and wire not in NULLS else []
         for position, queued in enumerate(executed):
-            if is_setting(queued.command):
+            if (
+                is_setting(queued.command)
+                or queued.command.name in self._router.broadcasting.relays
+            ):
                 settings[position] = queued
             elif queued.command.name in EVALS:
                 self._router.scripts.remember(queued.argv[1])

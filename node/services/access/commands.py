@@ -446,7 +446,7 @@ class AccessControl(Component):
     )
     def show_log(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the newest entries of the ACL log, or clear the log."""
-        return self.log.execute(ctx, argv)
+        return self.log.execute(ctx.now, argv)
 
     @GROUP.command(
         "acl|save",

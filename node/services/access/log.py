@@ -102,7 +102,7 @@ class AclLog:
         """Reset the counters (CONFIG RESETSTAT)."""
         self._counts = dict.fromkeys(COUNTERS, 0)
 
-    def execute(self, session: Session, argv: list[bytes]) -> Reply:
+    def execute(self, now_ms: int, argv: list[bytes]) -> Reply:
         """Return the newest entries, or remove all (ACL LOG). Raises ReplyError."""
         if len(argv) > 3:
             raise subcommand_error(argv)
@@ -112,7 +112,7 @@ class AclLog:
                 self.entries.clear()
                 return OK
             count = integer(argv[2])
-        return [entry.describe(session.now) for entry in self.entries[: max(count, 0)]]
+        return [entry.describe(now_ms) for entry in self.entries[: max(count, 0)]]
 
     def _add(self, identity: tuple[bytes, ...], now: int, client: bytes) -> None:
         for index, entry in enumerate(self.entries[:MAX_MERGE_CANDIDATES]):

@@ -181,6 +181,16 @@ class CredentialRotation(Component):
         values = self._hash_passwords() if kind == PASSWORD else self._hash_values(kind)
         return change if hash_value(change.new) in values or not values else None
 
+    def get_change(self, kind: str) -> CredentialChange:
+        """Return the last recorded change of a credential. Raises KeyError."""
+        return self._changes[kind]
+
+    def adopt(self, kind: str, change: CredentialChange) -> None:
+        """Put a change into force that is already in the file."""
+        self._changes[kind] = change
+        self._overridden.discard(kind)
+        self._apply(kind, change)
+
     def _begin(self, kind: str, new: str) -> CredentialChange:
         current = self._hash_values(kind)
         last = self._changes.get(kind)
@@ -275,8 +285,6 @@ class CredentialRotation(Component):
         except OSError as error:
             details = encode(self.path), encode(explain(error))
             raise ReplyError(refusals.CREDENTIALS_NOT_SAVED % details) from None
-        self._changes[kind] = change
-        self._overridden.discard(kind)
-        self._apply(kind, change)
+        self.adopt(kind, change)
         self.engine.log.notice(f"The change of the {kind} has reached the stage {change.stage}.")
         return OK

@@ -30,7 +30,6 @@ async def test_slow_handshakes_are_ended(tmp_path: Path) -> None:
     port = free_port()
     words = [word.encode() for word in certificates.directives(port)]
     async with serving(tmp_path / "log", *words) as (server, _):
-        assert server._handshakes is not None
         server._handshakes.timeout_ns = 50_000_000
         with trio.fail_after(20):
             stream = await trio.open_tcp_stream("127.0.0.1", port)

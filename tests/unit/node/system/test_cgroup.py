@@ -1,4 +1,4 @@
-"""The memory limit of a cgroup, and the warning about it."""
+"""The limits of a cgroup, and the warning about its memory."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from sentrio.node.server.process import warn_about_memory
-from sentrio.node.system.cgroup import find_memory_limit
+from sentrio.node.system.cgroup import find_cpu_limit, find_memory_limit
 from sentrio.node.system.log import Log
 from tests.support.engine.inprocess import FakeClock
 
@@ -29,11 +29,28 @@ MEGABYTE = 1 << 20
 def test_limit(
     tmp_path: Path, groups: str | None, files: dict[str, str], limit: int | None
 ) -> None:
+    write_groups(tmp_path, groups, files)
+    assert find_memory_limit(tmp_path) == limit
+
+
+@pytest.mark.parametrize(
+    ("groups", "files", "cores"),
+    [
+        ("0::/a/b", {"a/cpu.max": "250 100", "a/b/cpu.max": "max 100"}, 2.5),
+        ("3:cpu,cpuacct:/", {"cpu/cpu.cfs_quota_us": "400", "cpu/cpu.cfs_period_us": "100"}, 4),
+        ("3:cpu,cpuacct:/", {"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100"}, None),
+    ],
+)
+def test_quota(tmp_path: Path, groups: str, files: dict[str, str], cores: float | None) -> None:
+    write_groups(tmp_path, groups, files)
+    assert find_cpu_limit(tmp_path) == cores
+
+
+def write_groups(tmp_path: Path, groups: str | None, files: dict[str, str]) -> None:
     texts = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
     for name, text in (texts if groups is None else {**texts, "proc/self/cgroup": groups}).items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(f"{text}\n")
-    assert find_memory_limit(tmp_path) == limit
 
 
 @pytest.mark.parametrize(
