@@ -27,6 +27,7 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_SHUTDOWN
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.data_type import DataType, TypeRegistry
+from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 from sentrio.node.server.handshakes import TlsHandshakes
@@ -513,6 +514,10 @@ class Server:
                     )
                     raise
         self.engine.guards.add(STAGE_SHUTDOWN, _drop_request)
+        # Tasks that are already due still run once. They must not add to the log, because the
+        # hooks have recorded where it ends.
+        self.engine.cron_paused = True
+        self.engine.keyspace.inhibit_expiry(CLIENTS_PAUSED, True)
         self.stop()
 
     @cached_property

@@ -23,6 +23,7 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
 from sentrio.node.engine.component import find_component
 from sentrio.node.engine.recording import MAX_RECORD_BYTES
+from sentrio.node.server.server import ShutdownRequest
 from tests.plugins.suites import long
 from tests.simulation.everything import Node, Simulation
 from tests.simulation.two_shards import BUSY_KEY, TwoShards, get_record, is_recorded, run_scenario
@@ -396,5 +397,31 @@ def test_the_routers_own_commands_do_not_wait_for_nodes_that_hang() -> None:
         with trio.fail_after(0.5):
             for _ in range(20):
                 assert await client.call("ECHO", "x") == b"x"
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("has_closed_stream", [False, True])
+def test_nothing_is_logged_after_a_shutdown(
+    has_closed_stream: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A later entry would invalidate the record of the clean shutdown, and so the membership."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        master = scene.master
+        assert isinstance(master, Node)
+        assert master.server is not None
+        if has_closed_stream:
+            scene.simulation.reset(master.host, scene.router.host)
+        else:
+            await client.call("SET", KEY, "expiring", "PX", 200)
+        # Tasks that are already due run once more before the server exits.
+        monkeypatch.setattr(master.server, "stop", lambda: None)
+        master.server.shut_down(ShutdownRequest(["now"]))
+        offset = master.history.offset
+        await trio.sleep(0.8)
+        assert master.history.offset == offset
+        scene.kill()
+        scene.cluster.repair()
 
     play(scenario)
