@@ -81,8 +81,12 @@ def test_the_password_and_the_secret_change_under_load(tmp_path: Path, protected
 
         cluster.run("down")
         (cluster.folder / "secret.conf").write_text(f"cluster-secret {secret}\n")
+        sentinel_logs = {path: path.read_text() for path in cluster.folder.glob("sentinel-*/*.log")}
         cluster.start()
         assert list_accepted(cluster, *values) == {(NEW, values[3])}
+        # The sentinels remember each other. Without a master, they would have nowhere to meet.
+        for path, before in sentinel_logs.items():
+            assert "+sentinel " not in path.read_text().removeprefix(before)
         worker = start_worker(use_redis_py(cluster.router, NEW), 1)
         try:
             kill_master(cluster, worker)

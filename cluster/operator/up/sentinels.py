@@ -23,9 +23,13 @@ from sentrio.node.system.replacement import replace_file
 
 CLUSTER_NAME: Final = "sentrio"
 CONFIG_NAME: Final = "sentinel.conf"
-VOTE_STATEMENTS: Final = (
+STATE_STATEMENTS: Final = (
     *(b"sentinel myid ", b"sentinel current-epoch ", b"sentinel sync-"),
     *(b"# Checksum of the votes:", b"# Checksum of the ID and epoch:"),
+    b"# Checksum of the state of %b:" % CLUSTER_NAME.encode(),
+    b"sentinel known-catalog %b " % CLUSTER_NAME.encode(),
+    b"sentinel known-sentinel %b/" % CLUSTER_NAME.encode(),
+    b"sentinel leader-epoch %b/" % CLUSTER_NAME.encode(),
 )
 
 
@@ -35,7 +39,7 @@ def prepare(folder: Path, plan: ClusterPlan) -> None:
     Call this only while none of the cluster's processes is running. Raises OSError.
 
     If the password has changed, or TLS was switched on or off, the config files are regenerated,
-    and keep only each sentinel's ID, epoch and votes.
+    and keep only each sentinel's ID, epochs, votes and peers.
     """
     for address in plan.sentinel_addresses:
         home = sentinel_home(folder, address)
@@ -44,17 +48,21 @@ def prepare(folder: Path, plan: ClusterPlan) -> None:
         has_tls = bool(read_directive(path, b"tls-port"))
         is_usable = bool(read_directive(path, b"port"))  # the file may be missing or damaged
         if not is_usable or (read_password(path), has_tls) != (plan.password, plan.tls):
-            content = describe(plan, address).encode() + _read_votes(path)
+            content = describe(plan, address).encode() + _read_state(path)
             replace_file(str(path), content, 0o600)  # private, since it contains the password
 
 
-def _read_votes(path: Path) -> bytes:
-    """Return the lines with a sentinel's ID, epoch and votes, which it cannot rediscover."""
+def _read_state(path: Path) -> bytes:
+    """Return the lines with a sentinel's ID, epochs, votes and peers.
+
+    Sentinels discover each other only at a working master, so sentinels that had forgotten their
+    peers could not replace the master of a cluster's only shard.
+    """
     content = path.read_bytes() if path.exists() else b""
     # Keep nothing from a file with NUL bytes: a zeroed block may have erased some of the votes
     # together with their checksum.
     lines = [] if b"\0" in content else content.splitlines(keepends=True)
-    return b"".join(line for line in lines if line.startswith(VOTE_STATEMENTS))
+    return b"".join(line for line in lines if line.startswith(STATE_STATEMENTS))
 
 
 def read_password(path: Path) -> str:
