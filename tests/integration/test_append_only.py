@@ -36,6 +36,13 @@ LOG_FOLDER = "appendonlydir"
 STARTED = Simple(b"Background append only file rewriting started")
 
 
+def copy_log(source: ServerProcess, target: ServerProcess) -> None:
+    """Copy a running server's log, including any writes that a slow fsync has postponed."""
+    with Client(source) as client:
+        wait_until(lambda: info(client)["aof_buffer_length"] == "0")
+    shutil.copytree(source.folder / LOG_FOLDER, target.folder / LOG_FOLDER)
+
+
 def rewritten(client: Client) -> None:
     """Wait for the background rewrite to end, and check that it succeeded."""
     wait_until(
@@ -108,7 +115,7 @@ def test_aof_round_trips_between_sentrio_and_redis(
             "appendonly.aof.2.incr.aof",
             "appendonly.aof.manifest",
         ]
-        shutil.copytree(writer.folder / LOG_FOLDER, reader.folder / LOG_FOLDER)
+        copy_log(writer, reader)
     check(reader.folder)
     with reader, Client(reader) as client:
         assert digest(client) == expected
@@ -117,7 +124,7 @@ def test_aof_round_trips_between_sentrio_and_redis(
         change(client)
         expected = digest(client)
         back = ServerProcess(commands[0], *options, name=names[0])
-        shutil.copytree(reader.folder / LOG_FOLDER, back.folder / LOG_FOLDER)
+        copy_log(reader, back)
     with back, Client(back) as client:
         assert digest(client) == expected
 
@@ -207,12 +214,12 @@ def test_aof_rewrite_keeps_function_libraries() -> None:
         assert client("FUNCTION", "LOAD", library) == b"lib"
         client("BGREWRITEAOF")
         rewritten(client)
-        shutil.copytree(oracle.folder / LOG_FOLDER, node.folder / LOG_FOLDER)
+        copy_log(oracle, node)
     with node, Client(node) as client:
         client("SET", "key", "value")
         assert client("BGREWRITEAOF") == STARTED
         rewritten(client)
-        shutil.copytree(node.folder / LOG_FOLDER, back.folder / LOG_FOLDER)
+        copy_log(node, back)
     with back, Client(back) as client:
         assert client("FCALL", "f", 0) == 1
         assert client("GET", "key") == b"value"
