@@ -11,7 +11,7 @@ from sentrio.cluster.managed.commands.routers import ANNOUNCE_INTERVAL_SECONDS
 from sentrio.cluster.operator.observer.health import assess
 from sentrio.cluster.operator.observer.observer import DeploymentObserver, observe_once
 from sentrio.cluster.transactions.protocol.locks import key_lock
-from sentrio.cluster.transactions.protocol.messages import KEEP, TRY, make_request
+from sentrio.cluster.transactions.protocol.messages import KEEP, TRY, WAIT, make_request
 from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
@@ -20,6 +20,7 @@ from sentrio.node.engine.command import Command
 from tests.plugins.suites import long
 from tests.simulation.process import Process as Simulated
 from tests.simulation.test_exactly_once import Pipeline, Scene, play
+from tests.simulation.two_shards import get_participant
 from tests.workload.platform import Process
 
 TAKE: Final = ("SET", "{a}lock", "second", "NX", "PX", 8000)
@@ -106,6 +107,30 @@ def test_a_wait_for_locks_does_not_hide_that_the_router_is_ahead() -> None:
             await silent.call(*make_request(b"other", TRY, locks, KEEP, [], False))
             await client.pipeline(RENEW)
         assert await client.call("PTTL", "{b}lease") <= 8250
+
+    play(scenario)
+
+
+def test_a_router_that_is_ahead_commits_although_every_attempt_waits_for_locks() -> None:
+    async def occupy(scene: Scene, txid: bytes) -> None:
+        locks = {key_lock(b"{b}lease"): True}
+        table = get_participant(scene.master).locks
+        while True:
+            with scene.connect(scene.master) as rival:
+                await rival.call(*make_request(txid, WAIT, locks, KEEP, [], False))
+                await scene.cluster.wait_until(lambda: txid in table.held)
+                await trio.sleep(0.25)
+            await scene.cluster.wait_until(lambda: txid not in table.held)
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        step_clock(scene.router, 0.4)
+        async with trio.open_nursery() as nursery:
+            for txid in (b"first", b"second", b"third"):
+                nursery.start_soon(occupy, scene, txid)
+            await trio.sleep(0.1)
+            with trio.fail_after(5):
+                assert (await client.pipeline(RENEW))[-1] == [b"OK", b"OK"]
+            nursery.cancel_scope.cancel()
 
     play(scenario)
 

@@ -673,9 +673,12 @@ class Coordinator(Execution):
         driver = self._driver
         if clock:  # a timeout has none
             driver.tokens[node] = token
-            if max(self._sent_at - clock, clock - driver.read_clock()) > MAX_CLOCK_SKEW_MS:
+            # The node has read its clock at some point between the request and the reply, so a
+            # slow reply may prove neither that the clocks disagree nor that they agree.
+            now = driver.read_clock()
+            if max(self._sent_at - clock, clock - now) > MAX_CLOCK_SKEW_MS:
                 driver.skewed.add(node)
-            else:
+            elif max(now - clock, clock - self._sent_at) <= MAX_CLOCK_SKEW_MS:
                 driver.skewed.discard(node)
 
     def _assert_may_send(self, shard: _Shard, ending: bytes, slots: list[int]) -> None:
