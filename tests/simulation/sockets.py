@@ -229,6 +229,8 @@ class Stream(trio.abc.HalfCloseableStream):
     async def _wait(self) -> None:
         self._woken = trio.Event()
         await self._woken.wait()
+        # Killing a process closes its sockets, which wakes its tasks before they are cancelled.
+        await trio.lowlevel.checkpoint_if_cancelled()
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         await trio.lowlevel.checkpoint()
