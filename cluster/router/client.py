@@ -201,7 +201,7 @@ class Client(Sender):
 
     def note_loss(self, target: UpstreamNode | None) -> None:
         """Record the loss of the client's private connection to a node (None: to all nodes)."""
-        owners = self.dispatcher.owners
+        owners = self.dispatcher.slots.owners
         for slot in self.watched:
             if target is None or owners[slot] is target:
                 self.watch_lost = True
@@ -281,7 +281,7 @@ class Client(Sender):
         self.last = request
         dispatcher = self.dispatcher
         if request.earlier is None and request.may_share and self.connection.pipeline_length > 1:
-            if not (request.is_distributed or dispatcher.has_one_shard):
+            if not (request.is_distributed or dispatcher.slots.has_one_shard):
                 dispatcher.pipelines.append(request)
                 return
         dispatcher.send(self.pool, request)
@@ -341,9 +341,13 @@ class Client(Sender):
         if self.count:
             self.wait_for_replies(call)
             return False
-        if needs_refresh and not call.has_fresh_slots and not self.dispatcher.is_topology_fresh:
+        if (
+            needs_refresh
+            and not call.has_fresh_slots
+            and not self.dispatcher.slots.is_topology_fresh
+        ):
             call.has_fresh_slots = True
-            self.dispatcher.refresh(self.postpone(call).resume)
+            self.dispatcher.slots.refresh(self.postpone(call).resume)
             return False
         self.fence()
         return True

@@ -36,10 +36,7 @@ from sentrio.cluster.router.upstream.connector import PoolConnector
 from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS, Dispatcher
 from sentrio.cluster.router.upstream.isolation import IsolationDetector
-from sentrio.cluster.router.upstream.pool import Upstream
-from sentrio.cluster.router.upstream.recovery import Recoveries
-from sentrio.cluster.router.upstream.request import Request
-from sentrio.cluster.router.upstream.slow_reads import Claims
+from sentrio.cluster.router.upstream.supervisor import ConnectionSupervisor
 from sentrio.cluster.router.upstream.watchdog import Watchdog
 from sentrio.cluster.router.workers.siblings import Siblings
 from sentrio.node.client.login import Credentials
@@ -77,27 +74,18 @@ class Router(Component):
         config = server.config
         self.siblings = siblings  # None if the router is a single process
         self._nursery: trio.Nursery | None = None
-        self._delayed = trio.Event()  # set when a request is waiting to be retried
         self._pool_limit = MIN_POOL_LIMIT  # above this many shared pools, unused ones are closed
         # The number of connections to nodes, and their memory use. Both are computed in each tick,
         # to keep INFO cheap.
         self._links = self._link_memory = 0
-        self.dispatcher = Dispatcher(
-            server.engine,
-            server.hub,
-            connect=self._connect,
-            refresh_soon=self._refresh_soon,
-            on_delay=self._wake,
-            on_masters=self._on_new_masters,
-            recover=self._recover,
-            claim=self._claim,
-        )
+        self.dispatcher = Dispatcher(server.engine, server.hub)
         dispatcher, network = self.dispatcher, server.tls.to_nodes
         auth_gate = AuthGate(dispatcher, connections)
-        self._claims = Claims(dispatcher)
-        self.recoveries = Recoveries(dispatcher, self._wake)
         self.discovery = Discovery(dispatcher, network, server.log, seeds, auth_gate, self._start)
-        self._connector = PoolConnector(dispatcher, self.discovery, network)
+        connector = PoolConnector(dispatcher, self.discovery, network)
+        self.supervisor = ConnectionSupervisor(dispatcher, connector, self._start)
+        dispatcher.events = self.supervisor
+        dispatcher.slots.on_new_masters.append(self._on_new_masters)
         self._watchdog = Watchdog(dispatcher, self.discovery, self._start)
         self._isolation = IsolationDetector(self.discovery, server.network, server.log, self._start)
 
@@ -183,8 +171,8 @@ class Router(Component):
             ("router_script_mispredictions", self.coordination.mispredictions),
             ("router_colocated_slots", self._colocation.moved_slots),
             ("router_awaited_keys", len(self.blocking.table.queues)),
-            ("router_recoveries", self.recoveries.count),
-            ("router_slow_reads", len(self._claims.running)),
+            ("router_recoveries", self.supervisor.recoveries.count),
+            ("router_slow_reads", len(self.supervisor.claims.running)),
             *self.coordination.patterns.collect(),
         ]
 
@@ -204,7 +192,7 @@ class Router(Component):
         self._watchdog.tick(now_ns)
         self._isolation.tick(now_ns)
         self.blocking.table.tick(now_ns)
-        self._claims.tick()
+        self.supervisor.claims.tick()
         self.rights.tick(now_ns)
         self.coordination.tick(now_ns)
         self._colocation.tick()
@@ -223,12 +211,12 @@ class Router(Component):
             self.coordination.batches
             or self.coordination.masters.has_work
             or self.blocking.table.queues
-            or self._claims.running
+            or self.supervisor.claims.running
             or not self.rights.is_settled
             or any(pool.is_busy or pool.on_push is not None for pool in dispatcher.pools)
             or any(
                 target.silent_since_ns or target.has_missed_probe
-                for target in dispatcher.targets.values()
+                for target in dispatcher.slots.targets.values()
             )
         )
         return 0.0 if is_busy or self.coordination.count_jobs() else MAX_IDLE_SECONDS
@@ -279,20 +267,6 @@ class Router(Component):
         except Exception:
             self.dispatcher.report_bug()
 
-    def _refresh_soon(self) -> None:
-        self.discovery.refresh_soon()
-
-    def _recover(self, upstream: Upstream, sent: list[tuple[int, Request]]) -> None:
-        self.recoveries.begin(upstream, sent)
-
-    def _claim(
-        self, upstream: Upstream, request: Request, ticket: bytes, later: list[Request]
-    ) -> None:
-        self._claims.begin(upstream, request, ticket, later)
-
-    def _wake(self) -> None:
-        self._delayed.set()
-
     async def run(self) -> None:
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self.discovery.run)
@@ -308,20 +282,7 @@ class Router(Component):
 
     async def _keep_retrying(self) -> None:
         while True:
-            await self._delayed.wait()
-            self._delayed = trio.Event()
-            while self._retry():  # noqa: ASYNC110 as many as there are
+            await self.dispatcher.retry_needed.wait()
+            self.dispatcher.retry_needed = trio.Event()
+            while self.supervisor.retry():  # noqa: ASYNC110 as many as there are
                 await trio.sleep(RETRY_DELAY_NS / 1e9)
-
-    def _retry(self) -> bool:
-        """Resend the requests that are due for a retry. Return whether any work is left.
-
-        This also advances the :class:`Recoveries`, which find out whether the requests on a broken
-        connection were executed.
-        """
-        is_recovering = self.recoveries.poll()
-        return self.dispatcher.release_due() or is_recovering
-
-    def _connect(self, upstream: Upstream) -> None:
-        if self._nursery is not None:
-            self._nursery.start_soon(self._connector.open, upstream)

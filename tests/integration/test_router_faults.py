@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from sentrio.cluster.router.upstream.dispatcher import MAX_TOPOLOGY_AGE_NS
+from sentrio.cluster.router.upstream.slot_map import MAX_TOPOLOGY_AGE_NS
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import (
     NODE,

@@ -208,9 +208,11 @@ class ClusterClients:
         request = argv
         if command.name == b"client|pause" and [w.upper() for w in argv[3:]] in ([], [b"ALL"]):
             request = [*argv[:3], b"WRITE"]
-        masters = {target for _, target in self._dispatcher.masters()}
+        masters = {target for _, target in self._dispatcher.slots.masters()}
         nodes = [
-            node for node in self._dispatcher.list_nodes() if node in masters or len(argv) == 2
+            node
+            for node in self._dispatcher.slots.list_nodes()
+            if node in masters or len(argv) == 2
         ]
         # Ask the nodes before the routers, because the nodes check the client's rights and the
         # arguments.
@@ -259,7 +261,7 @@ class ClusterClients:
     # Sending requests to the nodes and the other routers.
 
     def _list_nodes(self, client: Client) -> list[UpstreamNode]:
-        return [] if client.session.is_proxy else self._dispatcher.list_nodes()
+        return [] if client.session.is_proxy else self._dispatcher.slots.list_nodes()
 
     def _concerns_others(self, ids: set[int] | None) -> bool:
         return ids is None or any(n >> CLIENT_BITS > 0 and not self._peers.is_own(n) for n in ids)

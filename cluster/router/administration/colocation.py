@@ -194,7 +194,7 @@ class Colocation:
         groups = self._affinity.end_window(self._config.integer("router-colocation-threshold"))
         if not self._config.boolean("router-colocation"):
             return []
-        owners = self._dispatcher.owners
+        owners = self._dispatcher.slots.owners
         related = [*groups, *self._colocated]
         split = [
             extend_group(group, related)
@@ -209,7 +209,7 @@ class Colocation:
     async def _survey(self) -> dict[UpstreamNode, _MasterReport]:
         """Return a report from each master. Raises Unreachable and ErrorReply."""
         reports: dict[UpstreamNode, _MasterReport] = {}
-        for _, node in self._dispatcher.masters():
+        for _, node in self._dispatcher.slots.masters():
             view, _, _ = await self._discovery.find_probe(node).refresh()
             info = await self._call(node, "INFO", "server", "memory", "cpu", "replication")
             moves = await self._call(node, "CLUSTER", "GETSLOTMIGRATIONS")

@@ -175,7 +175,7 @@ class MonitorFeed:
                 while True:
                     await trio.sleep(DISCOVERY_INTERVAL_SECONDS)
                     if not session.is_proxy:
-                        self._monitoring.dispatcher.refresh_soon()
+                        self._monitoring.dispatcher.slots.refresh_soon()
                     await self._update(nursery)
 
     def _reply(self, reply: Reply) -> None:
@@ -190,7 +190,7 @@ class MonitorFeed:
         wanted: list[Source] = []
         # Another router follows the nodes itself, so they are asked only for its permission.
         if not (self._session.is_proxy and self._session.monitor):
-            wanted += self._client.dispatcher.list_nodes()
+            wanted += self._client.dispatcher.slots.list_nodes()
         wanted += await self._peers.find_peers(self._client)
         for source, scope in self._sources.items():
             if source not in wanted:

@@ -140,7 +140,7 @@ class Peers:
                 await self._discovery.find_probe(node).call_and_close(request)
 
         async with trio.open_nursery() as nursery:
-            for node in self._dispatcher.list_nodes():
+            for node in self._dispatcher.slots.list_nodes():
                 nursery.start_soon(tell, node)
 
     async def wait_for_cluster(self) -> None:
@@ -173,7 +173,7 @@ class Peers:
     async def find_routers(self) -> list[Address]:
         """Announce this router to all nodes, and return the other recently seen routers."""
         found: dict[UpstreamNode, list[Address]] = {
-            node: [] for node in self._dispatcher.list_nodes()
+            node: [] for node in self._dispatcher.slots.list_nodes()
         }
         clock = self._dispatcher.engine.clock
         skews_ms = [0]

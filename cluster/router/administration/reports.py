@@ -52,10 +52,10 @@ def list_report_merges(dispatcher: Dispatcher) -> dict[bytes, ReportMerge]:
     """Return the function that merges each report, by the name of its command."""
 
     def list_masters() -> list[UpstreamNode]:
-        return [master for _, master in dispatcher.masters() if not master.is_failed]
+        return [master for _, master in dispatcher.slots.masters() if not master.is_failed]
 
     def merge_info_of_masters(argv: list[bytes], parts: list[bytes]) -> bytes:
-        hosts = [master.host for master in list_masters() + dispatcher.list_importers()]
+        hosts = [master.host for master in list_masters() + dispatcher.slots.list_importers()]
         return merge_info(dispatcher.engine, argv, hosts, parts)
 
     return {

@@ -51,7 +51,10 @@ def _route_info(
     if [word.lower() for word in call.argv[1:]] != [b"router"]:
         return broadcasting.broadcast(client, call)
     dispatcher = client.dispatcher
-    nodes = [*(master for _, master in dispatcher.masters()), *dispatcher.slotless_nodes]
+    nodes = [
+        *(master for _, master in dispatcher.slots.masters()),
+        *dispatcher.slots.slotless_nodes,
+    ]
     addresses = ",".join(str(Address(node.host, node.port)) for node in nodes)
     section = find_component(dispatcher.engine.components, Information).print(["router"])
     reply = Verbatim(b"%srouter_nodes:%s\r\n" % (section, addresses.encode()))

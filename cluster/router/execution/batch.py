@@ -275,9 +275,9 @@ class TransactionBatch:
             self._shortcuts &= ~SPECULATION
             self._known = KnownLocks()
         if is_brief and self._conflicts >= MAX_CONFLICTS:
-            self._known.shards = {slot: True for slot, _ in self._dispatcher.masters()}
+            self._known.shards = {slot: True for slot, _ in self._dispatcher.slots.masters()}
         if not failure.is_conflict or self._conflicts > MAX_IMMEDIATE_RETRIES:
-            self._dispatcher.refresh_soon()
+            self._dispatcher.slots.refresh_soon()
             yield pause(RETRY_DELAY_NS)
         if error := self._check_retry(self.jobs[0], failure):
             self._replies = [error]
@@ -322,7 +322,7 @@ class TransactionBatch:
                     break
                 job.commits = self._commits
                 job.read_keys = None if job.client.tracker is None else []
-                home_slot = self._dispatcher.find_live_slot(job.client.home_slot)
+                home_slot = self._dispatcher.slots.find_live_slot(job.client.home_slot)
                 weight = self._driver.patterns.take_sample(engine.ended_ns)
                 running = RunningPlan(job, self._planned, home_slot, weight > 0)
                 plans.append(running)
@@ -347,7 +347,7 @@ class TransactionBatch:
             self._note_keys(running.keys or [], weight)
 
     def _note_keys(self, keys: list[bytes], weight: int) -> None:
-        owners = self._dispatcher.owners
+        owners = self._dispatcher.slots.owners
         slots = {key_slot(key) for key in keys}
         if len({owners[slot] for slot in slots}) > 1:
             self._driver.patterns.add(keys, weight)
@@ -368,8 +368,8 @@ class TransactionBatch:
             # time before it met the conflict.
             is_late = dispatcher.record_failure(job.request)
             return TIMED_OUT if is_late and waited_ns > MIN_CONFLICT_TIMEOUT_NS else b""
-        if dispatcher.refusal:
-            return dispatcher.refusal
+        if dispatcher.slots.refusal:
+            return dispatcher.slots.refusal
         connection = client.connection
         if (connection.input_ended or connection.closed) and waited_ns > HEARTBEAT_AGE_NS:
             # The client has closed its connection. It has probably timed out and will resend the
@@ -410,7 +410,9 @@ class TransactionBatch:
         request = self._dispatcher.make([], message.slot, True, self.jobs[0].client)
         request.pinned = True
         request.receiver = delivery
-        self._dispatcher.claim(self.masters.pool.open(message.node), request, message.argv[0], [])
+        self._dispatcher.events.claim(
+            self.masters.pool.open(message.node), request, message.argv[0], []
+        )
 
     def _send_directly(self, delivery: _Delivery) -> None:
         assert not self.is_shared

@@ -76,7 +76,7 @@ class Masters(CoordinatorDriver):
         self.round_trip_ns = max(self.round_trip_ns + change, MIN_ROUND_TRIP_NS)
 
     def find_master(self, slot: int) -> object:
-        node = self.dispatcher.owners[slot]
+        node = self.dispatcher.slots.owners[slot]
         if node is None or node.is_failed or node.silent_since_ns:
             raise AttemptFailed(False)
         return node
@@ -87,7 +87,7 @@ class Masters(CoordinatorDriver):
 
     def count_slots(self, node: object) -> int:
         assert isinstance(node, UpstreamNode)
-        return self.dispatcher.owners.count(node)
+        return self.dispatcher.slots.owners.count(node)
 
     def read_clock(self) -> int:
         return self.dispatcher.engine.keyspace.now

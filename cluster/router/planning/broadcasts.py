@@ -88,7 +88,7 @@ class Broadcasts:
 
     def is_shared(self, command: Command, argv: list[bytes]) -> bool:
         """Return whether a request needs only one node, which shares the change with the rest."""
-        return is_shared(command, argv, self._dispatcher.sharing)
+        return is_shared(command, argv, self._dispatcher.slots.sharing)
 
     def fan_out(self, command: Command, argv: list[bytes], to_one: bool) -> tuple[Parts, Merge]:
         """Return a (first slot, request) pair for each master, and the replies' merge function.
@@ -98,10 +98,10 @@ class Broadcasts:
         forward the request to any node to get an error reply. With ``to_one``, only the first live
         master is returned.
         """
-        masters = self._dispatcher.masters()
+        masters = self._dispatcher.slots.masters()
         alive = [(slot, target) for slot, target in masters if not target.is_failed]
         if to_one:
-            masters.sort(key=lambda each: self._dispatcher.find_live_slot(each[0]) != each[0])
+            masters.sort(key=lambda each: self._dispatcher.slots.find_live_slot(each[0]) != each[0])
             del masters[1:]
         elif alive and is_best_effort(command):
             for _, target in masters:

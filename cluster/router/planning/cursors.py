@@ -48,8 +48,8 @@ class ScanStep:
         if self._is_keyed:
             self._slots = [key_slot(argv[1])]
         else:
-            self._slots = [slot for slot, _ in dispatcher.masters()] or [0]
-        importers = [] if self._is_keyed else dispatcher.list_importers()
+            self._slots = [slot for slot, _ in dispatcher.slots.masters()] or [0]
+        importers = [] if self._is_keyed else dispatcher.slots.list_importers()
         self._count = len(self._slots) + len(importers)
         self._layout = self._find_layout()
         self._run_id = ""  # the run ID of the process that has answered
@@ -73,7 +73,7 @@ class ScanStep:
         self.slot = self._slots[self._master_index if beyond < 0 else 0]
 
     def _find_layout(self) -> int:
-        return 0 if self._is_keyed else self._dispatcher.find_layout()
+        return 0 if self._is_keyed else self._dispatcher.slots.find_layout()
 
     def _make_tag(self, master_index: int, position: int) -> int:
         """Return the tag for the node cursor ``position``, issued by the node that has answered.

@@ -154,13 +154,13 @@ class Planner:
             return _defer(execution, command, argv, key_slot(argv[command.only_key]))
         if command.flags & commands.MODULE and command.flags & commands.TOUCHES_ARBITRARY_KEYS:
             return (yield from gathering.plan_undeclared(execution, command, argv))
-        if modules.may_use_all_shards(command) and not self._dispatcher.has_one_shard:
-            slots = [slot for slot, _ in self._dispatcher.masters()]
+        if modules.may_use_all_shards(command) and not self._dispatcher.slots.has_one_shard:
+            slots = [slot for slot, _ in self._dispatcher.slots.masters()]
             return (yield from modules.plan_relayed(execution, command, argv, slots))
         if command.name == b"scan" or command.name in FLUSHES or command.name in LISTINGS:
             # A transaction's operations (steps) are addressed by slot, so they cannot reach a
             # master that is still importing its first slot.
-            if self._dispatcher.list_importers():
+            if self._dispatcher.slots.list_importers():
                 raise AttemptFailed(False)
         if command.name in SCANS:
             return self._scan(execution, command, argv)
@@ -188,7 +188,9 @@ class Planner:
             execution.context = context
 
     def _scan(self, execution: Execution, command: Command, argv: list[bytes]) -> Finish:
-        if execution.is_in_script and (command.name != b"scan" or self._dispatcher.has_one_shard):
+        if execution.is_in_script and (
+            command.name != b"scan" or self._dispatcher.slots.has_one_shard
+        ):
             # Use the node's cursor as it is, without the tag that `ScanStep` adds. The script's
             # next run may be executed by the node itself, which cannot read tagged cursors.
             if command.name != b"scan":

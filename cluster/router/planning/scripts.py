@@ -252,11 +252,11 @@ class ScriptPlans:
                 runner.held_lines = []
             slots = yield from self._serve(execution, runner, run, speculation)
             self._leases_ms.pop(hash(argv[1]), 0)
-            owners = self._dispatcher.owners
+            owners = self._dispatcher.slots.owners
             home = owners[slot if positions else execution.home_slot]
             if all(owners[key_slot(argv[at])] is home for at in positions):
                 is_local = all(each >= 0 and owners[each] is home for each in slots)
-                self._note_run(argv, is_local or self._dispatcher.has_one_shard)
+                self._note_run(argv, is_local or self._dispatcher.slots.has_one_shard)
             return reply_with(runner.result)
         except ReplyError as error:
             return reply_with(encode_error(error.text))
@@ -292,7 +292,7 @@ class ScriptPlans:
     def _identify_check(
         self, execution: Execution, argv: list[bytes], slot: int
     ) -> tuple[object, bytes, int]:
-        return self._dispatcher.owners[slot], execution.context.user, hash(argv[1])
+        return self._dispatcher.slots.owners[slot], execution.context.user, hash(argv[1])
 
     def _find_source(
         self, execution: Execution, command: Command, argv: list[bytes], slot: int
@@ -343,7 +343,7 @@ class ScriptPlans:
         """Ask all live masters for the script that EVALSHA names. Return its text, or b""."""
         checks = [
             execution.make(CHECK, [argv[0], argv[1], b"0"], slot)
-            for slot, master in self._dispatcher.masters()
+            for slot, master in self._dispatcher.slots.masters()
             if not (master.is_failed or master.is_lost or master.silent_since_ns)
         ]
         yield from execution.run(checks)

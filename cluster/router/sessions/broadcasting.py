@@ -170,9 +170,9 @@ class Broadcasting:
         because they may already have keys.
         """
         if command.name in KEY_REPORTS:
-            return self._dispatcher.list_importers()
+            return self._dispatcher.slots.list_importers()
         if concerns_all_nodes(command, argv):
-            return self._dispatcher.slotless_nodes
+            return self._dispatcher.slots.slotless_nodes
         return []
 
     def _end(self, broadcast: _Broadcast, pool: Pool, coverage: Coverage, wire: bytes) -> None:
@@ -214,11 +214,11 @@ class Broadcasting:
             )
 
         dispatcher = self._dispatcher
-        dispatcher.expire_topology()
+        dispatcher.slots.expire_topology()
         for queued in settings.values():
             command, argv = queued.command, queued.argv
             if concerns_all_nodes(command, argv) and not self.broadcasts.is_shared(command, argv):
-                for target in dispatcher.slotless_nodes:
+                for target in dispatcher.slots.slotless_nodes:
                     take = partial(self._filter_slotless_reply, command, target, _ignore)
                     self._post(client.pool, dispatcher.make(argv, 0, False), target, take)
         if any(self.broadcasts.is_shared(each.command, each.argv) for each in settings.values()):
@@ -232,7 +232,7 @@ class Broadcasting:
 
     async def _await_nodes(self) -> bool:
         """Wait for the nodes to apply the shared settings. Return whether all did so in time."""
-        lagging = await await_catalog(self._discovery, self._dispatcher.list_nodes())
+        lagging = await await_catalog(self._discovery, self._dispatcher.slots.list_nodes())
         if lagging:
             self._dispatcher.engine.log.warning(
                 f"A change has not reached {', '.join(map(str, lagging))} in time. Check that they "
@@ -243,7 +243,7 @@ class Broadcasting:
     def _reply(self, broadcast: _Broadcast, wire: bytes) -> None:
         command, argv = broadcast.call.command, broadcast.call.argv
         if changes_settings(command):
-            self._dispatcher.expire_topology()
+            self._dispatcher.slots.expire_topology()
         fulfill = partial(broadcast.batch.fulfill, broadcast.index)
         self._finish(broadcast.client, {0: (command, argv)}, [wire], lambda items: fulfill(*items))
 
@@ -296,7 +296,7 @@ class Broadcasting:
         waited_ns = dispatcher.engine.ended_ns - broadcast.began_ns
         if is_best_effort(broadcast.call.command):
             if waited_ns > MIN_TIMEOUT_NS or any(
-                node.is_failed for _, node in dispatcher.masters()
+                node.is_failed for _, node in dispatcher.slots.masters()
             ):
                 return True
         elif waited_ns > max(dispatcher.timeout_ns, MIN_TIMEOUT_NS):
@@ -307,7 +307,9 @@ class Broadcasting:
 
     async def _repeat_later(self, broadcast: _Broadcast, delay_ns: int) -> None:
         await trio.sleep(delay_ns / 1e9)
-        self._dispatcher.refresh(partial(self._repeat, broadcast))  # a new master may have appeared
+        self._dispatcher.slots.refresh(
+            partial(self._repeat, broadcast)
+        )  # a new master may have appeared
 
     def _repeat(self, broadcast: _Broadcast) -> None:
         parts, merge = self.broadcasts.fan_out(broadcast.call.command, broadcast.call.argv, False)
@@ -320,7 +322,7 @@ class Broadcasting:
         self, command: Command, slot: int, take: Callable[[bytes], None], wire: bytes
     ) -> None:
         """Pass on a master's reply, with a warning if the master was skipped as failed."""
-        owner = self._dispatcher.owners[slot]
+        owner = self._dispatcher.slots.owners[slot]
         if wire == SKIPPED and owner is not None:
             self.broadcasts.warn_missed(command, owner)
         take(wire)

@@ -110,7 +110,9 @@ class Caching:
             argv = argv + _list_prefixes(previous.argv)  # as in Redis, the earlier prefixes remain
         own_pool = self._track(client, target, argv)
         # With BCAST, all masters must be connected now. Otherwise one node validates the options.
-        slots = [slot for slot, _ in self._dispatcher.masters()] if b"BCAST" in options else []
+        slots = (
+            [slot for slot, _ in self._dispatcher.slots.masters()] if b"BCAST" in options else []
+        )
         begin = partial(self._begin, client, wait, previous)
         if not slots:
             self._dispatcher.ask(own_pool, PROBE, client.home_slot, begin, True)
@@ -231,7 +233,7 @@ class _UpstreamTracker(ClientTracker):
         """With BCAST, connect to all masters, since even unread keys must be invalidated."""
         own_pool = self._client.own_pool
         if own_pool is not None and self._is_broadcast:
-            for slot, master in self._dispatcher.masters():
+            for slot, master in self._dispatcher.slots.masters():
                 if master not in own_pool.upstreams:
                     self._dispatcher.ask(own_pool, PROBE, slot, self._resume)
 
@@ -275,6 +277,6 @@ class _UpstreamTracker(ClientTracker):
         # Leave the connection to a node without slots alone, because the dispatcher closes it
         # anyway once it is idle.
         if own_pool is not None and node in own_pool.upstreams:
-            if node.is_importing or node in self._dispatcher.owners:
+            if node.is_importing or node in self._dispatcher.slots.owners:
                 own_pool.upstreams[node].fail()
         self.recover(True)

@@ -95,17 +95,17 @@ class CrossSlotRequests:
         if is_script(command):
             if self.scripts.has_used_other_shards(argv):
                 return MULTI_SLOT
-        elif command.name in (b"sort", b"sort_ro") and not dispatcher.has_one_shard:
+        elif command.name in (b"sort", b"sort_ro") and not dispatcher.slots.has_one_shard:
             if any(b"{" not in pattern.prefix for pattern in find_patterns(argv)):
                 return MULTI_SLOT
         if slot != MULTI_SLOT or command.name == b"migrate":
             return slot
         positions = find_positions(command, argv)
         slot = key_slot(argv[positions[0]])
-        if not dispatcher.has_one_shard:
-            owner = dispatcher.owners[slot]
+        if not dispatcher.slots.has_one_shard:
+            owner = dispatcher.slots.owners[slot]
             for at in positions:
-                if dispatcher.owners[key_slot(argv[at])] is not owner:
+                if dispatcher.slots.owners[key_slot(argv[at])] is not owner:
                     return MULTI_SLOT
         return slot
 

@@ -138,7 +138,7 @@ class Logins:
         wire = self._auth_gate.adapt_error(wire)
         client.note_failure(wait.command, wire)
         if wire.startswith((b"-WRONGPASS", NO_ACCESS)):
-            self._dispatcher.refresh_soon()  # the nodes may have a new password
+            self._dispatcher.slots.refresh_soon()  # the nodes may have a new password
         if wire[0] != ERROR and pool.identity.db >= count:
             wire = encode_error(refusals.ROUTER_LACKS_DATABASE % count)
         elif wire[0] == ERROR and b" SELECT is not allowed" in wire:

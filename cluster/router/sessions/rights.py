@@ -103,7 +103,7 @@ class Rights:
             # A connection that was opened just after the nodes got the password would stay refused.
             for upstream in list(self._pool.upstreams.values()):
                 upstream.close()
-                self._pool.driver.reroute(upstream)
+                self._pool.driver.events.reroute(upstream)
 
     def check(self, client: Client, call: Call) -> Reply:
         """Return None if the client's user may send a request, and otherwise the error.
@@ -244,7 +244,7 @@ class Rights:
 
     def tick(self, now_ns: int) -> None:
         """Let waiting requests go on with the cached ACL rules if a refresh takes too long."""
-        if DEFAULT not in self._rules and self._dispatcher.owners[0] is not None:
+        if DEFAULT not in self._rules and self._dispatcher.slots.owners[0] is not None:
             # Prefetch the default user's rules, since they cannot be fetched during an outage.
             # During an outage, tools send `INFO router` to find the nodes, perhaps without a login.
             self._refresh(DEFAULT, 0)

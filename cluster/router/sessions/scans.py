@@ -63,7 +63,7 @@ class Scans:
                     return
                 wire = write_items([cursor, write_items(found)])
             if step.needs_refresh:
-                dispatcher.refresh(lambda: reply(step.confirm(wire)))
+                dispatcher.slots.refresh(lambda: reply(step.confirm(wire)))
             else:
                 reply(wire)
 

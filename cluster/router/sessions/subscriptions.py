@@ -150,7 +150,7 @@ class Subscriptions:
             # The pub/sub node serves the client's channels and patterns, and is addressed through
             # `home_slot`. If that slot has moved, stay with the same node by choosing another of
             # its slots.
-            owners, pubsub_node = self._dispatcher.owners, client.pubsub_node
+            owners, pubsub_node = self._dispatcher.slots.owners, client.pubsub_node
             if (
                 pubsub_node is not None
                 and owners[client.home_slot] is not pubsub_node
@@ -165,7 +165,7 @@ class Subscriptions:
     def _set_pubsub_node(self, client: Client, pubsub_pool: Pool, slot: int) -> None:
         """Make a slot's owner the only node that serves the client's channels and patterns."""
         previous = client.pubsub_node
-        client.pubsub_node = self._dispatcher.owners[slot]
+        client.pubsub_node = self._dispatcher.slots.owners[slot]
         client.home_slot = slot
         if (
             previous is not None
@@ -231,9 +231,9 @@ class Subscriptions:
         if word in (b"ssubscribe", b"sunsubscribe"):
             return [key_slot(name)]
         if name.startswith(EVENT_PATTERNS if word.startswith(b"p") else EVENT_CHANNELS):
-            return [slot for slot, _ in self._dispatcher.masters()] or [NO_SLOT]
+            return [slot for slot, _ in self._dispatcher.slots.masters()] or [NO_SLOT]
         if word.startswith(b"p") and matches_events_and_more(name):
-            return [NO_SLOT, *(slot for slot, _ in self._dispatcher.masters())]
+            return [NO_SLOT, *(slot for slot, _ in self._dispatcher.slots.masters())]
         return [NO_SLOT]
 
     def forget(self, client: Client) -> None:

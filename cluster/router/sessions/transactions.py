@@ -28,7 +28,7 @@ from sentrio.cluster.router.planning.scripts import EVALS
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_share
 from sentrio.cluster.router.sessions.unsupported import CLUSTER_COMMANDS, UNSHAREABLE, find_refusal
-from sentrio.cluster.router.upstream.dispatcher import NEEDS_TRANSACTION
+from sentrio.cluster.router.upstream.errors import NEEDS_TRANSACTION
 from sentrio.cluster.router.upstream.request import ABORTED, Receiver, Request, RequestGroup
 from sentrio.cluster.transactions.protocol.locks import key_lock
 from sentrio.cluster.transactions.protocol.steps import (
@@ -209,7 +209,7 @@ class TransactionRouter:
             if slot == MULTI_SLOT or command.name == b"select" or _runs_in_router(command):
                 return MULTI_SLOT
             if client.watched and command.flags & (NO_MANDATORY_KEYS | TOUCHES_ARBITRARY_KEYS):
-                if not dispatcher.has_one_shard:
+                if not dispatcher.slots.has_one_shard:
                     # The command may turn out to need another shard. A single node would then roll
                     # the transaction back and end the watches, so it could not be retried.
                     return MULTI_SLOT
@@ -221,13 +221,13 @@ class TransactionRouter:
                 # end the watches.
                 slots.append(client.home_slot)
         for slot in slots:
-            if dispatcher.owners[slot] is not dispatcher.owners[slots[0]]:
+            if dispatcher.slots.owners[slot] is not dispatcher.slots.owners[slots[0]]:
                 return MULTI_SLOT
         return slots[0] if slots else NO_SLOT
 
     def _needs_all_masters(self, command: Command) -> bool:
         if may_use_all_shards(command):
-            return not self._dispatcher.has_one_shard
+            return not self._dispatcher.slots.has_one_shard
         return command.name == b"scan" or self.broadcasting.broadcasts.is_broadcast(command)
 
     def _is_refused(self, command: Command) -> bool:
@@ -354,7 +354,7 @@ class _TransactionPlan:
                 for key in sorted(keys):
                     execution.lock(key_lock(key), False)
             yield from execution.run([])
-            owners = client.dispatcher.owners
+            owners = client.dispatcher.slots.owners
             slots = {owners[slot]: slot for slot in client.watched}.values()
             checks = [Message(WATCH_CHECK, None, slot, []) for slot in slots]
             self.has_checked_watches = True

@@ -8,9 +8,11 @@ From the bottom up:
 - :mod:`.connection`: one pipelined connection. :mod:`.pool`: the connections of one identity.
 - :mod:`.sequence`: keeps the order of a client's requests.
 - :mod:`.overtaking`: finds the requests that a retry would reorder.
-- :mod:`.dispatcher`: owns the slot map, picks the node, and retries after redirects and failures.
+- :mod:`.slot_map`: the nodes, and the owner of each slot.
+- :mod:`.dispatcher`: picks the node, and holds requests back until it can execute them.
 - :mod:`.recovery`: finds out whether the writes on a broken connection were executed.
 - :mod:`.slow_reads`: fetches the replies to slow reads over separate connections.
 - :mod:`.probe` and :mod:`.discovery`: verify the identity of nodes, and fetch the slot map.
 - :mod:`.connector` and :mod:`.watchdog`: open connections, and detect unresponsive nodes.
+- :mod:`.supervisor`: follows redirects, and resends the requests of broken connections.
 """

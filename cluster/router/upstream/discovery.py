@@ -83,7 +83,7 @@ class Discovery:
         self._dispatcher = dispatcher
         self._network = network
         self._log = log
-        self._seeds = [dispatcher.find_target(*address) for address in seeds]
+        self._seeds = [dispatcher.slots.find_target(*address) for address in seeds]
         self.credentials = Credentials()
         self._default_password: str | None = None
         # The router's own connections (probes), in the order in which their nodes are asked for the
@@ -99,6 +99,7 @@ class Discovery:
         self._password_listener = password_listener
         self._auth_check_due = -math.inf
         self._successors = Successors(dispatcher, self.find_probe, start)
+        dispatcher.slots.on_stale.append(self.refresh_soon)
 
     def refresh_soon(self) -> None:
         """Schedule an early refresh, because a redirect or failure suggests a stale slot map."""
@@ -156,21 +157,22 @@ class Discovery:
         try:
             while True:
                 self._refresh_requested = trio.Event()
-                waiting = len(dispatcher.refresh_waiters)
+                waiting = len(dispatcher.slots.refresh_waiters)
                 await self._refresh()
                 # During a burst of refreshes, look for masters that are importing their first slot
                 # only if a request is waiting or such a master is already known. After a failover,
                 # the search would wait for the unreachable former master.
-                if waiting or not burst or dispatcher.list_importers():
+                if waiting or not burst or dispatcher.slots.list_importers():
                     await self._find_importers()
-                dispatcher.finish_refresh(waiting)
+                dispatcher.slots.finish_refresh(waiting)
+                dispatcher.flush()
                 ended = trio.current_time()
                 with trio.move_on_after(REFRESH_INTERVAL_SECONDS):
                     await self._refresh_requested.wait()
                 burst = 0 if trio.current_time() - ended > QUIET_SECONDS else burst + 1
                 if burst and burst % BURST_REFRESHES == 0:
                     self._ask_another_first()
-                if not dispatcher.refresh_waiters:
+                if not dispatcher.slots.refresh_waiters:
                     self._refresh_requested = trio.Event()
                     is_burst = burst < BURST_REFRESHES
                     interval = BURST_INTERVAL_SECONDS if is_burst else MIN_REFRESH_INTERVAL_SECONDS
@@ -192,7 +194,7 @@ class Discovery:
     async def _pause(self, deadline: float) -> None:
         """Wait until the deadline, or until a request is waiting for a refresh."""
         with trio.move_on_at(deadline):
-            while not self._dispatcher.refresh_waiters:
+            while not self._dispatcher.slots.refresh_waiters:
                 await self._refresh_requested.wait()
                 self._refresh_requested = trio.Event()
 
@@ -224,7 +226,7 @@ class Discovery:
             else:
                 self._catalog_id = info["cluster_catalog_id"]
                 await self._check_auth(probe)
-                self._dispatcher.sharing = info["cluster_catalog_sharing"]
+                self._dispatcher.slots.sharing = info["cluster_catalog_sharing"]
                 if info.get("cluster_state") == "ok" and view.has_majority():
                     self._apply_view(target, view, slots)
                     return
@@ -235,7 +237,7 @@ class Discovery:
             answering = {view.own.id for _, view, _ in fallbacks}
             self._apply_view(*max(fallbacks, key=lambda each: _sum_epochs(each[1])), answering)
         else:
-            self._dispatcher.refusal = refusal
+            self._dispatcher.slots.refusal = refusal
             self.refresh_soon()
 
     async def _find_importers(self) -> None:
@@ -245,7 +247,7 @@ class Discovery:
         keys is not enough to count as an importer, because a master that has been replaced still
         has its shard's keys.
         """
-        masters = self._dispatcher.slotless_masters
+        masters = self._dispatcher.slots.slotless_masters
 
         async def ask(target: UpstreamNode) -> None:
             with contextlib.suppress(Unreachable):
@@ -289,7 +291,7 @@ class Discovery:
 
         The password may have been set directly on only one of them.
         """
-        for _, master in self._dispatcher.masters():
+        for _, master in self._dispatcher.slots.masters():
             with contextlib.suppress(Unreachable):
                 if (
                     not master.is_failed
@@ -337,7 +339,7 @@ class Discovery:
             for address in nodes:
                 if not address.port:
                     continue
-                target = dispatcher.find_target(*address)
+                target = dispatcher.slots.find_target(*address)
                 target.node_id = address.node_id
                 target.is_failed = address.node_id in failed
                 found[address.node_id] = target
@@ -349,21 +351,22 @@ class Discovery:
         for first, last, target in ranges:
             owners[first : last + 1] = [self._successors.resolve(target)] * (last + 1 - first)
         unlisted = self._find_unlisted(asked, view, found, failed)
-        dispatcher.slotless_masters = {
-            target: dispatcher.slotless_masters.get(target, False)
+        dispatcher.slots.slotless_masters = {
+            target: dispatcher.slots.slotless_masters.get(target, False)
             for target, line in sorted(unlisted.items(), key=lambda item: item[1].id)
             if line.is_master and not line.is_failing
         }
-        listed = {*found.values(), *dispatcher.slotless_masters}
+        listed = {*found.values(), *dispatcher.slots.slotless_masters}
         for target, probe in list(self._probes.items()):
             if not (target in listed or target in self._seeds or probe.is_busy):
                 self._forget(target)
-        dispatcher.refusal = b""
+        dispatcher.slots.refusal = b""
         owning = set(owners)
         everyone = dict.fromkeys([*found.values(), *unlisted])
-        dispatcher.slotless_nodes = [target for target in everyone if target not in owning]
+        dispatcher.slots.slotless_nodes = [target for target in everyone if target not in owning]
         self.live_nodes = [target for target in everyone if target.node_id in live]
-        dispatcher.assign(owners)
+        dispatcher.slots.assign(owners)
+        dispatcher.flush()
         if not self.known.is_set():
             self.known.set()
             self._log.notice(f"The cluster has {len(owning - {None})} masters with slots")
@@ -386,7 +389,7 @@ class Discovery:
             if line.id in found or not line.is_usable:
                 continue
             host = (line.hostname if by_name else "") or line.host or asked.host
-            target = self._dispatcher.find_target(host, line.port)
+            target = self._dispatcher.slots.find_target(host, line.port)
             if target not in listed:
                 target.is_failed = line.id in failed
                 target.node_id = line.id

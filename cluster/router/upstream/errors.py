@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from sentrio.node.engine.proxies import CROWDED, DISTRIBUTED, STOPPED
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import encode_error
 
@@ -33,5 +34,9 @@ DISPUTED: Final = (
     b"-CLUSTERDOWN The masters disagree about the owner of a slot, so its keys would be counted "
     b"twice or not at all. See `sentrio cluster check`.\r\n"
 )
+# The refusals that nodes send only to routers.
+CONNECTION_STOPPED: Final = encode_error(STOPPED.text)
+NEEDS_TRANSACTION: Final = encode_error(DISTRIBUTED.text)
+NO_CHILD: Final = encode_error(CROWDED.text)
 # Unlike the other errors in this module, this text is not RESP-encoded.
 NO_NODE: Final = b"CLUSTERDOWN No node answers, and only a node can check the user's rights"

@@ -10,27 +10,16 @@ from sentrio.cluster.router.upstream.connection import PipelinedConnection, Tran
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Request
+from sentrio.node.engine.engine import Engine
+from sentrio.node.server.hub import Hub
 from sentrio.node.system.wire import Wire
 
 
-class PoolDriver(Transport):
-    """The interface between pools and the dispatcher.
-
-    It is a base class, because calls through a Protocol are slow in compiled code.
-    """
-
-    __slots__ = ()
+class ConnectionEvents:
+    """What connections report to the layer above the dispatcher (:mod:`.supervisor`)."""
 
     def connect(self, upstream: Upstream) -> None:
         """Begin to open a connection."""
-        raise NotImplementedError
-
-    def drop_abandoned(self, upstream: Upstream) -> None:
-        """Drop the requests whose clients left while the connection was being opened."""
-        raise NotImplementedError
-
-    def release(self, hold: Hold) -> None:
-        """Clear one reason for a :class:`Hold`. After the last one, send its requests in order."""
         raise NotImplementedError
 
     def resume(self, upstream: Upstream) -> None:
@@ -45,6 +34,25 @@ class PoolDriver(Transport):
         self, upstream: Upstream, request: Request, ticket: bytes, later: list[Request]
     ) -> None:
         """Fetch a slow read's reply. ``later`` are the requests behind it on the connection."""
+        raise NotImplementedError
+
+
+class PoolDriver(Transport):
+    """The interface between pools and the dispatcher.
+
+    It is a base class, because calls through a Protocol are slow in compiled code.
+    """
+
+    def __init__(self, engine: Engine, hub: Hub) -> None:
+        super().__init__(engine, hub)
+        self.events = ConnectionEvents()  # replaced before the first connection opens
+
+    def drop_abandoned(self, upstream: Upstream) -> None:
+        """Drop the requests whose clients left while the connection was being opened."""
+        raise NotImplementedError
+
+    def release(self, hold: Hold) -> None:
+        """Clear one reason for a :class:`Hold`. After the last one, send its requests in order."""
         raise NotImplementedError
 
 
@@ -126,7 +134,7 @@ class Pool:
         upstream = self.upstreams.get(target)
         if upstream is None:
             upstream = self.upstreams[target] = Upstream(self, target)
-            self.driver.connect(upstream)
+            self.driver.events.connect(upstream)
         return upstream
 
     def hold(self, slot: int) -> Hold:
@@ -187,7 +195,7 @@ class Upstream(PipelinedConnection):
         if not self.is_closed:
             self.target.is_lost = self.sock is None
             self.close()
-            self.pool.driver.reroute(self)
+            self.pool.driver.events.reroute(self)
 
     def hold_slot(self, slot: int) -> None:
         """Hold back new requests for a slot until this connection's pending ones are answered."""
@@ -227,11 +235,11 @@ class Upstream(PipelinedConnection):
             self.pool.on_push(wire)
 
     def _take_ticket(self, request: Request, ticket: bytes, later: list[Request]) -> None:
-        self.pool.driver.claim(self, request, ticket, later)
+        self.pool.driver.events.claim(self, request, ticket, later)
 
     def _after_replies(self) -> None:
         if self.is_stopped:
             if not self._sent:
-                self.pool.driver.resume(self)
+                self.pool.driver.events.resume(self)
         elif self._holds:
             self._release_answered()

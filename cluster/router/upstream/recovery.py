@@ -36,7 +36,7 @@ from sentrio.node.protocol.resp import QUEUED
 from sentrio.node.protocol.retries import DENIALS, NOT_EXECUTED
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    pass
 
 
 # Errors from CLUSTER COMPLETIONS FETCH that a retry would not change.
@@ -49,14 +49,13 @@ FAILURE_INTERVAL_NS: Final = RETRY_RESET_NS // 5
 class Recoveries:
     """The recoveries of broken connections that are in progress.
 
-    After ``wake`` has been called, the owner must call :meth:`poll` until it returns False.
+    Once ``Dispatcher.retry_needed`` is set, call :meth:`poll` until it returns False.
     """
 
-    def __init__(self, dispatcher: Dispatcher, wake: Callable[[], None]) -> None:
+    def __init__(self, dispatcher: Dispatcher) -> None:
         self.running: dict[Recovery, None] = {}
         self.count = 0  # the total number of recoveries started
         self._dispatcher = dispatcher
-        self._wake = wake
         # Dedicated connections for CLUSTER COMPLETIONS FETCH, by login. On a shared connection, a
         # FETCH could wait behind a request that in turn waits for the replies that the FETCH is to
         # recover.
@@ -76,7 +75,7 @@ class Recoveries:
             pool.is_recorded = False
         self.running[Recovery(self._dispatcher, upstream, sent, pool)] = None
         self.count += 1
-        self._wake()
+        self._dispatcher.retry_needed.set()
 
     def poll(self) -> bool:
         """Ask the nodes again. Return whether any recovery is left."""
@@ -137,7 +136,7 @@ class Recovery:
             held = [request for hold in self._holds.values() for request in hold.requests]
             for request in [*held, *self._refused, *(request for _, request in self._sent)]:
                 dispatcher.record_failure(request)
-        dispatcher.refresh_soon()
+        dispatcher.slots.refresh_soon()
         start = self._sent[0][0] - self._sent[0][1].reply_count + 1
         argv = [b"CLUSTER", b"COMPLETIONS", b"FETCH", self._upstream.stream, b"%d" % start]
         for node in nodes:
@@ -155,11 +154,11 @@ class Recovery:
         has moved to another shard, every node that has not been ruled out is asked.
         """
         dispatcher = self._dispatcher
-        owner = dispatcher.owners[self._sent[0][1].slot]
+        owner = dispatcher.slots.owners[self._sent[0][1].slot]
         if owner is not None and owner not in self._foreign:
             return [owner]
-        masters = [node for _, node in dispatcher.masters()]
-        others = [node for node in dispatcher.slotless_nodes if not node.is_failed]
+        masters = [node for _, node in dispatcher.slots.masters()]
+        others = [node for node in dispatcher.slots.slotless_nodes if not node.is_failed]
         if not self._upstream.target.is_failed:
             others.append(self._upstream.target)
         return [node for node in masters + others if node not in self._foreign]

@@ -100,8 +100,13 @@ class Successors:
         if own.slots & line.slots and own.epoch > line.epoch:
             self._found[master] = replica, own.epoch
             dispatcher = self._dispatcher
-            dispatcher.slotless_nodes = [n for n in dispatcher.slotless_nodes if n is not replica]
-            dispatcher.assign([replica if n is master else n for n in dispatcher.owners])
+            dispatcher.slots.slotless_nodes = [
+                n for n in dispatcher.slots.slotless_nodes if n is not replica
+            ]
+            dispatcher.slots.assign(
+                [replica if n is master else n for n in dispatcher.slots.owners]
+            )
+            dispatcher.flush()
 
 
 def _is_unreachable(node: UpstreamNode) -> bool:

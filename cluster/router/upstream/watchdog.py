@@ -48,9 +48,11 @@ class Watchdog:
         is waiting for data are probed once a second.
         """
         dispatcher = self._dispatcher
-        suspects = {target for target in dispatcher.targets.values() if target.silent_since_ns}
+        suspects = {
+            target for target in dispatcher.slots.targets.values() if target.silent_since_ns
+        }
         if suspects:
-            suspects.intersection_update(dispatcher.owners)
+            suspects.intersection_update(dispatcher.slots.owners)
         if now_ns >= self._due_ns:
             self._due_ns = now_ns + PROBE_INTERVAL_NS
             for pool in dispatcher.pools:
@@ -95,7 +97,7 @@ class Watchdog:
         finally:
             self._asking.remove(target)
         if target.silent_since_ns:
-            dispatcher.refresh_soon()
+            dispatcher.slots.refresh_soon()
             silence_ns = dispatcher.engine.clock.monotonic_ns() - target.silent_since_ns
             if target.is_failed or silence_ns > max(dispatcher.timeout_ns, MIN_SILENCE_NS):
                 dispatcher.disconnect(target)

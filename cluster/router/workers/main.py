@@ -56,9 +56,9 @@ class MainProcess(Siblings):
         await discovery.known.wait()
         self._is_sized = True
         while len(self._given) < self.table.max_workers:
-            self._grow(min(len(dispatcher.masters()), self.table.max_workers))
+            self._grow(min(len(dispatcher.slots.masters()), self.table.max_workers))
             # A new cluster's first clients should not all go to one worker.
-            if is_forming := None in dispatcher.owners:
+            if is_forming := None in dispatcher.slots.owners:
                 discovery.refresh_soon()
             await trio.sleep(FORMING_INTERVAL_SECONDS if is_forming else RESIZE_INTERVAL_SECONDS)
 

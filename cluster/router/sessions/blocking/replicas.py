@@ -40,7 +40,7 @@ class ReplicaPoll:
         self._client = client
         self._wait = wait
         self._pool = pools.borrow(client)
-        self._slots = [slot for slot, _ in dispatcher.masters()]
+        self._slots = [slot for slot, _ in dispatcher.slots.masters()]
         self._scope = trio.CancelScope()
 
     async def run(self) -> None:
@@ -106,7 +106,7 @@ class ReplicaPoll:
         request.is_optional = True
         wire = await self._await(request)
         if IS_REPLICA in wire:
-            self._dispatcher.refresh_soon()  # the next round then asks the new master
+            self._dispatcher.slots.refresh_soon()  # the next round then asks the new master
         elif wire != SKIPPED:
             replies.append(wire)
 

@@ -71,7 +71,7 @@ class BlockingRouter:
         """Wait until replicas of all masters have the client's writes (WAIT, WAITAOF)."""
         if not client.try_fence(call):
             return NO_REPLY
-        if not self._dispatcher.masters() or not all(map(_is_count, call.argv[1:])):
+        if not self._dispatcher.slots.masters() or not all(map(_is_count, call.argv[1:])):
             return client.forward(call, NO_SLOT)
         wait = client.block(call, 0, 0 if len(call.argv) == 3 else [0, 0])
         poll = ReplicaPoll(self.pools, client, wait)

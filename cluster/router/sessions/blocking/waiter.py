@@ -35,7 +35,7 @@ from sentrio.cluster.router.sessions.blocking.queues import (
     read_last_id,
 )
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests
-from sentrio.cluster.router.upstream.dispatcher import NEEDS_TRANSACTION
+from sentrio.cluster.router.upstream.errors import NEEDS_TRANSACTION
 from sentrio.cluster.router.upstream.request import Callback, Request
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import WRITE
@@ -118,7 +118,7 @@ class Waiter(QueueMember):
 
     def _count_keys_at_first_node(self) -> int:
         """Return how many of the leading keys have the same owner."""
-        owners, keys = self._client.dispatcher.owners, self._arguments.keys
+        owners, keys = self._client.dispatcher.slots.owners, self._arguments.keys
         first = owners[key_slot(keys[0])]
         count = 1
         while count < len(keys) and owners[key_slot(keys[count])] is first:
@@ -266,7 +266,7 @@ class Waiter(QueueMember):
         elif self._is_expired and wire.startswith(NOT_EXECUTED):
             self._time_out()
         elif wire == NEEDS_TRANSACTION:
-            self._client.dispatcher.refresh_soon()
+            self._client.dispatcher.slots.refresh_soon()
             self._wait_in_router()
         elif wire.startswith(BUSY) and not (self._arguments.ids_at or self._is_withdrawn):
             self._is_distributed = True
