@@ -161,13 +161,13 @@ class SentinelCommands(Component):
     def _find(self, name: bytes) -> Master:
         return find_master(self._state, name)
 
-    def _find_router(self, name: bytes) -> InstanceAddress | None:
-        """Return the address of the router (proxy) that clients get for a cluster's name.
+    def _find_router(self, ctx: Session, name: bytes) -> InstanceAddress | None:
+        """Return the address of the router that a client gets for a cluster's name.
 
         Return None if there is no such cluster, or if no router is known for it.
         """
         cluster = self._state.clusters.get(decode(name))
-        return None if cluster is None else cluster.router
+        return None if cluster is None else cluster.choose_router(ctx.socket.address)
 
     def _find_all(self, name: bytes) -> list[Master]:
         """Return the master of that name, or all masters of the cluster of that name.
@@ -263,9 +263,9 @@ class SentinelCommands(Component):
         """Return a map of fields for each master, followed by one for each cluster's router."""
         state = self._state
         return self._describe_all(ctx, state.masters.values()) + [
-            describe_router(state, cluster, cluster.router, ctx.socket.address)
+            describe_router(state, cluster, router, ctx.socket.address)
             for cluster in state.clusters.values()
-            if cluster.router is not None
+            if (router := cluster.choose_router(ctx.socket.address))
         ]
 
     @GROUP.command(
@@ -280,8 +280,8 @@ class SentinelCommands(Component):
     def master(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the map of fields of a master, or of a cluster's router."""
         cluster = self._state.clusters.get(decode(argv[2]))
-        if cluster is not None and cluster.router is not None:
-            return describe_router(self._state, cluster, cluster.router, ctx.socket.address)
+        if cluster is not None and (router := cluster.choose_router(ctx.socket.address)):
+            return describe_router(self._state, cluster, router, ctx.socket.address)
         return describe(self._state, self._find(argv[2]), self._now, ctx.socket.address)
 
     @GROUP.command(
@@ -295,7 +295,7 @@ class SentinelCommands(Component):
     )
     def replicas(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a map of fields for each replica, except those with ``replica-announced no``."""
-        if self._find_router(argv[2]) is not None:
+        if self._find_router(ctx, argv[2]) is not None:
             return []
         replicas = self._find(argv[2]).replicas.values()
         return self._describe_all(ctx, [replica for replica in replicas if replica.announced])
@@ -327,7 +327,7 @@ class SentinelCommands(Component):
     )
     def sentinels(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a map of fields for each of the master's other sentinels."""
-        has_router = self._find_router(argv[2]) is not None
+        has_router = self._find_router(ctx, argv[2]) is not None
         master = self._find_all(argv[2])[0] if has_router else self._find(argv[2])
         return self._describe_all(ctx, master.peers.values())
 
@@ -359,7 +359,7 @@ class SentinelCommands(Component):
     def get_master_address(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the host and port of a master or a cluster's router, or else a null array."""
         master = self._state.masters.get(decode(argv[2]))
-        address = self._find_router(argv[2]) if master is None else master.current_address
+        address = self._find_router(ctx, argv[2]) if master is None else master.current_address
         if address is None:
             return NULL_ARRAY
         host, port = self._state.announced_address_for(ctx.socket.address, address)

@@ -43,6 +43,7 @@ from sentrio.sentinel.monitor.machine import (
     Timings,
     is_ip,
 )
+from sentrio.sentinel.monitor.router_choices import RouterChoices
 from sentrio.sentinel.monitor.state import (
     Instance,
     InstanceAddress,
@@ -350,6 +351,20 @@ class SentinelDriver(Component):
             host, port = self.state.announced_address_for(session.socket.address, address)
             words[at : at + 2] = [host, str(port)]
         return encode(" ".join(words))
+
+    def redirect_clients(self, cluster: MonitoredCluster, former: RouterChoices) -> None:
+        def format_switch(session: Session) -> bytes:
+            client = session.socket.address
+            old = former.choose(client)
+            if old in cluster.routers.live:
+                return b""
+            text = cluster.name
+            for router in (old, cluster.routers.choose(client)):
+                host, port = self.state.announced_address_for(client, InstanceAddress(*router))
+                text += f" {host} {port}"
+            return encode(text)
+
+        self._pubsub.publish_to_each(b"+switch-master", format_switch)
 
     def _emit_script_event(self, level: str, event: str, text: str) -> None:
         self.emit_event(level, event, None, text)

@@ -226,13 +226,15 @@ class PubSub(Component):
         return count
 
     def publish_to_each(self, channel: bytes, make_message: Callable[[Session], bytes]) -> None:
-        """Send each subscriber of ``channel`` the message that ``make_message`` returns for it."""
+        """Send each subscriber of ``channel`` what ``make_message`` returns for it, if any."""
         for session in self.channels.get(channel, ()):
-            send_all({session: None}, b"3\r\n$7\r\nmessage\r\n", [channel, make_message(session)])
+            if message := make_message(session):
+                send_all({session: None}, b"3\r\n$7\r\nmessage\r\n", [channel, message])
         for pattern in self.patterns.values():
             for session in pattern.subscribers if pattern.matches(channel) else ():
-                texts = [pattern.text, channel, make_message(session)]
-                send_all({session: None}, b"4\r\n$8\r\npmessage\r\n", texts)
+                if message := make_message(session):
+                    texts = [pattern.text, channel, message]
+                    send_all({session: None}, b"4\r\n$8\r\npmessage\r\n", texts)
 
     def publish_shard(self, channel: bytes, message: bytes) -> int:
         """Send ``message`` to the subscribers of a shard channel. Return their number."""

@@ -65,6 +65,7 @@ from sentrio.sentinel.monitor.master_switch import MasterSwitch
 from sentrio.sentinel.monitor.monitoring import Monitoring
 from sentrio.sentinel.monitor.records import RecordFollower
 from sentrio.sentinel.monitor.roles import Roles
+from sentrio.sentinel.monitor.router_choices import RouterChoices
 from sentrio.sentinel.monitor.selection import may_have_candidate
 from sentrio.sentinel.monitor.state import (
     COORDINATED_FAILOVER,
@@ -176,6 +177,9 @@ class Driver(Protocol):
         ``level`` is "debug", "verbose", "notice" or "warning". Events of level "debug" are only
         logged. Those of level "warning" also run the notification script.
         """
+
+    def redirect_clients(self, cluster: MonitoredCluster, former: RouterChoices) -> None:
+        """Publish +switch-master to the clients whose router in ``former`` is no longer live."""
 
     def log(self, level: str, text: str) -> None:
         """Write a line to the log that is not an event."""

@@ -1,20 +1,26 @@
-"""Chooses the router that clients get when they ask for a master with a cluster's name.
+"""Finds the live routers of a cluster, over which :mod:`.router_choices` spreads the clients.
 
 The nodes know which routers are up (`cluster/managed/commands/routers.py`), and the sentinel asks
-one of them every second. It keeps its choice while that router is up, because some clients drop
-their connections when the address changes. Sentinels need not agree, since every router serves all
-keys.
+one of them every second. That node may have restarted or lost a router's connection, so a router
+counts as lost only if a second node does not list it either.
 """
 
 # Compiled by mypyc.
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.client.address import parse_address
+from sentrio.node.client.address import Address, parse_address
 from sentrio.node.protocol.resp import Error, Reply
-from sentrio.sentinel.monitor.state import S_DOWN, InstanceAddress, MonitoredCluster
+from sentrio.sentinel.monitor.state import (
+    S_DOWN,
+    Instance,
+    Master,
+    MonitoredCluster,
+    ReplicaInstance,
+)
 from sentrio.sentinel.monitor.timing import PERIOD_MS
 
 if TYPE_CHECKING:
@@ -30,7 +36,7 @@ MAX_SILENCE_MS: Final = 7_000
 
 
 class RouterPoller:
-    """Polls each cluster for its live routers, and keeps ``MonitoredCluster.router`` up to date."""
+    """Polls each cluster, and keeps ``MonitoredCluster.routers`` up to date."""
 
     def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
@@ -44,36 +50,57 @@ class RouterPoller:
         # Always ask the first healthy node, since two nodes may see the same router at different
         # addresses.
         for node in cluster.instances():
-            if node.link.commands_open and not node.has(S_DOWN) and node.is_identified:
-                request = [machine.command(node, "CLUSTER"), b"ROUTERS"]
-                machine.request(node, request, partial(self._choose, cluster), is_urgent=True)
+            if _is_healthy(node):
+                self._ask(node, partial(self._compare, cluster))
                 return
 
-    def _choose(self, cluster: MonitoredCluster, reply: Reply) -> None:
-        machine = self._machine
+    def _ask(self, node: Instance, on_reply: Callable[[Reply], None]) -> None:
+        request = [self._machine.command(node, "CLUSTER"), b"ROUTERS"]
+        self._machine.request(node, request, on_reply, is_urgent=True)
+
+    def _compare(self, cluster: MonitoredCluster, reply: Reply) -> None:
         if isinstance(reply, Error) and reply.text.startswith(b"NOPERM"):
-            cluster.routers_due = machine.now + DENIED_PERIOD_MS
+            cluster.routers_due = self._machine.now + DENIED_PERIOD_MS
         if not isinstance(reply, list):
             return
-        live = [address for address in map(_read_live_address, reply) if address is not None]
-        old = cluster.router
+        live = _list_live(reply)
+        if set(cluster.routers.live) <= set(live):
+            self._adopt(cluster, live)
+        elif nodes := [node for node in cluster.instances() if _is_healthy(node)]:
+            others = [node for node in nodes if node.address.ip != nodes[0].address.ip]
+            self._ask((others or nodes)[-1], partial(self._confirm, cluster, live))
+
+    def _confirm(self, cluster: MonitoredCluster, live: list[Address], reply: Reply) -> None:
+        kept = [each for each in _list_live(reply) if each in cluster.routers.live]
+        self._adopt(cluster, list(dict.fromkeys(live + kept)))
+
+    def _adopt(self, cluster: MonitoredCluster, live: list[Address]) -> None:
         if not live:
-            # The node knows no live router, perhaps because it has just restarted, so keep the
-            # current router. But if most nodes are down, this sentinel is probably cut off. Report
-            # no router then, so that clients ask another sentinel.
+            # The nodes may have just restarted, so keep the current routers. But if most nodes are
+            # down, this sentinel is probably cut off. Report no router then, so that clients ask
+            # another sentinel.
             down = [node.has(S_DOWN) for node in cluster.instances()]
-            if 2 * sum(down) > len(down):
-                cluster.router = None
-            return
-        if old is not None and any(address.is_same(old) for address in live):
-            return
-        new = cluster.router = live[0]
-        if old is not None:
-            text = f"{cluster.name} {old.host} {old.port} {new.host} {new.port}"
-            machine.emit_raw_event("notice", "+switch-master", cluster, text)
+            if 2 * sum(down) <= len(down):
+                return
+        former = cluster.routers
+        if set(live) != set(former.live):
+            cluster.routers = former.with_routers(live)
+            names = ", ".join(map(str, live)) or "none"
+            self._machine.driver.log("notice", f"The live routers of {cluster.name}: {names}")
+            if live and former.live:
+                self._machine.driver.redirect_clients(cluster, former)
 
 
-def _read_live_address(entry: Reply) -> InstanceAddress | None:
+def _is_healthy(node: Master | ReplicaInstance) -> bool:
+    return node.link.commands_open and not node.has(S_DOWN) and node.is_identified
+
+
+def _list_live(reply: Reply) -> list[Address]:
+    entries = reply if isinstance(reply, list) else []
+    return [address for address in map(_read_live_address, entries) if address is not None]
+
+
+def _read_live_address(entry: Reply) -> Address | None:
     """Return the address in an entry of CLUSTER ROUTERS, or None if that router is not up."""
     if not isinstance(entry, list):
         return None
@@ -84,7 +111,6 @@ def _read_live_address(entry: Reply) -> InstanceAddress | None:
     if fields.get(b"state") != b"ok" or silent_ms > MAX_SILENCE_MS:
         return None
     try:
-        address = parse_address(text.decode())
+        return parse_address(text.decode())
     except ValueError:
         return None
-    return InstanceAddress(address.host, address.port, address.host)

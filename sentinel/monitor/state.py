@@ -18,6 +18,7 @@ from sentrio.node.protocol.client_addresses import find_client
 from sentrio.node.replication.sync.protocol.acceptor import Acceptor
 from sentrio.node.replication.sync.protocol.messages import Runaway
 from sentrio.node.replication.sync.protocol.record import Record
+from sentrio.sentinel.monitor.router_choices import RouterChoices
 from sentrio.sentinel.monitor.sync_status import SyncStatus
 from sentrio.sentinel.monitor.translation import Translation
 
@@ -458,9 +459,16 @@ class MonitoredCluster:
         self.announced_epoch = 0  # the last catalog epoch that was announced to the nodes
         self.announced_at = 0
         self.hellos_sent = 0  # when the cluster's hello was last published
-        # The router address that clients get when they ask for a master with the cluster's name.
-        self.router: InstanceAddress | None = None
+        # The routers that clients get when they ask for a master with the cluster's name.
+        self.routers = RouterChoices()
         self.routers_due = 0  # when a node is next asked for the cluster's routers
+
+    def choose_router(self, client: bytes) -> InstanceAddress | None:
+        """Return the router for a client (``ip:port``), or None if none is known."""
+        if not self.routers.live:
+            return None
+        router = self.routers.choose(client)
+        return InstanceAddress(router.host, router.port)
 
     def name_shard(self, shard: str) -> str:
         """Return the name of the shard with this ID, which is the same on all sentinels."""

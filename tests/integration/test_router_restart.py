@@ -275,9 +275,19 @@ def test_sentinel_clients_move_to_a_live_router() -> None:
         assert sentinel.call("SENTINEL", "REPLICAS", name) == []
         assert len(sentinel.call("SENTINEL", "SENTINELS", name)) == 2
 
-        routers.pop(find_port()).kill()
+        # A client hears nothing about the loss of a router that it does not use.
+        first = find_port()
+        with RouterProcess(cluster.nodes) as unused:
+            wait_until(lambda: f":{unused.port}" in sentinel.log, "the new router")
+        wait_until(
+            lambda: f":{unused.port}" not in sentinel.log.rpartition("live routers")[2], "its loss"
+        )
+        assert find_port() == first
+
+        routers.pop(first).kill()
         wait_until(lambda: find_port() in routers, "another router")
-        assert events.read()[2].startswith(name.encode() + b" 127.0.0.1 ")  # type: ignore[index,union-attr]
+        switch = f"{name} 127.0.0.1 {first} 127.0.0.1 {find_port()}"
+        assert events.read() == [b"message", b"+switch-master", switch.encode()]
         assert client.incr("a") == 2
 
         # An open transaction keeps this router draining, so it must have told the nodes itself.

@@ -20,6 +20,7 @@ from sentrio.sentinel.monitor.machine import (
     SentinelMachine,
     Timings,
 )
+from sentrio.sentinel.monitor.router_choices import RouterChoices
 from sentrio.sentinel.monitor.state import Instance, InstanceLink, MonitoredCluster, SentinelState
 from tests.simulation.hosts import Host, Wire
 from tests.simulation.timeline import Planned
@@ -234,6 +235,9 @@ class Sentinel(Host):
         self, level: str, event: str, subject: Instance | MonitoredCluster | None, text: str
     ) -> None:
         self.world.note_event(self, event, subject, text)
+
+    def redirect_clients(self, cluster: MonitoredCluster, former: RouterChoices) -> None:
+        raise AssertionError("there are no routers")
 
     def log(self, level: str, text: str) -> None:
         self.world.trace.note(self.ip, text)

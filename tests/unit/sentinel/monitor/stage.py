@@ -18,6 +18,7 @@ from sentrio.sentinel.monitor.machine import (
     SentinelMachine,
     Timings,
 )
+from sentrio.sentinel.monitor.router_choices import RouterChoices
 from sentrio.sentinel.monitor.state import (
     Instance,
     InstanceAddress,
@@ -257,6 +258,9 @@ class Stage:
     ) -> None:
         if level != "debug":
             self.events.append(f"{event} {text}")
+
+    def redirect_clients(self, cluster: MonitoredCluster, former: RouterChoices) -> None:
+        """Do nothing, since the stage has no subscribers."""
 
     def log(self, level: str, text: str) -> None:
         self.logged.append(text)
