@@ -73,7 +73,7 @@ class HttpConnection:
             self.must_close = True
 
     def next_path(self) -> str | None:
-        """Return the next request's path without the query, or None if more data is needed.
+        """Return the next request's path with its query, or None if more data is needed.
 
         After None, check ``must_close``, because the client may have finished. Each request must be
         answered before this method is called again. Raises HttpError.
@@ -92,7 +92,7 @@ class HttpConnection:
                     self._method = event.method.decode("ascii")
                     if self._method not in METHODS:
                         raise HttpError(METHOD_NOT_ALLOWED, "Only GET and HEAD are supported.")
-                    path = event.target.decode("ascii", "replace").partition("?")[0]
+                    path = event.target.decode("ascii", "replace")
                 elif isinstance(event, h11.Data):
                     raise HttpError(CONTENT_TOO_LARGE, "Requests must not have a body.")
                 elif isinstance(event, h11.EndOfMessage):

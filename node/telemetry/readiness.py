@@ -10,6 +10,9 @@ LOADING: Final = "loading"
 FULL_RESYNC: Final = "full resync"
 WARMING_UP: Final = "warming up"
 LINK_DOWN: Final = "link down"
+SHUTTING_DOWN: Final = "shutting down"
+# HAProxy tells a stopping server from a failed one only by the status 404.
+BALANCER_CHECK: Final = "/readyz?stopping=404"
 
 
 class ServerFault(NamedTuple):

@@ -26,6 +26,7 @@ from sentrio.node.telemetry.http import (
     HttpError,
     HttpResponse,
 )
+from sentrio.node.telemetry.readiness import BALANCER_CHECK, SHUTTING_DOWN
 
 if TYPE_CHECKING:
     from sentrio.node.system.log import Log
@@ -189,7 +190,8 @@ class HttpService:
         connection.idle = False
         return path
 
-    async def _respond(self, path: str) -> HttpResponse:
+    async def _respond(self, target: str) -> HttpResponse:
+        path = target.partition("?")[0]
         if path == "/metrics":
             async with self._one_scrape:
                 return HttpResponse(OK, await self._scrape(), CONTENT_TYPE)
@@ -198,7 +200,9 @@ class HttpService:
         if path == "/readyz":
             reason = self._unready_reason()
             if reason:
-                return HttpResponse(UNAVAILABLE, f"not ready: {reason}\n".encode())
+                is_draining = (target, reason) == (BALANCER_CHECK, SHUTTING_DOWN)
+                status = NOT_FOUND if is_draining else UNAVAILABLE
+                return HttpResponse(status, f"not ready: {reason}\n".encode())
             return HttpResponse(OK, b"ok\n")
         if path == "/":
             return HttpResponse(OK, INDEX)

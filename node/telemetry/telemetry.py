@@ -17,7 +17,7 @@ from sentrio.node.engine.component import Component
 from sentrio.node.server.server import CannotListen
 from sentrio.node.services.diagnostics.latency import Latency
 from sentrio.node.services.diagnostics.slowlog import SlowLog
-from sentrio.node.telemetry.readiness import find_fault
+from sentrio.node.telemetry.readiness import SHUTTING_DOWN, find_fault
 from sentrio.node.telemetry.samples import Sample, read_databases, read_fields, read_identity
 
 if TYPE_CHECKING:
@@ -133,7 +133,7 @@ class Telemetry(Component):
     def find_unready_reason(self) -> str:
         """Return why `/readyz` fails, or an empty string if the server is ready."""
         if self._server.shutdown_postponed:
-            return "shutting down"
+            return SHUTTING_DOWN
         info: dict[str, object] = {}
         sections = ("server", "persistence", "replication", "sentinel", "router")
         for collect in self._collectors(*sections):

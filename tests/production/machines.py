@@ -39,7 +39,7 @@ COPIED: Final = (
 HIERARCHIES: Final = ("/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd")
 """Where systemd may keep track of processes, with either version of cgroups."""
 PATH: Final = "/usr/local/bin:/usr/sbin:/usr/bin"
-PROGRAMS: Final = ("systemd-nspawn", "keepalived", "curl", "ssh", "sshd", "sudo")
+PROGRAMS: Final = ("systemd-nspawn", "keepalived", "haproxy", "curl", "ssh", "sshd", "sudo")
 ACCESS_FILES: Final = {
     "pam.d/sudo": "".join(f"{use} required pam_permit.so\n" for use in ("account", "session")),
     "sudoers": f'Defaults !fqdn, !pam_setcred, secure_path="{PATH}"\nadmin ALL=NOPASSWD: ALL\n',

@@ -141,7 +141,7 @@ def kill_a_master(site: Site, writer: Writer) -> None:
 
 def assert_forgotten(site: Site, ip: str) -> None:
     """Assert that a host runs nothing, and that no other host's configuration mentions it."""
-    assert site.machines[ip].run("pgrep -a 'sentrio|keepalived|python'") == ""
+    assert site.machines[ip].run("pgrep -a 'sentrio|keepalived|haproxy|python'") == ""
     files = "/etc/sentrio /etc/systemd/system /var/lib/sentrio/*/nodes.conf"
     for machine in site.list_planned():
         assert machine.run(f"grep -rIwF {ip} {files}") == ""

@@ -4,7 +4,8 @@
 - :mod:`.services` turns a host's part of the plan into processes and their config files.
 - :mod:`.systemd` and :mod:`.compose` generate the files that run these processes.
 - :mod:`.installer` provides the script that installs the files on a host.
-- :mod:`.address` adds one virtual IP address for all routers.
+- :mod:`.address` adds one virtual IP address for all routers, and :mod:`.balancer` spreads its
+  connections over them.
 - :mod:`.folder` writes the generated files, and :mod:`.rollout` installs them over ssh.
 - :mod:`.command` is the command line.
 

@@ -1,4 +1,4 @@
-"""The keepalived files that keep the applications' virtual IP on a host with a live router.
+"""The keepalived files that keep the applications' virtual IP on a host with a working balancer.
 
 The hosts elect the holder of the address by VRRP. They use unicast, since many networks drop
 multicast. A host that recovers does not take the address back, because that would disconnect all
@@ -11,12 +11,14 @@ import ipaddress
 from typing import Final
 
 from sentrio.cluster.operator.deploy.plan import DeploymentPlan, Host
-from sentrio.cluster.operator.deploy.services import CONFIG_FOLDER, ROUTER_METRICS_PORT
+from sentrio.cluster.operator.deploy.services import CONFIG_FOLDER
 from sentrio.cluster.operator.deploy.systemd import TARGET
 from sentrio.cluster.operator.deployment.local.plan import DOWN_AFTER_MS
-from sentrio.node.client.address import LOOPBACK
+from sentrio.node.client.address import LOOPBACK, Address
 
 ADDRESS_UNIT: Final = "sentrio-address.service"
+BALANCER_UNIT: Final = "sentrio-balancer.service"
+BALANCER_PROBE: Final = Address(LOOPBACK, 9118)
 CONFIG_NAME: Final = "keepalived.conf"
 ADVERTISEMENT_SECONDS: Final = DOWN_AFTER_MS / 1000 / 4
 """The interval between VRRP advertisements. Another host takes over the address in less than four
@@ -25,7 +27,7 @@ intervals, at about the time when the sentinels fail over.
 VIRTUAL_ROUTER_IDS: Final = 255
 
 CONFIG: Final = """\
-# Moves {address} to a host whose router is ready. The install script replaces this file.
+# Moves {address} to a host that reaches a ready router. The install script replaces this file.
 global_defs {{
     vrrp_version 3
     enable_script_security
@@ -35,7 +37,7 @@ global_defs {{
     vrrp_garp_master_refresh 10
 }}
 
-vrrp_script router {{
+vrrp_script balancer {{
     script "/usr/bin/curl --fail --silent --output /dev/null {probe}"
     interval 1
     timeout 2
@@ -60,7 +62,7 @@ vrrp_instance sentrio {{
         {address}
     }}
     track_script {{
-        router
+        balancer
     }}
 }}
 """
@@ -68,9 +70,8 @@ UNIT: Final = f"""\
 [Unit]
 Description=Sentrio's address for applications
 PartOf={TARGET}
-Wants=network-online.target
-# It stops before the router does, so that new clients go to another host.
-After=network-online.target sentrio-router.service
+Wants=network-online.target {BALANCER_UNIT}
+After=network-online.target
 StartLimitIntervalSec=0
 
 [Service]
@@ -95,7 +96,7 @@ def list_address_files(plan: DeploymentPlan, host: Host) -> dict[str, str]:
     """
     config = CONFIG.format(
         address=plan.address,
-        probe=f"http://{LOOPBACK}:{ROUTER_METRICS_PORT}/readyz",
+        probe=f"http://{BALANCER_PROBE}/readyz",
         number=int(ipaddress.ip_address(plan.address)) % VIRTUAL_ROUTER_IDS + 1,
         # Different priorities make the hosts wait for different times, so only one takes over.
         priority=max(1, 250 - 10 * plan.hosts.index(host)),

@@ -210,7 +210,7 @@ class DeployRequest:
     "--address",
     type=ParsedType("ip", parse_ip),
     help="An unused IP address in the hosts' subnet, for applications. keepalived moves it to a "
-    "host whose router is ready.",
+    "live host, where HAProxy spreads its connections over all routers.",
 )
 @click.option("--compose", is_flag=True, help="Write compose files instead of systemd units.")
 @click.option("--image", default=DEFAULT_IMAGE, show_default=True, help="The image for --compose.")
@@ -341,7 +341,7 @@ def make_plan(request: DeployRequest) -> tuple[DeploymentPlan, Sequence[Host]]:
         is_retired = any(host.name == each.name for each in old.retired)
         if not (request.overwrite or is_retired) and (folder / host.name).exists():
             raise Refused(f"{folder / host.name} exists. Use --overwrite to replace its files.")
-    # With a virtual IP, rewrite all hosts' folders, since each keepalived config lists all peers.
+    # With a virtual IP, rewrite all hosts' folders, since keepalived and HAProxy list all hosts.
     return plan, plan.hosts if plan.address else added
 
 

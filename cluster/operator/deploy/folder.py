@@ -21,6 +21,7 @@ from typing import Final
 from urllib.parse import quote
 
 from sentrio.cluster.operator.deploy.address import list_address_files
+from sentrio.cluster.operator.deploy.balancer import list_balancer_files
 from sentrio.cluster.operator.deploy.compose import format_compose_file
 from sentrio.cluster.operator.deploy.installer import INSTALLER_NAME, list_installer_files
 from sentrio.cluster.operator.deploy.modules import copy_to_host
@@ -139,7 +140,7 @@ def _list_host_files(
     else:
         texts |= {f"systemd/{name}": text for name, text in format_units(services).items()}
     if plan.address:
-        texts |= list_address_files(plan, host)
+        texts |= list_address_files(plan, host) | list_balancer_files(plan)
     files = {name: text.encode() for name, text in texts.items()}
     if authority is not None:
         names = dict.fromkeys(filter(None, (host.ip, host.name, plan.address, *plan.client_names)))

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from sentrio.cluster.operator.deploy.address import ADDRESS_UNIT
+from sentrio.cluster.operator.deploy.address import ADDRESS_UNIT, BALANCER_UNIT
 from sentrio.cluster.operator.deploy.compose import OWNER
 from sentrio.cluster.operator.deploy.plan import MIB, DeploymentPlan, Host
 from sentrio.cluster.operator.deploy.services import (
@@ -91,5 +91,6 @@ def _list_variables(
         "TLS_OPTIONS": " ".join(list_tls_options(plan)),
         "ADDRESS": plan.address,
         "ADDRESS_UNIT": ADDRESS_UNIT,
+        "BALANCER_UNIT": BALANCER_UNIT,
         "ADDRESS_FAMILY": "ipv6" if ":" in plan.address else "ipv4",
     }

@@ -233,7 +233,7 @@ def _describe_access(
     yield f"dir {DATA_FOLDER}/{name}"
     yield f"metrics-bind {' '.join(dict.fromkeys((host.ip, LOOPBACK)))}"
     yield f"metrics-port {metrics_port}"
-    yield f"bind {host.ip} {plan.address if name == 'router' else ''}".rstrip()
+    yield f"bind {host.ip}"
     yield f"port {0 if plan.tls else port}"
     yield f"requirepass {plan.password}"
     yield f"cluster-secret {plan.cluster_secret}"

@@ -46,10 +46,9 @@ is_running() {
     done
 }
 
-# A container cannot hand over its sockets, so the address moves to another host first. Two releases
-# that differ only in their modules have the same image, for which Compose would replace nothing.
+# Two releases that differ only in their modules have the same image, for which Compose would replace
+# nothing.
 restart() {
-    systemctl stop "$ADDRESS_UNIT" 2>/dev/null || true
     compose up --detach --force-recreate
 }
 

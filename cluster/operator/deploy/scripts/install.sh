@@ -60,9 +60,10 @@ memory=$(awk '$1 == "MemTotal:" { print int($2 / 1024) }' /proc/meminfo)
 [ "$memory" -ge "$MIN_MEMORY_MB" ] ||
     fail "The limits are for $MEMORY_MB MB of memory, but this host has $memory." \
         "Run sentrio deploy again with --overwrite and a lower --memory."
-if [ -n "$ADDRESS" ] && ! { [ -x /usr/sbin/keepalived ] && [ -x /usr/bin/curl ]; }; then
-    fail "The address $ADDRESS needs keepalived and curl: apt install keepalived curl"
-fi
+for program in /usr/sbin/keepalived /usr/sbin/haproxy /usr/bin/curl; do
+    [ -z "$ADDRESS" ] || [ -x "$program" ] ||
+        fail "The address $ADDRESS needs $program: apt install keepalived haproxy curl"
+done
 
 # The limits of the processes are replaced, but the config files are not.
 for path in $CONFIGS; do
@@ -152,24 +153,33 @@ if [ -n "$TLS_FOLDER" ]; then
     done
 fi
 
-if [ -n "$ADDRESS" ]; then
-    # The router listens at the address before its host holds it.
-    echo "net.$ADDRESS_FAMILY.ip_nonlocal_bind = 1" >/etc/sysctl.d/60-sentrio-address.conf
-    sysctl -q -p /etc/sysctl.d/60-sentrio-address.conf
-    interface=$(ip -o address | awk -v address=" $IP/" 'index($0, address) { print $2; exit }')
-    sed "s/INTERFACE/$interface/" keepalived.conf >keepalived.conf.local
-    install -m 644 "systemd/$ADDRESS_UNIT" /etc/systemd/system/
-    systemctl daemon-reload
-    if ! cmp -s keepalived.conf.local "$CONFIG/keepalived.conf"; then
-        put root 644 keepalived.conf.local "$CONFIG/keepalived.conf"
-        ! systemctl is-active --quiet "$ADDRESS_UNIT" || systemctl reload "$ADDRESS_UNIT"
-    fi
-fi
-
 if [ -e "$CONFIG/rebind" ]; then
     restart_router || fail "The router cannot listen at its new address. See: $logs"
     rm "$CONFIG/rebind"
 fi
+
+# Install a config file that has changed, and reload its unit if that runs: configure UNIT FROM TO
+configure() {
+    cmp -s "$2" "$3" && return
+    put root 644 "$2" "$3"
+    ! systemctl is-active --quiet "$1" || systemctl reload "$1"
+}
+
+if [ -n "$ADDRESS" ]; then
+    # The balancer listens at the address before its host holds it. Clients that connect for each
+    # request would use up its source ports, if these were not reused.
+    printf '%s = 1\n' "net.$ADDRESS_FAMILY.ip_nonlocal_bind" net.ipv4.tcp_tw_reuse \
+        >/etc/sysctl.d/60-sentrio-address.conf
+    sysctl -q -p /etc/sysctl.d/60-sentrio-address.conf
+    interface=$(ip -o address | awk -v address=" $IP/" 'index($0, address) { print $2; exit }')
+    sed "s/INTERFACE/$interface/" keepalived.conf >keepalived.conf.local
+    install -m 644 "systemd/$ADDRESS_UNIT" "systemd/$BALANCER_UNIT" /etc/systemd/system/
+    systemctl daemon-reload
+    configure "$BALANCER_UNIT" haproxy.cfg "$CONFIG/haproxy.cfg"
+    ! systemctl is-active --quiet "$ADDRESS_UNIT" || systemctl start "$BALANCER_UNIT"
+    configure "$ADDRESS_UNIT" keepalived.conf.local "$CONFIG/keepalived.conf"
+fi
+
 if [ "$mode" = prepare ]; then
     start
     exit
@@ -214,7 +224,10 @@ if [ -e "$unfinished" ]; then
     rm "$unfinished"
 fi
 start
-[ -z "$ADDRESS" ] || systemctl enable --quiet --now "$ADDRESS_UNIT"
+if [ -n "$ADDRESS" ]; then
+    systemctl enable --quiet "$ADDRESS_UNIT"
+    systemctl start "$ADDRESS_UNIT" "$BALANCER_UNIT"
+fi
 
 [ -z "${has_failed-}" ] || fail "The upgrade failed, and the previous version runs again: $logs"
 echo "Sentrio is running on $HOST_NAME. Its logs: $logs"

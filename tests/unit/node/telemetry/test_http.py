@@ -41,14 +41,14 @@ def test_chunks(cuts: set[int]) -> None:
             answer = protocol.answer(HttpResponse(OK, b"body"))
             assert read_response(answer)[0::2] == (200, b"body")
             assert not protocol.must_close
-    assert paths == ["/metrics", "/metrics"]
+    assert paths == ["/metrics?x=1"] * 2
     assert not protocol.request_started
 
 
 def test_head_has_no_body() -> None:
     protocol = HttpConnection()
     protocol.receive(GET.replace(b"GET", b"HEAD"))
-    assert protocol.next_path() == "/metrics"
+    assert protocol.next_path() == "/metrics?x=1"
     data = protocol.answer(HttpResponse(OK, b"12345"))
     status, headers, body = read_response(data, b"HEAD")
     assert (status, headers[b"content-length"], body) == (200, b"5", b"")

@@ -389,8 +389,8 @@ def test_one_address_for_all_routers(tmp_path: Path, words: tuple[str, ...]) -> 
     assert ("@10.0.0.100:6379" in done.output, "fails with" in done.output) == (True, False)
     assert run(tmp_path, "--add", "10.0.0.4").exit_code == 0
     files = read_all(tmp_path / HOSTS[0])
-    assert b"\nbind 10.0.0.1 10.0.0.100\n" in files["router.conf"]
-    assert b"\nbind 10.0.0.1\n" in files["node-7000.conf"]
+    assert b"\nbind 10.0.0.1\n" in files["router.conf"]
+    assert files["haproxy.cfg"].count(b":6379 port 9119\n") == 4
     assert b"unicast_peer { 10.0.0.2 10.0.0.3 10.0.0.4 }" in b" ".join(
         files["keepalived.conf"].split()
     )

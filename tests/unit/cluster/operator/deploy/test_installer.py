@@ -61,7 +61,7 @@ class Host:
         self.deployment = root / "deployment"
         for name in ("etc/systemd/system", "proc", "run", "usr/local/bin", "usr/bin", "usr/sbin"):
             (root / name).mkdir(parents=True)
-        for name in ("usr/sbin/keepalived", "usr/bin/curl"):
+        for name in ("usr/sbin/keepalived", "usr/sbin/haproxy", "usr/bin/curl"):
             (root / name).touch(0o755)
         (root / "proc/meminfo").write_text(f"MemTotal: {4 << 20} kB\n")
         for version in ("old", "new"):
@@ -138,13 +138,16 @@ def test_a_host_whose_servers_are_down_goes_back_in_any_case(host: Host) -> None
     assert host.install("old") == []
 
 
-def test_the_router_gets_its_new_address_after_an_interruption(host: Host) -> None:
+def test_the_router_leaves_the_shared_address_after_an_interruption(host: Host) -> None:
+    config = host.root / "etc/sentrio/router.conf"
+    config.write_text(config.read_text().replace("\nbind 10.0.0.1", "\nbind 10.0.0.1 10.0.0.100"))
     assert run(host.deployment, "--overwrite", "--address", "10.0.0.100").exit_code == 0
     host.install(interrupted="router restarts")
     host.install(failing="router restarts", error="cannot listen at its new address")
     assert host.install() == ["router restarts"]
     assert host.install() == []
-    assert "\nbind 10.0.0.1 10.0.0.100\n" in (host.root / "etc/sentrio/router.conf").read_text()
+    assert "\nbind 10.0.0.1\n" in config.read_text()
+    assert "bind 10.0.0.100:6379" in config.with_name("haproxy.cfg").read_text()
 
 
 def test_an_installation_waits_for_one_that_has_outlived_its_ssh(host: Host) -> None:
