@@ -13,6 +13,7 @@ from sentrio.cluster.managed.commands.completions import CompletionCommands
 from sentrio.cluster.managed.commands.coverage import CoverageCommand
 from sentrio.cluster.managed.commands.modules import ModuleCommands
 from sentrio.cluster.managed.commands.routers import RouterRegistry
+from sentrio.cluster.managed.commands.sessions import SessionCommands
 from sentrio.cluster.managed.commands.settings import SettingsCommand
 from sentrio.cluster.managed.commands.transactions import TransactionCommands
 from sentrio.cluster.managed.commands.waiters import WaiterRegistry
@@ -43,7 +44,7 @@ def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
     engine = server.engine
     if not config.boolean("cluster-enabled"):
         BusDebugging(node.debugging, None)
-        return [*_list_cluster_commands(engine, node), *_list_managed_commands(engine)]
+        return [*_list_cluster_commands(engine, node), *_list_managed_commands(engine, node)]
     # The imports are here, so that a node spends no memory on the modules that it does not use.
     if config.values("sync-sentinels"):
         from sentrio.cluster.managed.composition import install_managed
@@ -53,7 +54,7 @@ def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
     from sentrio.cluster.plain.component import PlainCluster
 
     cluster = PlainCluster(server, node)
-    return [*install_member(server, node, cluster), *_list_managed_commands(engine)]
+    return [*install_member(server, node, cluster), *_list_managed_commands(engine, node)]
 
 
 def _list_cluster_commands(engine: Engine, node: NodeComponents) -> list[Component]:
@@ -67,10 +68,11 @@ def _list_cluster_commands(engine: Engine, node: NodeComponents) -> list[Compone
     ]
 
 
-def _list_managed_commands(engine: Engine) -> list[Component]:
+def _list_managed_commands(engine: Engine, node: NodeComponents) -> list[Component]:
     return [
         CatalogCommands(engine, None),
         CompletionCommands(engine, None),
+        SessionCommands(engine, node.tracking, None),
         CoverageCommand(engine, None),
         SettingsCommand(engine, None),
         RouterRegistry(engine, None),

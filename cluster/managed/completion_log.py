@@ -29,7 +29,6 @@ from sentrio.cluster.transactions.protocol.completions import (
     read_serial,
 )
 from sentrio.cluster.transactions.protocol.state import ParticipantState
-from sentrio.node.acl.selector import COMPLETIONS as COMMAND_NAME
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.recording import NOT_KEPT, RecordedStream, tag_stream
@@ -42,7 +41,6 @@ from sentrio.node.protocol.resp import encode_error
 if TYPE_CHECKING:
     from sentrio.cluster.managed.context import ManagedContext
     from sentrio.cluster.managed.shard_log import ShardLog
-    from sentrio.node.acl.user import Denial
     from sentrio.node.engine.engine import Engine
     from sentrio.node.protocol.resp import Reply
 
@@ -94,7 +92,6 @@ class CompletionLog(Component):
         self._key = sha256(repr(self.engine.keyspace.random.getstate()).encode()).digest()
         self.engine.keyspace.logged_states[COMPLETIONS] = self
         self.engine.recorder.make_entry = self._make_entry
-        self.engine.observers.denials.append(self._note_denial)
         sync.on_take_over.append(self._begin)
         sync.on_event.append(self._check_role)
 
@@ -171,12 +168,11 @@ class CompletionLog(Component):
         The stream's first reply is the one after the ID.
 
         A node that is not its shard's master according to the sentinels replies null, and refuses
-        all data requests on that connection. A user who cannot write gets an empty ID. Such a user
-        needs no records, and could otherwise fill the table and the log by opening streams.
+        all data requests on that connection.
         """
         name = stream_id = b""
         is_recording = self._is_serving and self.table.epoch != b""
-        if is_recording and session.user.may_write:
+        if is_recording:
             self._serial += 1
             name = b"%d-%b" % (self._serial, self._make_secret())
             shard = self._shard_log.shard_id().encode()
@@ -185,29 +181,12 @@ class CompletionLog(Component):
             self._log_waiting()
         stream = RecordedStream(session, name)
         stream.is_ended = not is_recording
-        stream.is_read_only = is_recording and not name
         self.engine.reply(session, None if stream.is_ended else stream_id)
         if name:
             self._by_name[name] = stream
-        self._add(stream)
-
-    def _add(self, stream: RecordedStream) -> None:
-        session = stream.session
         self._streams[session] = stream
         session.stream = stream
         session.set_gate(GATE_STREAM, True)
-
-    def _note_denial(self, session: Session, denial: Denial, context: bytes) -> None:
-        """Make a router's connection read-only if its user was denied CLUSTER COMPLETIONS.
-
-        Otherwise the router could write without its replies being recorded once the user gains
-        rights.
-        """
-        is_router = denial.subject == COMMAND_NAME and session.is_proxy
-        if is_router and not session.user.may_write and not self.is_open(session):
-            stream = RecordedStream(session, b"")
-            stream.is_read_only = True
-            self._add(stream)
 
     def is_open(self, session: Session) -> bool:
         """Return whether a connection is already a stream (see :meth:`open`)."""

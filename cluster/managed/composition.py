@@ -9,6 +9,7 @@ from sentrio.cluster.managed.commands.completions import CompletionCommands
 from sentrio.cluster.managed.commands.coverage import CoverageCommand
 from sentrio.cluster.managed.commands.modules import ModuleCommands
 from sentrio.cluster.managed.commands.routers import RouterRegistry
+from sentrio.cluster.managed.commands.sessions import SessionCommands
 from sentrio.cluster.managed.commands.settings import SettingsCommand
 from sentrio.cluster.managed.commands.transactions import TransactionCommands
 from sentrio.cluster.managed.commands.waiters import WaiterRegistry
@@ -49,6 +50,7 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         SentKeys(engine, cluster, node.migration),
         open_slots,
         CompletionCommands(engine, completions),
+        SessionCommands(engine, node.tracking, cluster.transactions.workspace),
         CoverageCommand(engine, cluster),
         cluster.sharing,
         SharedSettings(

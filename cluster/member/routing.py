@@ -34,7 +34,7 @@ from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.proxies import DISTRIBUTED, note_refusal, serves_router
 from sentrio.node.engine.reply_marks import ACCESS_READ
-from sentrio.node.engine.session import GATE_CACHING, Session
+from sentrio.node.engine.session import Session
 from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.keyspace import Keyspace
@@ -445,7 +445,7 @@ class Redirector:
             # cannot follow ASK: those with several keys, those that leave state on the connection,
             # and commands queued in MULTI, whose other keys are not known yet.
             is_queued = session.transaction is not None and kind != TRANSACTION
-            is_stateful = requests[0][0].name == b"watch" or session.gate & GATE_CACHING != 0
+            is_stateful = requests[0][0].name == b"watch"
             if multi_key or is_queued or is_stateful:
                 self._report_split(session, slot)
             if present:
@@ -560,7 +560,7 @@ def _ends_asking(session: Session, command: Command) -> bool:
     """
     name = command.name
     if session.transaction is None:
-        if name in (b"asking", b"multi", b"cluster|completions"):
+        if name in (b"asking", b"multi", b"cluster|completions", b"cluster|impersonate"):
             return False
         return not command.flags & NO_MANDATORY_KEYS
     return name in (b"exec", b"discard")

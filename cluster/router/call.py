@@ -29,6 +29,7 @@ class Call:
     - ``has_current_rules``: the user's ACL rules have just been fetched for this request.
     - ``rules_error``: the error reply if the rules could not be fetched, or empty.
     - ``has_fresh_slots``: the slot map has been refreshed for this request.
+    - ``is_postponed``: it will be routed again.
     """
 
     __slots__ = (
@@ -38,6 +39,7 @@ class Call:
         "has_current_rules",
         "rules_error",
         "has_fresh_slots",
+        "is_postponed",
     )
 
     def __init__(self, command: Command, argv: list[bytes]) -> None:
@@ -47,6 +49,7 @@ class Call:
         self.has_current_rules = False
         self.rules_error = b""
         self.has_fresh_slots = False
+        self.is_postponed = False
 
 
 def find_slot(command: Command, argv: list[bytes]) -> int:

@@ -6,19 +6,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from mypy_extensions import mypyc_attr
-
 from sentrio.cluster.router.call import NO_SLOT, Call
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
-from sentrio.cluster.router.upstream.identity import Identity
+from sentrio.cluster.router.upstream.identity import ANONYMOUS, Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Pool
-from sentrio.cluster.router.upstream.request import Request, RequestGroup, Sender
-from sentrio.cluster.transactions.protocol.steps import StepContext
+from sentrio.cluster.router.upstream.request import Request, Sender
 from sentrio.node.acl.user import User
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import READONLY, Command
-from sentrio.node.engine.session import GATE_NO_TOUCH
+from sentrio.node.engine.impersonation import NO_TOUCH, TRACKS_READS
+from sentrio.node.engine.session import GATE_NO_TOUCH, GATE_READS
+from sentrio.node.engine.tracker import TRACK_NOTHING
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 from sentrio.node.protocol.retries import CLUSTER_FAULTS
 from sentrio.node.server.connection import Connection
@@ -30,44 +29,26 @@ INITIAL_WINDOW: Final = 64
 MAX_WINDOW: Final = 4096
 # Commands that decide how the client's later requests run: as whom, where, or in a transaction.
 STATEFUL: Final = frozenset((b"auth", b"hello", b"select", b"watch", b"multi", b"exec", b"discard"))
-NO_TOUCH: Final = [b"CLIENT", b"NO-TOUCH", b"ON"]
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)
-class ClientTracker:
-    """The interface of a client's CLIENT TRACKING, which uses private connections to nodes."""
+class ClientWatch:
+    """The keys that a client watches: their slots by database and key, and their name at nodes."""
 
-    def open_pool(self, identity: Identity) -> Pool:
-        """Return new connections for the client, with tracking enabled."""
-        raise NotImplementedError
+    __slots__ = ("name", "keys")
 
-    def recover(self, is_loss: bool) -> None:
-        """Handle a lost connection (``is_loss``) or a moved slot.
-
-        After either event, the client may miss invalidation messages.
-        """
-
-    def invalidate_keys(self, keys: list[bytes]) -> None:
-        """Invalidate keys that the client has read in a way that no node tracks."""
-
-    def on_new_masters(self) -> None:
-        """Handle the appearance of new masters."""
-
-    def close(self) -> None:
-        """Stop tracking."""
+    def __init__(self, name: bytes) -> None:
+        self.name = name
+        self.keys: dict[tuple[int, bytes], int] = {}
 
 
 class Client(Sender):
     """The routing state of one client connection.
 
     - ``resumed``: a postponed request that is about to be routed again.
-    - ``pool``: the upstream connections for its requests, usually shared with other clients.
-    - ``pool_is_current``: ``pool`` matches its user, protocol and database. Enables the fast path.
-    - ``own_pool``: private connections for per-connection state, or None until they are needed.
-    - ``watched``: its watched keys, by slot.
-    - ``watch_lost``: a watching connection broke or a watched slot moved, so EXEC must fail.
-    - ``user``, ``password``: its credentials; empty if it has not authenticated.
-    - ``is_admitted``: a node has accepted the client, with or without a password.
+    - ``pool``: the connections for its requests, which all clients share.
+    - ``pool_is_current``: ``identity`` matches its session. Enables the fast path.
+    - ``login``: its user. It has a proof once a node has accepted it, with or without a password.
+    - ``watch``: its watched keys, or None.
     - ``blocking_pool``: connections borrowed for blocking commands, or None.
     - ``withdraw``: a callback that tries to cancel its blocking command before the command takes
       effect, or None.
@@ -77,16 +58,11 @@ class Client(Sender):
     - ``home_slot``: the slot whose owner executes its keyless requests.
     - ``pubsub_pool``: the connections that carry its subscriptions, or None.
     - ``pubsub_node``: the node that serves its channel and pattern subscriptions.
-    - ``tracker``: None unless it has sent CLIENT TRACKING ON.
-    - ``caching_request``: a CLIENT CACHING to send along with the next request, or empty.
-    - ``caching_target``: the request to which ``caching_request`` applies; empty until it arrives.
     - ``is_new_login``: its user's ACL rules have not been fetched since it logged in.
     - ``confirmed_user``: the last cached ACL rules that were confirmed to belong to its login.
     - ``is_fenced``: its next request waits for all pending replies (:meth:`try_fence`).
     - ``has_unordered``: some in-flight requests may have been sent without ordering (``router-order
       key``).
-    - ``needs_plan``: a node has refused its last watched transaction, so the next one runs as a
-      distributed transaction.
     - ``window``: the maximum number of its requests in flight.
     """
 
@@ -95,81 +71,55 @@ class Client(Sender):
         "resumed",
         "pool",
         "pool_is_current",
-        "own_pool",
-        "watched",
-        "watch_lost",
-        "user",
-        "password",
+        "watch",
+        "login",
         "blocking_pool",
         "withdraw",
         "pop_depth",
         "skipped_attempts",
-        "is_admitted",
         "home_slot",
         "pubsub_pool",
         "pubsub_node",
-        "tracker",
-        "caching_request",
-        "caching_target",
         "is_new_login",
         "confirmed_user",
         "is_fenced",
         "has_unordered",
-        "needs_plan",
         "window",
-        "_context",
-        "_context_pool",
     )
 
     def __init__(self, connection: Connection, dispatcher: Dispatcher) -> None:
         super().__init__(connection)
         self.dispatcher = dispatcher
         self.resumed: Call | None = None
-        self.pool: Pool = dispatcher.find_pool(Identity(b"", b"", 2, 0))
+        self.pool: Pool = dispatcher.shared
         self.pool_is_current = False
-        self.own_pool: Pool | None = None
-        self.watched: dict[int, set[bytes]] = {}
-        self.watch_lost = False
-        self.user = b""
-        self.password = b""
+        self.watch: ClientWatch | None = None
+        self.login = ANONYMOUS
         self.blocking_pool: Pool | None = None
         self.withdraw: Callable[[], None] | None = None
         self.pop_depth = 1
         self.skipped_attempts = 0
-        self.is_admitted = False
         # The owner of this slot executes keyless requests. All clients of all routers use the same
         # slot, so that publishers and subscribers meet at one node. A message then needs no hop on
         # the cluster bus, and PUBLISH counts its receivers exactly.
         self.home_slot = 0
         self.pubsub_pool: Pool | None = None
         self.pubsub_node: UpstreamNode | None = None
-        self.tracker: ClientTracker | None = None
-        self.caching_request: list[bytes] = []
-        self.caching_target: list[bytes] = []
         self.is_new_login = False
         self.confirmed_user: User | None = None
         self.is_fenced = False
         self.has_unordered = False
-        self.needs_plan = False
         self.window = INITIAL_WINDOW
-        self._context: StepContext | None = None
-        self._context_pool: Pool | None = None
 
-    @property
-    def identity(self) -> Identity:
-        """The credentials, protocol and database with which the client's requests are executed."""
+    def make_identity(self, watch: bytes = b"", watch_count: int = 0) -> Identity:
+        """Return the identity that matches the client's session now."""
         session = self.session
-        return Identity(self.user, self.password, session.protocol, session.db.index)
-
-    def get_step_context(self) -> StepContext:
-        """Return the database, protocol and login of the client's unanswered requests."""
-        if self._context is None or self._context_pool is not self.pool:
-            identity = self.pool.identity
-            self._context = StepContext(
-                identity.db, identity.protocol, identity.user, identity.password
-            )
-            self._context_pool = self.pool
-        return self._context
+        modes = TRACKS_READS if session.gate & GATE_READS else b""
+        if session.gate & GATE_NO_TOUCH:
+            modes += NO_TOUCH
+        if session.tracker is not None and session.tracker.mode != TRACK_NOTHING:
+            modes += b":%d" % session.id
+        return Identity(self.login, session.protocol, session.db.index, modes, watch, watch_count)
 
     def proceed(self, request: Request) -> None:
         self.dispatcher.proceed(self.pool, request)
@@ -187,64 +137,6 @@ class Client(Sender):
         """
         if command.name in STATEFUL and wire.startswith(CLUSTER_FAULTS):
             self.session.closing = True
-
-    def note_request(self, command: Command, argv: list[bytes]) -> None:
-        """Apply a pending CLIENT CACHING to one request or transaction, and drop it afterwards.
-
-        The CLIENT CACHING stays pending if the same request is postponed and routed again.
-        """
-        if not self.caching_target:
-            if command.name != b"multi" and not command.name.startswith(b"client|"):
-                self.caching_target = argv
-        elif self.caching_target is not argv:
-            self.caching_request = []
-
-    def note_loss(self, target: UpstreamNode | None) -> None:
-        """Record the loss of the client's private connection to a node (None: to all nodes)."""
-        owners = self.dispatcher.slots.owners
-        for slot in self.watched:
-            if target is None or owners[slot] is target:
-                self.watch_lost = True
-        if self.tracker is not None:
-            self.tracker.recover(True)
-
-    def note_move(self, slot: int) -> None:
-        """Record that a slot has left a node to which the client has a private connection."""
-        if slot in self.watched:
-            self.watch_lost = True
-        if self.tracker is not None:
-            self.tracker.recover(False)
-
-    def get_own_pool(self) -> Pool:
-        """Return connections that only this client uses."""
-        identity = self.identity
-        old = self.own_pool
-        if old is not None and old.identity.key == identity.key:
-            return old
-        if self.tracker is not None:
-            own_pool = self.tracker.open_pool(identity)
-        else:
-            own_pool = self.dispatcher.open_pool(
-                identity, on_loss=self.note_loss, on_move=self.note_move
-            )
-        if self.session.gate & GATE_NO_TOUCH:
-            own_pool.setup_requests.append(NO_TOUCH)
-        self.own_pool = own_pool
-        if old is not None:
-            self.dispatcher.close_pool(old)
-            self.note_loss(None)
-        return own_pool
-
-    def close_own_pool(self) -> None:
-        """Close the connections that only this client uses, which ends its tracking."""
-        if self.tracker is not None:
-            self.tracker.close()
-            self.tracker = None
-        if self.own_pool is not None:
-            self.dispatcher.close_pool(self.own_pool)
-            self.own_pool = None
-            self.note_loss(None)
-        self.pool_is_current = False
 
     # Forwarding requests to nodes.
 
@@ -264,19 +156,11 @@ class Client(Sender):
             request.slot = self.home_slot
             request.any_node = slot == NO_SLOT
             request.is_distributed = request.may_share = slot != NO_SLOT
-        if self.caching_request:
-            request.group = RequestGroup([self.caching_request, argv], False)
-            self.caching_request = []
         request.batch, request.index = self.add()
         return request
 
     def send(self, request: Request) -> None:
         """Send a request so that it takes effect after the client's earlier ones."""
-        if self.own_pool is not None and self.pool is self.own_pool:
-            # Tracking and CLIENT NO-TOUCH apply only to requests on the client's private
-            # connections, so a request that one node can execute must not be added to a cross-shard
-            # batch that other clients share.
-            request.may_share = request.may_share and request.is_distributed
         request.earlier = self.last
         self.last = request
         dispatcher = self.dispatcher
@@ -302,6 +186,7 @@ class Client(Sender):
 
     def postpone(self, call: Call) -> PostponedCall:
         """Block the client, and return a handle whose ``resume`` routes the request again."""
+        call.is_postponed = True
         return PostponedCall(self, call, self.block(call))
 
     def wait_for_replies(self, call: Call) -> Reply:

@@ -95,7 +95,7 @@ def compose(
             Modules(server, BUNDLED_MODULES, runs=False),
             connections,
             RouterClients(server),
-            Tracking(server),
+            tracking := Tracking(server),
             ClientLimits(server),
             Transactions(server),
             Pause(server, STAGE_ROUTER_PAUSE),
@@ -107,7 +107,7 @@ def compose(
         siblings = None if role is None else role(server)
         if siblings is not None:
             components.append(siblings)
-        router = Router(server, seeds, connections, telemetry, siblings)
+        router = Router(server, seeds, connections, tracking, telemetry, siblings)
         server.engine.guards.add(STAGE_ROUTE, router.guard.admit)
         for group in REMOTE:
             server.engine.table.install(group, router)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -44,6 +44,7 @@ from sentrio.node.config.logins import CONTROL_DIRECTIVES, find_control_secret
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.protocol.replies import ERROR
+from sentrio.node.services.tracking.commands import Tracking
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -55,8 +56,6 @@ if TYPE_CHECKING:
     from sentrio.node.services.clients.connection import Connections
     from sentrio.node.telemetry.telemetry import Telemetry
 
-MIN_POOL_LIMIT: Final = 16  # shared connection pools allowed before unused ones are closed
-
 
 class Router(Component):
     """Serves the clients of a router."""
@@ -66,6 +65,7 @@ class Router(Component):
         server: Server,
         seeds: Iterable[Address],
         connections: Connections,
+        tracking: Tracking,
         telemetry: Telemetry,
         siblings: Siblings | None,
     ) -> None:
@@ -74,7 +74,6 @@ class Router(Component):
         config = server.config
         self.siblings = siblings  # None if the router is a single process
         self._nursery: trio.Nursery | None = None
-        self._pool_limit = MIN_POOL_LIMIT  # above this many shared pools, unused ones are closed
         # The number of connections to nodes, and their memory use. Both are computed in each tick,
         # to keep INFO cheap.
         self._links = self._link_memory = 0
@@ -101,9 +100,10 @@ class Router(Component):
         self.rights = Rights(server, dispatcher, broadcasting)
         cross_slot = CrossSlotRequests(handlers, self.coordination, scripts, broadcasting)
         transactions = TransactionRouter(handlers, cross_slot, broadcasting)
+        self._watches = transactions.watches
         self.blocking = BlockingRouter(handlers, cross_slot, self._start)
         self._subscriptions = Subscriptions(handlers, dispatcher)
-        Caching(handlers, dispatcher, siblings, self._start)
+        self._caching = Caching(handlers, dispatcher, tracking, siblings, self._start)
         Scans(handlers, dispatcher)
         self.guard = RouterGuard(
             handlers, logins, self.rights, transactions, cross_slot, broadcasting, self.blocking
@@ -146,9 +146,6 @@ class Router(Component):
             user, password = "default", secret
             default_password = default_password or None
         self.discovery.log_in(Credentials(user, password), default_password)
-        self.coordination.masters.log_in(user.encode(), password.encode())
-        self.blocking.table.log_in(user.encode(), password.encode())
-        self.rights.log_in(user.encode(), password.encode())
 
     def sections(self) -> Sequence[Section]:
         return [Section(ROUTER_SECTION, self._collect), Section("Stats", self.rights.log.collect)]
@@ -196,14 +193,14 @@ class Router(Component):
         self.rights.tick(now_ns)
         self.coordination.tick(now_ns)
         self._colocation.tick()
+        self._watches.tick()
+        self._caching.tick()
         links = [link for pool in self.dispatcher.pools for link in pool.upstreams.values()]
         for link in links:
             link.acknowledge_if_idle(now_ns)
         self.dispatcher.flush()
         self._links = len(links)
         self._link_memory = sum(link.memory for link in links)
-        if len(self.dispatcher.shared) > self._pool_limit:
-            self._close_unused()
 
     def idle_time(self) -> float:
         dispatcher = self.dispatcher
@@ -212,6 +209,8 @@ class Router(Component):
             or self.coordination.masters.has_work
             or self.blocking.table.queues
             or self.supervisor.claims.running
+            or self._watches.ended
+            or dispatcher.shared.awaits_pushes
             or not self.rights.is_settled
             or any(pool.is_busy or pool.on_push is not None for pool in dispatcher.pools)
             or any(
@@ -221,17 +220,6 @@ class Router(Component):
         )
         return 0.0 if is_busy or self.coordination.count_jobs() else MAX_IDLE_SECONDS
 
-    def _close_unused(self) -> None:
-        """Close the shared pools whose login, protocol and database no client uses any more."""
-        dispatcher = self.dispatcher
-        used = {client.pool.identity.key for client in self._list_clients()}
-        for key, pool in list(dispatcher.shared.items()):
-            if key not in used and not pool.is_busy:
-                dispatcher.close_pool(pool)
-        dispatcher.logins.keep_only({(each.user, each.password) for each in self._list_clients()})
-        self.blocking.pools.close_idle()
-        self._pool_limit = max(MIN_POOL_LIMIT, 2 * len(dispatcher.shared))
-
     def _list_clients(self) -> list[Client]:
         found = [session.promises for session in self.engine.sessions.values()]
         return [client for client in found if isinstance(client, Client)]
@@ -239,8 +227,6 @@ class Router(Component):
     def _on_new_masters(self) -> None:
         for client in self._list_clients():
             self._subscriptions.on_new_masters(client)
-            if client.tracker is not None:
-                client.tracker.on_new_masters()
 
     def session_closed(self, session: Session) -> None:
         self.session_reset(session)
@@ -254,7 +240,7 @@ class Router(Component):
             self._subscriptions.forget(client)
             self._monitoring.forget(session)
             self.blocking.pools.release(client)
-            client.close_own_pool()
+            self._watches.end(client)
 
     def _start(self, task: Callable[[], Awaitable[None]]) -> None:
         if self._nursery is not None:

@@ -25,9 +25,8 @@ BOTH: Final = READ | WRITE
 MAX_DATABASE: Final = 2**31 - 1
 
 # Some of Sentrio's own commands are implied by other permissions (`Selector._implies`), because ACL
-# rules that were written for Redis do not name them. A router sends the following three commands
+# rules that were written for Redis do not name them. A router sends the following two commands
 # under its client's login.
-COMPLETIONS: Final = b"cluster|completions"
 COVERAGE: Final = b"cluster|coverage"
 RESUBSCRIBED: Final = b"cluster|resubscribed"
 # A node sends this command as its replication user, to learn the outcome of a cross-shard
@@ -143,8 +142,6 @@ class Selector:
         "exceptions",
         "first_arguments",
         "rules",
-        "uses_data",
-        "may_write",
         "all_keys",
         "keys",
         "all_channels",
@@ -161,8 +158,6 @@ class Selector:
         # Commands that are allowed only with one of these first arguments, in lower case.
         self.first_arguments: dict[bytes, list[bytes]] = {}
         self.rules: list[bytes] = []  # the command rules after +@all or -@all that still apply
-        self.uses_data = False  # an allowed command reads or changes data, or publishes
-        self.may_write = False  # an allowed command changes data or publishes
 
         self.all_keys = False
         self.keys: dict[bytes, int] = {}  # key patterns, each with READ, WRITE or BOTH
@@ -182,8 +177,6 @@ class Selector:
         other.exceptions = set(self.exceptions)
         other.first_arguments = {name: list(words) for name, words in self.first_arguments.items()}
         other.rules = list(self.rules)
-        other.uses_data = self.uses_data
-        other.may_write = self.may_write
         other.all_keys = self.all_keys
         other.keys = dict(self.keys)
         other.channels = dict(self.channels)
@@ -228,7 +221,6 @@ class Selector:
             self.exceptions = set()
             self.first_arguments = {}
             self.rules = []
-            self.uses_data = self.may_write = self.allows_by_default
         elif word in (b"alldbs", b"resetdbs"):
             self.databases = None if word == b"alldbs" else []
         elif word.startswith(b"db="):
@@ -239,10 +231,8 @@ class Selector:
             self._add_channels(rule[1:])
         elif word[:2] in (b"+@", b"-@"):
             self._set_category(word, commands)
-            self._note_access(commands)
         elif word[:1] in (b"+", b"-"):
             self._set_command(word, commands)
-            self._note_access(commands)
         else:
             raise RuleError(SYNTAX)
 
@@ -329,19 +319,6 @@ class Selector:
             for subcommand in command.subcommands.values():
                 self._set(subcommand, allowed)
 
-    def _note_access(self, commands: Mapping[bytes, Command]) -> None:
-        """Update ``uses_data`` and ``may_write`` after a rule about commands."""
-        self.uses_data = self.may_write = False
-        for container in commands.values():
-            for command in (container, *(container.subcommands or {}).values()):
-                if command.needs_stream and (
-                    self.allows(command.name) or command.name in self.first_arguments
-                ):
-                    self.uses_data = True
-                    self.may_write = command.may_write
-                    if self.may_write:
-                        return
-
     def _record(self, word: bytes) -> None:
         """Append a rule to ``rules``, dropping earlier rules for the same name or subcommands."""
         name = word[1:]
@@ -373,7 +350,7 @@ class Selector:
             return any(self.allows(each) or each in self.first_arguments for each in KEY_REPORTS)
         if name == RESUBSCRIBED:
             return self.allows(b"ssubscribe") or b"ssubscribe" in self.first_arguments
-        return name == COMPLETIONS and self.uses_data
+        return False
 
     def allows_key(self, key: bytes, access: int) -> bool:
         """Return whether a pattern allows ``access``, a mask of READ and WRITE, to a key."""

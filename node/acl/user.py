@@ -347,11 +347,6 @@ class User:
             each for each in self.selectors if each.databases is None or database in each.databases
         ]
 
-    @property
-    def may_write(self) -> bool:
-        """Whether the user may call any command that changes data or publishes."""
-        return any(selector.may_write for selector in self.selectors)
-
     def allows_subscription(self, channel: bytes, is_pattern: bool) -> bool:
         """Return whether a client may stay subscribed to a channel or a pattern of channels."""
         return any(selector.allows_channel(channel, is_pattern) for selector in self.selectors)

@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.control import FAILOVER_COMMANDS
+from sentrio.node.acl.proofs import OPERATOR
 from sentrio.node.acl.selector import UNKNOWN_COMMAND, RuleError
-from sentrio.node.acl.tokens import OPERATOR_PREFIX, PREFIX, is_signed, read_digest
 from sentrio.node.acl.user import User, join_selectors
 
 if TYPE_CHECKING:
@@ -35,13 +35,10 @@ class Users:
         # The user of clients that log in with `cluster-secret`. This user is not in `named`, so no
         # ACL command and no file can show it, change it or lock it out.
         self.operator = self.default.copy()
-        self._secrets: Sequence[bytes] = ()
         self.set_secrets([])
-        # The key with which routers sign login tokens (:mod:`.tokens`) if they do not know
-        # `cluster-secret`.
-        self.requirepass = b""
+        self.unprivileged = User(b"")  # stands in for a router's client whose login is invalid
         # The names of deleted users. Each name maps to the hashes of all passwords that a recreated
-        # user of that name has had, so that the login tokens of the deleted user's clients are not
+        # user of that name has had, so that the logins of the deleted user's clients are not
         # valid for the new user.
         self._deleted: dict[bytes, set[bytes]] = {}
         self.is_control_protected = False  # the value of `protected-control` (:mod:`.control`)
@@ -70,7 +67,6 @@ class Users:
 
     def set_secrets(self, secrets: Sequence[bytes]) -> None:
         """Set the cluster secrets, which log a client in as ``operator``. There may be none."""
-        self._secrets = secrets
         self.operator.apply(b"resetpass", {})
         for secret in secrets:
             self.operator.apply(b">" + secret, {})
@@ -80,35 +76,31 @@ class Users:
         if name == DEFAULT and self.operator.accepts(password):
             return self.operator
         user = self.named.get(name)
-        if user is not None and user.accepts(password):
-            return user
-        return self._find_by_token(name, password) if password.startswith(PREFIX) else None
+        return user if user is not None and user.accepts(password) else None
 
-    def _find_by_token(self, name: bytes, token: bytes) -> User | None:
-        """Return the user for a router's login token (:mod:`.tokens`), or None if it is invalid.
+    def may_impersonate(self, user: User) -> bool:
+        """Return whether a user may act for others, as a router does.
 
-        A token grants no more rights than its signing key would grant as a password.
+        With `protected-control`, that takes the cluster secret. Otherwise it takes the right to
+        ACL SETUSER, with which the user could give itself any other user's rights anyway.
         """
-        if any(is_signed(token, secret, name) for secret in self._secrets):
-            if token.startswith(OPERATOR_PREFIX):
-                return self.operator
-        else:
-            key, default = self.requirepass, self.default
-            is_valid = bool(key) and default.accepts(key) and is_signed(token, key, name)
-            if not is_valid or (name != DEFAULT and not default.unlimited):
-                return None
-        return self.find_former_login(name, read_digest(token))
+        if self.is_control_protected:
+            return user is self.operator
+        return user.unlimited or any(each.allows(b"acl|setuser") for each in user.selectors)
 
-    def find_former_login(self, name: bytes, digest: bytes) -> User | None:
-        """Return the user for a router's client that once logged in with a valid password.
+    def find_proven(self, principal: User, name: bytes, proof: bytes) -> User | None:
+        """Return the user of a login for which ``principal`` vouches (:mod:`.proofs`).
 
-        ``digest`` is the hash of that password. Return None if the user is disabled, or has been
-        deleted since.
+        Return None if the user has been deleted since. Without a proof, the user must need no
+        password. Only an operator can vouch for another operator.
         """
+        if proof == OPERATOR:
+            return self.operator if principal is self.operator else self.default
         user = self.named.get(name)
-        if user is None or not user.enabled:
+        if user is None or not (proof or user.is_open):
             return None
-        return user if name not in self._deleted or digest in self._deleted[name] else None
+        hashes = self._deleted.get(name)
+        return user if hashes is None or proof in hashes or user.needs_no_password else None
 
     def remove(self, name: bytes) -> None:
         """Delete a user."""

@@ -447,11 +447,6 @@ class Command:
         return any(keys.is_key for keys in self.spec.keys)
 
     @property
-    def may_write(self) -> bool:
-        """True if the command may change data or publish a message."""
-        return self.access == ACCESS_WRITE or self.flags & MAY_REPLICATE != 0
-
-    @property
     def needs_stream(self) -> bool:
         """True if the command reads or changes data, or publishes a message.
 

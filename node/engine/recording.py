@@ -62,8 +62,6 @@ class RecordedStream:
       blocks the server for too long.
     - ``is_ended``: the node's role has changed since the stream was opened, so its requests are
       refused.
-    - ``is_read_only``: the stream is not recorded, because its user could not write when it was
-      opened. If the user gains that right, writes are refused, and the router opens another stream.
     - ``floor``: the index of the first reply that is kept.
     - ``size``: the bytes of the kept replies.
     """
@@ -73,7 +71,6 @@ class RecordedStream:
         "name",
         "tag",
         "is_ended",
-        "is_read_only",
         "floor",
         "size",
         "_replies",
@@ -86,7 +83,6 @@ class RecordedStream:
         self.name = name
         self.tag = tag_stream(name)
         self.is_ended = False
-        self.is_read_only = False
         self.floor = 0
         self.size = 0
         self._replies: list[bytes] = []
@@ -111,12 +107,12 @@ class RecordedStream:
 
     def refuses(self, command: Command) -> bool:
         """Return whether to refuse a request because its reply could not be recorded."""
-        if not self.is_ended and not self.is_read_only:
+        if not self.is_ended:
             return False
         transaction = self.session.transaction
         if transaction is not None and command.name == b"exec":
             return any(self.refuses(queued.command) for queued in transaction.queue)
-        return command.needs_stream if self.is_ended else command.may_write
+        return command.needs_stream
 
     def add(self, wire: bytes, is_wanted: bool) -> None:
         """Keep the next reply. With ``is_wanted``, include it in the stream's next log entry."""
@@ -321,7 +317,7 @@ def _may_join(command: Command) -> bool:
     That is safe if it works only on its keys, and so cannot notice that the log lags behind the
     data.
     """
-    if command.name == b"multi":
+    if command.name in (b"multi", b"cluster|impersonate"):
         return True
     if not command.access or command.flags & NO_MANDATORY_KEYS or command.name == b"migrate":
         return False

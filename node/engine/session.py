@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.engine.impersonation import Impersonation
 from sentrio.node.engine.reply_marks import ACCESS_MESSAGE, ReplyMarks
 from sentrio.node.engine.session_parts import (
     ClientAccount,
@@ -153,6 +154,7 @@ class Session:
         "modes",
         "asking",
         "is_proxy",
+        "impersonation",
         "is_congested",
         "created",
         "active",
@@ -236,6 +238,7 @@ class Session:
         self.modes = ClientModes()
         self.asking = False  # ASKING: applies to the next command or transaction
         self.is_proxy = False  # the client has sent HELLO with PROXY, see :mod:`.proxies`
+        self.impersonation: Impersonation | None = None  # set if a router acts for its clients
         self.is_congested = False  # a proxy's next requests wait until its replies are sent
 
         # Times, by the wall clock.
@@ -285,13 +288,18 @@ class Session:
         users = self.engine.users
         return users.is_control_protected and not (self.user is users.operator or self.is_replaying)
 
+    @property
+    def principal(self) -> User:
+        """The user that has logged in. On a router's connection, ``user`` is the current client."""
+        return self.user if self.impersonation is None else self.impersonation.principal
+
     def may_disturb(self, other: Session) -> bool:
         """Return whether this client may kill, unblock or redirect invalidations to ``other``.
 
         With `protected-control`, an ordinary client must not interfere with the connection of an
         operator or of another server (see :attr:`is_application`).
         """
-        return not self.is_application or other.is_application
+        return not self.is_application or (other.is_application and other.impersonation is None)
 
     @property
     def is_routed(self) -> bool:

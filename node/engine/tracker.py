@@ -17,6 +17,7 @@ TRACK_READ: Final = 1  # keys that the client has read
 TRACK_OPTIN: Final = 2  # keys read by a command that follows CLIENT CACHING YES
 TRACK_OPTOUT: Final = 3  # keys read, except by a command that follows CLIENT CACHING NO
 TRACK_PREFIXES: Final = 4  # all keys with certain prefixes (BCAST)
+TRACK_FOR_ROUTER: Final = 5  # what a router's clients read, and the prefixes that they track
 
 
 class TrackingClient:
@@ -28,10 +29,11 @@ class TrackingClient:
     noloop     the client receives no invalidations for its own changes
     redirect   the ID of the client that receives the invalidations instead, or 0
     broken     a message was lost because that client had disconnected
-    prefixes   the prefixes of TRACK_PREFIXES
+    prefixes   the prefixes of TRACK_PREFIXES or TRACK_FOR_ROUTER
+    client     with TRACK_FOR_ROUTER, the ID of the tracking client whose request runs, or empty
     """
 
-    __slots__ = ("session", "number", "mode", "noloop", "redirect", "broken", "prefixes")
+    __slots__ = ("session", "number", "mode", "noloop", "redirect", "broken", "prefixes", "client")
 
     def __init__(self, session: Session, number: int) -> None:
         self.session: Session | None = session
@@ -41,6 +43,7 @@ class TrackingClient:
         self.redirect = 0
         self.broken = False
         self.prefixes: dict[bytes, None] = {}
+        self.client = b""
 
     @property
     def target(self) -> int:

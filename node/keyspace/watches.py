@@ -42,14 +42,17 @@ class WatchedKeys:
               the other keys.
     failed    A watched key has changed. Set until :meth:`reset`.
     memory    The size of all watches in bytes.
+
+    With ``is_retained``, the watches outlast EXEC, so that a router can retry the transaction.
     """
 
-    __slots__ = ("watches", "failed", "memory")
+    __slots__ = ("watches", "failed", "memory", "is_retained")
 
     def __init__(self) -> None:
         self.watches: list[Watch] = []
         self.failed = False
         self.memory = 0
+        self.is_retained = False
 
     def add(self, db: Database, key: bytes) -> None:
         """Watch ``key``, unless it is already watched or the transaction is bound to fail."""
@@ -72,8 +75,9 @@ class WatchedKeys:
 
     def reset(self) -> None:
         """Remove all watches (UNWATCH), and forget earlier changes."""
-        self._clear()
-        self.failed = False
+        if not self.is_retained:
+            self._clear()
+            self.failed = False
 
     def has_change(self) -> bool:
         """Return whether EXEC must fail: a watched key has changed or has expired since."""

@@ -193,6 +193,10 @@ ROUTER_NEEDS_MANAGED_CLUSTER: Final = (
     b"REFUSED A router needs a managed cluster, and this one is plain. Use a cluster client at the "
     b"nodes' own ports, or start a cluster with `sentrio up` and fill it with `sentrio migrate`."
 )
+ROUTER_MAY_NOT_IMPERSONATE: Final = (
+    b"REFUSED The router's own user may not act for clients. Give the router the nodes' "
+    b"cluster-secret and protected-control, or give its masteruser all rights: ~* &* +@all."
+)
 ROUTER_LACKS_RIGHTS: Final = (
     b"REFUSED The request needs a transaction over several slots, which the router's own user may "
     b"not run. Give its masteruser all rights: ~* &* +@all. The node has replied: %b"
@@ -239,9 +243,6 @@ CATALOG_IS_FULL: Final = (
 CATALOG_UNCONFIRMED: Final = (
     b"UNCONFIRMED The sentinels or a shard have not confirmed the change in time. It may still "
     b"take effect. See `sentrio cluster check`."
-)
-TRACKING_NEEDS_RESP3: Final = (
-    b"REFUSED Client tracking can be enabled only in RESP3 mode or when REDIRECT is used"
 )
 RESERVED_NAME: Final = (
     b"REFUSED This client name is reserved for the connections of routers and sentinels, which "

@@ -97,6 +97,7 @@ NEW: Final = frozenset(
         *(b"cluster|bootstrap", b"cluster|catalog", b"cluster|slot-table", b"cluster|wait_rank"),
         *(b"cluster|transaction", b"cluster|transaction_ro"),
         *(b"cluster|transaction_forget", b"cluster|transaction_status", b"cluster|slot_memory"),
+        *(b"cluster|impersonate", b"cluster|sessions"),
         *(b"cluster|module", b"cluster|module_ro", b"module|dump", b"module|restore"),
         *(b"cluster|migrateslots", b"cluster|getslotmigrations"),  # of Valkey 9
         *(b"cluster|cancelslotmigrations", b"cluster|syncslots"),

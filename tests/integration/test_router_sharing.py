@@ -13,7 +13,6 @@ from pathlib import Path
 import psutil
 import pytest
 
-from sentrio.cluster.router.router import MIN_POOL_LIMIT
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import (
     Cluster,
@@ -536,18 +535,3 @@ def test_bcast_tracking_handles_an_immediate_invalidation(
                     replies.append(reader.read())
                 assert EVERYTHING not in replies  # which would follow a broken connection
                 assert OK in replies
-
-
-def test_connections_of_former_logins_are_closed(cluster: Cluster, process: RouterProcess) -> None:
-    def count_connections() -> int:
-        infos = [node.info("clients") for node in cluster.nodes]
-        return sum(int(info["connected_clients"]) for info in infos)
-
-    before = count_connections()
-    with Client(process) as client:
-        for number in range(10 * MIN_POOL_LIMIT):
-            assert client("AUTH", "default", f"password {number}") == OK
-        cluster.wait_until(
-            lambda: count_connections() <= before + MIN_POOL_LIMIT, "fewer connections"
-        )
-        assert client("MSET", "a", 1, "b", 2) == OK

@@ -171,12 +171,14 @@ def test_an_exporter_reads_no_data() -> None:
             assert b"NOPERM" in getattr(client(*request.split()), "text", b""), request
 
 
-def test_documented_router_user_serves_clients_but_not_flushall() -> None:
+def test_a_router_may_act_for_clients_only_while_its_user_has_the_right() -> None:
     with make_managed_cluster(1) as cluster, Client(cluster.form(1)[0]) as admin:
         assert admin("ACL", "SETUSER", "router", *RIGHTS["router"]) == OK
         words = ("--masteruser", "router", "--masterauth", PASSWORD)
         with RouterProcess(cluster.nodes, *words) as router, Client(router) as client:
             assert client("SET", "a", 1) == client("CONFIG", "SET", "timeout", 0) == OK
             assert read_denials(admin) == []
-            assert "Give its masteruser all rights" in repr(client("FLUSHALL"))
+            assert admin("ACL", "SETUSER", "router", "-acl|setuser") == OK
+            assert "may not act for clients" in repr(client("GET", "a"))
+            assert admin("ACL", "SETUSER", "router", "+@all") == OK
             assert client("GET", "a") == b"1"

@@ -32,18 +32,14 @@ class CompletionCommands(Component):
     @GROUP.command(
         "cluster|completions",
         -3,
-        "noscript loading stale skip_monitor skip_slowlog no_multi allow_busy",
+        "admin noscript loading stale skip_monitor skip_slowlog no_multi allow_busy",
         since="8.8.0",
         complexity="O(N) where N is the number of replies that it concerns.",
         summary="Lets a router find out which of its requests were executed before a failure.",
         doc_flags=("syscmd",),
     )
     def completions(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Execute OPEN, ``ACK count [KEEP index ...]``, ``FETCH stream index`` or ``CLAIM ticket``.
-
-        Any user who may run a data command may also run this command
-        (:mod:`sentrio.node.acl.selector`).
-        """
+        """Run OPEN, ``ACK count [KEEP index ...]``, ``FETCH stream index`` or ``CLAIM ticket``."""
         log = self._log
         if log is None:
             raise refuse_unmanaged(self.engine)

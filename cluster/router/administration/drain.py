@@ -186,7 +186,7 @@ class ClosingConnection:
     @property
     def _is_in_transaction(self) -> bool:
         client = self._session.promises
-        is_watching = isinstance(client, Client) and bool(client.watched or client.watch_lost)
+        is_watching = isinstance(client, Client) and client.watch is not None
         return is_watching or self._session.transaction is not None
 
     @property

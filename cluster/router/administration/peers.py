@@ -31,12 +31,12 @@ from sentrio.cluster.router.workers.siblings import (
 )
 from sentrio.cluster.router.workers.worker import WorkerProcess
 from sentrio.cluster.transactions.protocol.messages import MAX_CLOCK_SKEW_MS
-from sentrio.node.acl.users import DEFAULT
 from sentrio.node.client.address import Address, parse_address
 from sentrio.node.client.codec import Word, parse_pairs, raise_if_error
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
+from sentrio.node.config.logins import find_control_secret
 from sentrio.node.engine.proxies import ROUTER_NAME
 
 if TYPE_CHECKING:
@@ -242,7 +242,7 @@ class Peers:
     async def connect_to_node(self, client: Client, node: UpstreamNode) -> AsyncConnection:
         """Return a new connection with a client's rights. Raises Unreachable and ErrorReply."""
         address = Address(node.host, node.port)
-        return (await self._log_in_as(client, address, client.password))[0]
+        return (await self._log_in_as(client, address, self._discovery.credentials))[0]
 
     async def connect_to_router(self, client: Client, address: Address) -> AsyncConnection | None:
         """Connect to another router with a client's rights. Raises Unreachable and ErrorReply.
@@ -250,13 +250,11 @@ class Peers:
         Return None if the address turns out to be this router's own. On this connection, the other
         router answers only for itself and its workers.
         """
-        password = client.password
-        is_operator = self._dispatcher.logins.is_operator(client.user, password)
-        if client.user == DEFAULT and not is_operator and has_own_password(self._config):
-            # The client's stored password is valid only at the nodes, so use the routers' own
-            # password.
-            password = self._config.raw_bytes("requirepass")
-        connection, client_id = await self._log_in_as(client, address, password)
+        credentials = self._discovery.credentials
+        if has_own_password(self._config) and not find_control_secret(self._config):
+            # `masterauth` is valid only at the nodes, so use the routers' own password.
+            credentials = Credentials(credentials.user, self._config.text("requirepass"))
+        connection, client_id = await self._log_in_as(client, address, credentials)
         is_sibling = self._worker is not None and self._worker.find_owner(client_id)
         if address.host == WORKER_HOST or not (is_sibling or self.is_own(client_id)):
             return connection
@@ -265,32 +263,16 @@ class Peers:
         return None
 
     async def _log_in_as(
-        self, client: Client, address: Address, password: bytes
+        self, client: Client, address: Address, credentials: Credentials
     ) -> tuple[AsyncConnection, int]:
-        """Log in as the client, falling back to its login token if the password is refused.
-
-        The password may have been removed since the client logged in. The router then signs a token
-        that vouches for that earlier login (:mod:`sentrio.node.acl.tokens`).
-        """
-        try:
-            return await self._log_in(address, client.user, password)
-        except ErrorReply as error:
-            token = self._dispatcher.logins.find_token(client.user, client.password)
-            if error.code != "WRONGPASS" or not token:
-                raise
-        return await self._log_in(address, client.user, token)
-
-    async def _log_in(
-        self, address: Address, user: bytes, password: bytes
-    ) -> tuple[AsyncConnection, int]:
-        """Connect and log in. Return the connection and its client ID at the server."""
+        """Log in as the router, and then as the client. Return the connection and its ID."""
         worker = self._worker if address.host == WORKER_HOST else None
         network = self._network if worker is None else WorkerNetwork(worker.table)
         connection = AsyncConnection(network, address, Credentials(), REPLY_TIMEOUT_SECONDS)
-        hello: list[Word] = ["HELLO", 2, "SETNAME", ROUTER_NAME, "PROXY"]
+        hello: list[Word] = ["HELLO", 2, "SETNAME", ROUTER_NAME, "PROXY", *client.login.make_auth()]
         try:
-            if user or password:
-                hello += ["AUTH", user or DEFAULT, password]
+            if credentials.password:
+                await connection.call("AUTH", credentials.user, credentials.password)
             elif self._config.boolean("tls-cluster"):
                 await connection.call("RESET")  # undoes a login by the router's certificate
             return connection, parse_pairs(await connection.call(*hello))["id"]

@@ -26,9 +26,7 @@ class RouterRotation(CredentialRotation):
 
     def authorize(self, session: Session) -> None:
         client = session.promises
-        is_operator = isinstance(client, Client) and client.dispatcher.logins.is_operator(
-            client.user, client.password
-        )
+        is_operator = isinstance(client, Client) and client.login.is_operator
         if self.engine.users.is_control_protected and not is_operator:
             raise ReplyError(NEEDS_CLUSTER_SECRET % b"The command 'credentials'")
 

@@ -33,7 +33,7 @@ from sentrio.cluster.router.upstream.errors import (
 )
 from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
-from sentrio.cluster.router.upstream.request import Receiver, Request, RequestGroup
+from sentrio.cluster.router.upstream.request import Receiver, Request
 from sentrio.cluster.transactions.protocol.coordinator import (
     AttemptFailed,
     Coordinator,
@@ -55,7 +55,6 @@ from sentrio.cluster.transactions.protocol.steps import (
     COMMITTING,
     PINNED,
     PREPARING,
-    WATCH_CHECK,
     YIELD,
     Message,
     Round,
@@ -139,11 +138,6 @@ class TransactionBatch:
         # When the current round of messages was sent; 0 if the round may wait (for locks, say) and
         # so does not measure the round-trip time.
         self._sent_ns = 0
-        # The first client's connections. A batch of one job uses them for the requests that it
-        # sends outside the transaction protocol. Incrementing `ref_count` keeps the pool open even
-        # if the client disconnects.
-        self._pool = jobs[0].client.pool
-        self._pool.ref_count += 1
         self._commits: list[Request] = []  # messages of the attempt that may have changed something
         self._shortcuts = ALL_SHORTCUTS if self.is_shared else ALL_SHORTCUTS & ~INTERLEAVING
         self._known = KnownLocks()
@@ -198,9 +192,6 @@ class TransactionBatch:
         return self.jobs[0].client.admit(size)
 
     def _end(self) -> None:
-        self._pool.ref_count -= 1
-        if self._pool.close_requested:
-            self._dispatcher.close_pool(self._pool)
         # Break the reference cycles: the `Coordinator` and the requests' reply handlers refer back
         # to this batch.
         self.attempt = None
@@ -321,7 +312,6 @@ class TransactionBatch:
                 if engine.ended_ns - began_ns > min(limit_ns, MAX_PLANNING_NS):
                     break
                 job.commits = self._commits
-                job.read_keys = None if job.client.tracker is None else []
                 home_slot = self._dispatcher.slots.find_live_slot(job.client.home_slot)
                 weight = self._driver.patterns.take_sample(engine.ended_ns)
                 running = RunningPlan(job, self._planned, home_slot, weight > 0)
@@ -395,8 +385,6 @@ class TransactionBatch:
             self._driver.start(partial(_continue_later, delivery))
         elif message.delivery == CLAIM:
             self._claim(delivery)
-        elif message.delivery == WATCH_CHECK:
-            self._send_directly(delivery)
         elif not self._commits and self._has_cancelled_job():
             delivery.finish(DROPPED)
         elif message.delivery in (PREPARING, COMMITTING):
@@ -417,21 +405,13 @@ class TransactionBatch:
     def _send_directly(self, delivery: _Delivery) -> None:
         assert not self.is_shared
         dispatcher, message = self._dispatcher, delivery.message
-        is_check = message.delivery == WATCH_CHECK
-        request = dispatcher.make(message.argv, message.slot, is_check, self.jobs[0].client)
+        client, context = self.jobs[0].client, message.context
+        assert context is not None
+        request = dispatcher.make(message.argv, message.slot, False, client)
+        request.identity = Identity(client.login, context.protocol, context.db, context.modes)
         request.receiver = delivery
-        pool = self._pool
-        context = message.context
-        if is_check:
-            request.group = RequestGroup([[b"MULTI"], [b"EXEC"]], False)
-            request.pinned = True
-        else:
-            self._commits.append(request)
-            assert context is not None
-            if (context.db, context.protocol) != (pool.identity.db, pool.identity.protocol):
-                identity = Identity(context.user, context.password, context.protocol, context.db)
-                pool = dispatcher.find_pool(identity)
-        dispatcher.send(pool, request)
+        self._commits.append(request)
+        dispatcher.send(dispatcher.shared, request)
 
 
 class _Delivery(Receiver):

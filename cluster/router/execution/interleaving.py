@@ -55,7 +55,6 @@ class RunningPlan:
         state = job.request.script_state
         assert state is not None
         attempt.script_state = state
-        attempt.read_keys = job.read_keys
         attempt.used_keys = self.keys
         if attempt.turns is not None:
             attempt.turns.current = self.turn

@@ -44,7 +44,6 @@ class Job:
     - ``regroupings``: how often the job has joined another batch after its own batch failed.
     - ``holds``: how often the job has waited for the locks of a running batch.
     - ``followers``: simple requests that are pipelined behind the request, and share its job.
-    - ``read_keys``: for a client with tracking, the keys that the last attempt has read.
     - ``commits``: the messages of its transaction that may have changed something.
     """
 
@@ -61,7 +60,6 @@ class Job:
         "holds",
         "followers",
         "_replies",
-        "read_keys",
         "commits",
         "_locks",
     )
@@ -72,7 +70,7 @@ class Job:
         self.client = client
         self.request = request
         self.make_plan = make_plan
-        self.context: StepContext = client.get_step_context()
+        self.context: StepContext = request.identity.context
         self.is_read = False
         self.may_be_slow = False
         self.is_optimistic = False
@@ -80,7 +78,6 @@ class Job:
         self.regroupings = self.holds = 0
         self.followers: list[PipelinedRequest] = []
         self._replies: list[Step] = []  # the steps of the followers, once they are committed
-        self.read_keys: list[bytes] | None = None
         self.commits: list[Request] | None = None
         self._locks: Locks | None = None
         if request.script_state is None:  # an earlier job for this request may have set it
@@ -98,7 +95,10 @@ class Job:
         for follower in self.followers:
             request = follower.request
             step = Step(
-                WRITE if follower.is_write else READ, request.argv, request.slot, self.context
+                WRITE if follower.is_write else READ,
+                request.argv,
+                request.slot,
+                request.identity.context,
             )
             step.is_request = True
             execution.lock(follower.lock, follower.is_write)
@@ -165,16 +165,7 @@ class Job:
             request = follower.request
             wire = self._replies[at].reply if self._replies else wire
         request.answer(wire if self.client.admit(len(wire)) else DISCARDED)
-        self._invalidate()
 
     def finish_in_chunks(self, chunks: list[bytes]) -> None:
         """Answer the request with a long reply."""
         self.request.answer_in_chunks(chunks)
-        self._invalidate()
-
-    def _invalidate(self) -> None:
-        tracker = self.client.tracker
-        if tracker is not None and self.read_keys:
-            # Nodes do not apply CLIENT TRACKING to a cross-shard transaction's reads, so invalidate
-            # these keys at once.
-            tracker.invalidate_keys(self.read_keys)

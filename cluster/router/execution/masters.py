@@ -13,7 +13,6 @@ from typing import Final
 from sentrio.cluster.router.execution.outcomes import FORGET, OutcomeCleanup
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import UNBOUND
-from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Receiver, Request
 from sentrio.cluster.transactions.protocol.coordinator import AttemptFailed, CoordinatorDriver
@@ -50,7 +49,7 @@ class Masters(CoordinatorDriver):
     def __init__(self, dispatcher: Dispatcher) -> None:
         super().__init__()
         self.dispatcher = dispatcher
-        self.pool = dispatcher.open_pool(Identity(b"", b"", 3, 0), on_loss=self._fail_waits)
+        self.pool = dispatcher.open_pool(on_loss=self._fail_waits)
         self.round_trip_ns = MIN_ROUND_TRIP_NS
         self._waits: dict[bytes, _LockWait] = {}  # by the ID of the transaction's attempt
         self.commits: Round = []
@@ -58,11 +57,6 @@ class Masters(CoordinatorDriver):
         self._cleanup = OutcomeCleanup(dispatcher)
         self._secret = b"%024x" % dispatcher.engine.keyspace.random.getrandbits(96)
         self._serial = 0
-
-    def log_in(self, user: bytes, password: bytes) -> None:
-        """Set the router's own login for new connections."""
-        self.pool.identity = Identity(user if password else b"", password, 3, 0)
-        self._cleanup.pool.identity = self.pool.identity
 
     def make_id(self) -> bytes:
         """Return a unique transaction ID for a new attempt."""
@@ -121,11 +115,8 @@ class Masters(CoordinatorDriver):
 
     def _has_requests(self, node: object) -> bool:
         assert isinstance(node, UpstreamNode)
-        for pool in self.dispatcher.shared.values():
-            upstream = pool.upstreams.get(node)
-            if upstream is not None and upstream.is_busy:
-                return True
-        return False
+        upstream = self.dispatcher.shared.upstreams.get(node)
+        return upstream is not None and upstream.is_busy
 
     def send_logged(self, message: Message, receiver: Receiver) -> Request:
         """Send a PREPARE or a COMMIT. If its reply is lost, the shard is asked for it."""
@@ -144,10 +135,7 @@ class Masters(CoordinatorDriver):
         """Send a request to a node once. If that fails, ``receiver`` gets an error."""
         self.send_commits()
         assert isinstance(node, UpstreamNode)
-        request = self.dispatcher.make(argv, 0, True)
-        request.pinned = True
-        request.receiver = receiver
-        self.pool.open(node).post(request)
+        self.dispatcher.notify(self.pool.open(node), argv, receiver)
 
     def send_heartbeat(self, node: object) -> None:
         """Have the next tick send a node a heartbeat: a TRANSACTION_FORGET without IDs."""

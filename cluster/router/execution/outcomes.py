@@ -12,7 +12,6 @@ from typing import Final
 
 from sentrio.cluster.router.encoded import read_items, read_text
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
-from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Callback, Receiver
 from sentrio.cluster.transactions.protocol.messages import IS_COMMITTED, IS_PREPARED
@@ -42,7 +41,7 @@ class OutcomeCleanup:
     """
 
     def __init__(self, dispatcher: Dispatcher) -> None:
-        self.pool = dispatcher.open_pool(Identity(b"", b"", 3, 0))
+        self.pool = dispatcher.open_pool()
         self.pool.is_recorded = False
         # What to ask each node at the next tick, with the slot that addresses its part.
         self.questions: dict[object, list[tuple[int, _Committed]]] = {}
@@ -79,7 +78,4 @@ class OutcomeCleanup:
 
     def _post(self, node: object, argv: list[bytes], receiver: Receiver | None) -> None:
         assert isinstance(node, UpstreamNode)
-        request = self._dispatcher.make(argv, 0, True)
-        request.pinned = True
-        request.receiver = receiver
-        self.pool.open(node).post(request)
+        self._dispatcher.notify(self.pool.open(node), argv, receiver)

@@ -141,8 +141,6 @@ class Planner:
         positions = lock_keys(execution, command, argv)
         if execution.used_keys is not None:
             execution.used_keys += [argv[at] for at in positions]
-        if execution.read_keys is not None and command.flags & commands.READONLY:
-            execution.read_keys += [argv[at] for at in positions]
         if command.name == b"restore":
             # The value may have links that a node cannot see yet when it accepts a later command.
             execution.shortcuts &= ~IGNORING_LINKS

@@ -13,9 +13,10 @@ from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.node.acl.user import User
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.config.syntax import decode
+from sentrio.node.engine.impersonation import WRONG_PASSWORD
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_error
-from sentrio.node.services.clients.connection import NO_PASSWORD, WRONG_PASSWORD
+from sentrio.node.services.clients.connection import NO_PASSWORD
 
 if TYPE_CHECKING:
     from sentrio.node.config import Config
@@ -53,8 +54,8 @@ class AuthGate:
         if requires_password:
             for session in self._dispatcher.engine.sessions.values():
                 client = session.promises
-                if isinstance(client, Client) and not (client.user or client.password):
-                    session.authenticated = client.is_admitted and self._dispatcher.was_open
+                if isinstance(client, Client):
+                    session.authenticated = bool(client.login.proof)
         self._connections.update_all_gates()
 
     def translate(self, user: bytes, password: bytes) -> tuple[bytes, bytes] | None:

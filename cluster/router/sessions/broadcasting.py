@@ -31,7 +31,6 @@ from sentrio.cluster.router.upstream.connector import URGENT
 from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS, Dispatcher
 from sentrio.cluster.router.upstream.errors import DISPUTED, SKIPPED, UNBOUND, UNCERTAIN
-from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Pool
 from sentrio.cluster.router.upstream.request import Callback, ChunkCallback, Request
@@ -119,16 +118,10 @@ class Broadcasting:
         if command.name in self.own_parts:
             merge = partial(_add_part, merge, partial(self.own_parts[command.name], client, argv))
         dispatcher = self._dispatcher
-        pool = client.pool
-        if command.name in URGENT:
-            # SCRIPT KILL and similar commands need new connections, because a shared connection may
-            # be stuck behind the running script. Use database 0, because a busy node refuses
-            # SELECT.
-            identity = Identity(client.user, client.password, client.session.protocol, 0)
-            pool = dispatcher.open_pool(identity)
+        pool = dispatcher.control if command.name in URGENT else dispatcher.shared
         slotless_nodes = [] if broadcast.is_shared else self._list_slotless_nodes(command, argv)
         coverage = Coverage(command, argv)
-        end = partial(self._end, broadcast, pool, coverage)
+        end = partial(self._end, broadcast, coverage)
         collector = ReplyCollector(client, len(parts) + len(slotless_nodes), merge, end)
         collector.one_success_suffices = (
             "response_policy:one_succeeded" in command.spec.tips or command.name == b"latency|graph"
@@ -146,7 +139,7 @@ class Broadcasting:
             )
             dispatcher.send(pool, request)
         for number, target in enumerate(slotless_nodes, len(parts)):
-            request = dispatcher.make(argv, 0, False)
+            request = dispatcher.make(argv, 0, False, client)
             coverage.add(request)
             take = partial(collector.take, number)
             take = partial(self._filter_slotless_reply, command, target, take)
@@ -175,9 +168,7 @@ class Broadcasting:
             return self._dispatcher.slots.slotless_nodes
         return []
 
-    def _end(self, broadcast: _Broadcast, pool: Pool, coverage: Coverage, wire: bytes) -> None:
-        if broadcast.call.command.name in URGENT:
-            self._dispatcher.close_pool(pool)
+    def _end(self, broadcast: _Broadcast, coverage: Coverage, wire: bytes) -> None:
         if wire[0] != ERROR and broadcast.is_shared:
             self._start(partial(self._reply_when_followed, broadcast, wire))
         elif wire[0] == ERROR or self._accept(broadcast, coverage):
@@ -220,7 +211,7 @@ class Broadcasting:
             if concerns_all_nodes(command, argv) and not self.broadcasts.is_shared(command, argv):
                 for target in dispatcher.slots.slotless_nodes:
                     take = partial(self._filter_slotless_reply, command, target, _ignore)
-                    self._post(client.pool, dispatcher.make(argv, 0, False), target, take)
+                    self._post(client.pool, dispatcher.make(argv, 0, False, client), target, take)
         if any(self.broadcasts.is_shared(each.command, each.argv) for each in settings.values()):
             self._start(partial(self._call_when_followed, reply))
         else:

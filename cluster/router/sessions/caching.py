@@ -1,7 +1,8 @@
-"""Client-side caching for the router's clients: CLIENT TRACKING.
+"""Client-side caching for the router's clients (`docs/internals/router-sessions.md`).
 
-A node tracks the keys that each connection has read. So a caching client gets private connections,
-and the router relays the invalidations that arrive on them.
+The router's engine executes CLIENT TRACKING and keeps the table of readers, as on a node. The nodes
+report which keys a client has read, and when such a key or one with a tracked prefix changes.
+Whenever a report may have been lost, the clients are told to clear their caches.
 """
 
 from __future__ import annotations
@@ -10,273 +11,181 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import trio
-
-from sentrio.cluster.router.call import NO_SLOT, Call
-from sentrio.cluster.router.client import Client, ClientTracker, Handlers
-from sentrio.cluster.router.encoded import read_pairs, read_text
+from sentrio.cluster.router.call import Call
+from sentrio.cluster.router.client import Client, Handlers
+from sentrio.cluster.router.encoded import read_items, read_text
 from sentrio.cluster.router.execution.collector import ReplyCollector
 from sentrio.cluster.router.planning.merging import take_first
-from sentrio.cluster.router.sessions.redirects import (
-    INVALIDATE_ALL,
-    INVALIDATE_PREFIX,
-    InvalidationTargets,
-)
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
-from sentrio.cluster.router.upstream.identity import Identity
+from sentrio.cluster.router.upstream.errors import SKIPPED
 from sentrio.cluster.router.upstream.node import UpstreamNode
-from sentrio.cluster.router.upstream.pool import Pool
 from sentrio.cluster.router.upstream.request import Callback
-from sentrio.cluster.router.workers.siblings import Siblings
-from sentrio.node.engine.arguments import SYNTAX_ERROR
-from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.blocking import Wait
+from sentrio.node.engine.session import Session
+from sentrio.node.engine.tracker import TRACK_PREFIXES
 from sentrio.node.protocol import refusals
-from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply, encode
-from sentrio.node.protocol.retries import CLUSTER_DOWN, DENIALS
-from sentrio.node.services.tracking.commands import NO_CLIENT
+from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
+from sentrio.node.services.tracking.commands import NO_CLIENT, Tracking, TrackingOptions
+from sentrio.node.services.tracking.invalidations import CHANGED, MATCHED, READ, deliver
 
 if TYPE_CHECKING:
-    from sentrio.node.engine.blocking import Wait
+    from sentrio.cluster.router.workers.siblings import Siblings
 
-PROBE: Final = [b"HELLO"]  # needs no permission, and its reply has the ID of the connection
-NEEDS_RESP3: Final = Error(refusals.TRACKING_NEEDS_RESP3)
+FOLLOW: Final = [b"CLUSTER", b"SESSIONS", b"FOLLOW"]
+UNFOLLOW: Final = [b"CLUSTER", b"SESSIONS", b"UNFOLLOW"]
 
 
 class Caching:
-    """Routes CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR."""
+    """Connects the router's tracking table to the nodes. ``start`` spawns a task."""
 
     def __init__(
         self,
         handlers: Handlers,
         dispatcher: Dispatcher,
+        tracking: Tracking,
         siblings: Siblings | None,
         start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
-        self._targets = InvalidationTargets(dispatcher.engine, siblings)
-        self._start = start
         self._dispatcher = dispatcher
-        handlers |= {
-            b"client|tracking": self.track,
-            b"client|caching": self.caching,
-            b"client|trackinginfo": self.describe,
-            b"client|getredir": self.describe,
-        }
+        self._engine = dispatcher.engine
+        self._invalidations = tracking.invalidations
+        self._siblings = siblings
+        self._start = start
+        self._prefixes: dict[bytes, None] = {}  # those that the nodes have been asked to follow
+        self._following: set[UpstreamNode] = set()  # the nodes that were asked for all of them
+        handlers[b"client|tracking"] = self.track
+        dispatcher.on_tracking_report = self._take_report
+        dispatcher.on_close.append(self._note_loss)
+        dispatcher.slots.on_move.append(self._note_move)
+        if siblings is not None:
+            siblings.procedures["has_client"] = self._engine.sessions.__contains__
+            siblings.procedures["invalidate"] = self._deliver
+            self._invalidations.forward = partial(_forward, siblings)
 
     def track(self, client: Client, call: Call) -> Reply:
-        """Turn tracking on or off for the client (CLIENT TRACKING)."""
-        argv = call.argv
-        session = client.session
-        if client.count:
-            return client.wait_for_replies(call)
-        options = [word.upper() for word in argv[2:]]
-        if options[0] == b"OFF":
-            self._end(client)
-            return OK
-        if options[0] != b"ON":
-            return Error(SYNTAX_ERROR)
-        target = session.id
-        if b"REDIRECT" in options[:-1]:
-            at = options.index(b"REDIRECT")
-            target = parse_integer(options[at + 1]) or 0
-            argv = argv[: at + 2] + argv[at + 4 :]
-        elif session.protocol != 3:
-            return NEEDS_RESP3
-        if target in session.engine.sessions:
-            self._enable(client, client.block(call), target, argv)
-        elif self._targets.is_elsewhere(target):
-            self._start(partial(self._enable_if_found, client, client.block(call), target, argv))
-        else:
+        """Check the target of REDIRECT, and let the engine execute CLIENT TRACKING."""
+        try:
+            target = TrackingOptions(call.argv, client.session).redirect
+        except ReplyError:
+            return None
+        if not target or target in self._engine.sessions:
+            self._execute(client, client.block(call))
+            return NO_REPLY
+        siblings = self._siblings
+        if siblings is None or not (owner := siblings.find_owner(target)):
             return Error(NO_CLIENT)
+        if owner == siblings.number:
+            return Error(NO_CLIENT)
+        wait = client.block(call)
+
+        async def execute_if_found() -> None:
+            exists = await siblings.call(owner, "has_client", target)
+            if exists and client.session.blocked is wait:
+                self._execute(client, wait)
+                self._dispatcher.flush()
+            else:
+                self._reply(wait, Error(refusals.WORKER_SILENT if exists is None else NO_CLIENT))
+
+        self._start(execute_if_found)
         return NO_REPLY
 
-    async def _enable_if_found(
-        self, client: Client, wait: Wait, target: int, argv: list[bytes]
-    ) -> None:
-        error = await self._targets.check(target)
-        if client.session.blocked is not wait:
+    def _execute(self, client: Client, wait: Wait) -> None:
+        """Execute CLIENT TRACKING, and reply once the masters follow the client's prefixes."""
+        reply = self._engine.call(client.session, wait.command, wait.argv)
+        tracker, masters = client.session.tracker, self._dispatcher.slots.masters()
+        if reply is not OK or tracker is None or not tracker.prefixes:
+            self._reply(wait, reply)
             return
-        if error is None:
-            self._enable(client, wait, target, argv)
-            self._dispatcher.flush()
-        else:
-            client.session.engine.blocking.finish(wait, error)
-
-    def _enable(self, client: Client, wait: Wait, target: int, argv: list[bytes]) -> None:
-        options = [word.upper() for word in argv[2:]]
-        previous = client.tracker if isinstance(client.tracker, _UpstreamTracker) else None
-        if previous is not None:
-            argv = argv + _list_prefixes(previous.argv)  # as in Redis, the earlier prefixes remain
-        own_pool = self._track(client, target, argv)
-        # With BCAST, all masters must be connected now. Otherwise one node validates the options.
-        slots = (
-            [slot for slot, _ in self._dispatcher.slots.masters()] if b"BCAST" in options else []
+        if not self._prefixes:
+            self._following = {node for _, node in masters}
+        self._prefixes |= tracker.prefixes
+        # A master that fails to follow is asked again later, which clears the client's cache.
+        collector = ReplyCollector(
+            client, len(masters) + 1, take_first, lambda _: self._reply(wait, OK)
         )
-        begin = partial(self._begin, client, wait, previous)
-        if not slots:
-            self._dispatcher.ask(own_pool, PROBE, client.home_slot, begin, True)
-            return
-        collector = ReplyCollector(client, len(slots), take_first, begin)
-        for number, slot in enumerate(slots):
-            request = self._dispatcher.make(PROBE, slot, True)
-            request.is_optional = True
-            request.receiver = Callback(partial(collector.take, number))
-            self._dispatcher.send(own_pool, request)
+        for number, (_, node) in enumerate(masters):
+            self._follow(node, [*tracker.prefixes], partial(collector.take, number))
+        collector.take(len(masters), OK.wire)
 
-    def _track(self, client: Client, target: int, argv: list[bytes]) -> Pool:
-        """Give the client new private connections, set up with the tracking request ``argv``."""
-        client.close_own_pool()
-        client.tracker = _UpstreamTracker(client, self._targets, target, argv)
-        return client.get_own_pool()
+    def _reply(self, wait: Wait, reply: Reply) -> None:
+        if wait.session.blocked is wait:
+            self._engine.blocking.end(wait, reply)
 
-    def _end(self, client: Client) -> None:
-        if client.tracker is not None:
-            client.close_own_pool()
+    # The prefixes of BCAST.
 
-    def _begin(
-        self, client: Client, wait: Wait, previous: _UpstreamTracker | None, wire: bytes
+    def _follow(
+        self, node: UpstreamNode, prefixes: list[bytes], on_reply: Callable[[bytes], None]
     ) -> None:
-        session = client.session
-        if session.blocked is not wait:
-            return
-        reply: Reply = OK
-        if wire[0] == ERROR:
-            reply = Encoded(wire)
-            if previous is None:
-                self._end(client)
-            else:
-                self._track(client, previous.target, previous.argv)
-        else:
-            client.pool_is_current = False
-            if client.tracker is not None:
-                client.tracker.on_new_masters()  # reconnects to failed masters when they return
-        if previous is not None:
-            client.note_loss(None)  # tracking of earlier reads ended with the old connections
-        session.engine.blocking.end(wait, reply)
-
-    def caching(self, client: Client, call: Call) -> Reply:
-        """Store CLIENT CACHING, to be sent just before the client's next request."""
-        if client.tracker is not None and call.argv[2].upper() in (b"YES", b"NO"):
-            client.caching_request = call.argv
-            client.caching_target = []
-            client.pool_is_current = False
-            return OK
-        return client.forward(call, NO_SLOT)  # a node reports the error
-
-    def describe(self, client: Client, call: Call) -> Reply:
-        """Forward CLIENT TRACKINGINFO or CLIENT GETREDIR to a node."""
-        return client.forward(call, NO_SLOT)
-
-
-def _list_prefixes(argv: list[bytes]) -> list[bytes]:
-    """Return the PREFIX options of a CLIENT TRACKING request, with their values."""
-    options: list[bytes] = []
-    args = ArgumentCursor(argv, 3)
-    while args.remaining():
-        if args.take_keyword() == b"prefix":
-            options += (args.previous(), args.take())
-    return options
-
-
-class _UpstreamTracker(ClientTracker):
-    """The tracking state of one client. The client with the ID ``target`` gets the invalidations.
-
-    If ``target`` is another client (REDIRECT), the nodes send the invalidations to a separate set
-    of connections, the redirect pool.
-    """
-
-    def __init__(
-        self, client: Client, targets: InvalidationTargets, target: int, argv: list[bytes]
-    ) -> None:
-        self._targets = targets
-        self._dispatcher = client.dispatcher
-        self._client = client
-        self.target = target
-        self.argv = argv
-        self._is_broadcast = b"BCAST" in (word.upper() for word in argv)
-        self._recovered_ns = -1
-        self._redirect_pool: Pool | None = None
-        if target != client.session.id:
-            identity = client.identity
-            identity.protocol = 3
-            self._redirect_pool = self._dispatcher.open_pool(
-                identity, on_push=self._invalidate, on_loss=self._restart
-            )
-
-    def open_pool(self, identity: Identity) -> Pool:
-        on_loss, on_move = self._client.note_loss, self._client.note_move
-        if self._redirect_pool is not None:
-            prepare = partial(self._redirect, self._redirect_pool)
-            return self._dispatcher.open_pool(identity, None, on_loss, on_move, prepare)
-        pool = self._dispatcher.open_pool(identity, self._invalidate, on_loss, on_move)
-        pool.setup_requests = [self.argv]
-        # Let the nodes record the replies to writes (completion records), although this is normally
-        # off for a pool that gets push messages. The records rely on counting replies, and
-        # invalidation messages do not disturb that count.
-        pool.is_recorded = True
-        return pool
-
-    def recover(self, is_loss: bool) -> None:
-        now = self._dispatcher.engine.ended_ns
-        # Invalidate only once if thousands of slots move together.
-        if is_loss or now != self._recovered_ns:
-            self._recovered_ns = now
-            self._invalidate(INVALIDATE_ALL)
-            self.on_new_masters()
-
-    def invalidate_keys(self, keys: list[bytes]) -> None:
-        if not self._is_broadcast:
-            self._invalidate(INVALIDATE_PREFIX + encode([*dict.fromkeys(keys)], 3))
-
-    def on_new_masters(self) -> None:
-        """With BCAST, connect to all masters, since even unread keys must be invalidated."""
-        own_pool = self._client.own_pool
-        if own_pool is not None and self._is_broadcast:
-            for slot, master in self._dispatcher.slots.masters():
-                if master not in own_pool.upstreams:
-                    self._dispatcher.ask(own_pool, PROBE, slot, self._resume)
-
-    def _resume(self, wire: bytes) -> None:
-        if wire.startswith(CLUSTER_DOWN):
-            self.on_new_masters()
-        else:
-            self._invalidate(INVALIDATE_ALL)  # changes before the reconnect were not reported
-
-    def close(self) -> None:
-        if self._redirect_pool is not None:
-            self._dispatcher.close_pool(self._redirect_pool)
-
-    async def _redirect(self, redirect_pool: Pool, target: UpstreamNode) -> list[bytes]:
-        """Return the CLIENT TRACKING request that redirects invalidations to ``redirect_pool``."""
-        answered = trio.Event()
-        replies: list[bytes] = []
-
         def take(wire: bytes) -> None:
-            replies.append(wire)
-            answered.set()
+            if wire[0] == ERROR:
+                self._following.discard(node)
+            on_reply(wire)
 
-        request = self._dispatcher.make(PROBE, 0, True)
-        request.pinned = True
-        request.receiver = Callback(take)
-        redirect_pool.open(target).post(request)
-        self._dispatcher.flush()
-        await answered.wait()
-        if replies[0].startswith(DENIALS):
-            return self.argv  # the node refuses the login again, and the client gets that error
-        if replies[0][0] == ERROR:
-            raise OSError(replies[0])
-        return [*self.argv, b"REDIRECT", read_text(read_pairs(replies[0])[b"id"])]
+        if node.is_failed or node.silent_since_ns:
+            take(SKIPPED)
+        else:
+            upstream = self._dispatcher.shared.open(node)
+            self._dispatcher.notify(upstream, FOLLOW + prefixes, Callback(take))
 
-    def _invalidate(self, wire: bytes) -> None:
-        self._targets.send(self._client.session, self.target, wire)
+    def tick(self) -> None:
+        """Make every master follow exactly the prefixes that the clients track."""
+        dispatcher, wanted = self._dispatcher, self._invalidations.prefixes
+        # A master that falls silent must be noticed, although no request waits for it.
+        dispatcher.shared.awaits_pushes = bool(self._invalidations.active)
+        if len(self._prefixes) > len(wanted):
+            unused = [prefix for prefix in self._prefixes if prefix not in wanted]
+            self._prefixes = {prefix: None for prefix in self._prefixes if prefix in wanted}
+            for upstream in list(dispatcher.shared.upstreams.values()):
+                dispatcher.notify(upstream, UNFOLLOW + unused)
+        for _, node in dispatcher.slots.masters() if self._prefixes else ():
+            if node not in self._following:
+                self._following.add(node)
+                self._follow(node, [*self._prefixes], self._close_gap)
 
-    def _restart(self, node: UpstreamNode) -> None:
-        """Reopen the tracking connection to a node after the loss of its REDIRECT connection."""
-        own_pool = self._client.own_pool
-        # Leave the connection to a node without slots alone, because the dispatcher closes it
-        # anyway once it is idle.
-        if own_pool is not None and node in own_pool.upstreams:
-            if node.is_importing or node in self._dispatcher.slots.owners:
-                own_pool.upstreams[node].fail()
-        self.recover(True)
+    def _close_gap(self, wire: bytes) -> None:
+        """Clear the caches of BCAST clients, since a master has only now begun to report."""
+        for tracker in list(self._invalidations.active) if wire[0] != ERROR else ():
+            if tracker.mode == TRACK_PREFIXES:
+                self._invalidations.send(tracker, None)
+
+    # The nodes' reports.
+
+    def _take_report(self, wire: bytes) -> None:
+        _, kind, client_id, key = map(read_text, read_items(wire))
+        session = self._engine.sessions.get(int(client_id or 0))
+        tracker = None if session is None else session.tracker
+        if kind == READ:
+            if tracker is not None:
+                self._invalidations.add_reader(key, tracker)
+        elif kind == CHANGED:
+            self._invalidations.invalidate_remote(key, tracker)
+        elif kind == MATCHED:
+            self._invalidations.queue_broadcast(key, tracker)
+        else:
+            self._invalidations.invalidate_all()
+
+    def _note_loss(self, node: UpstreamNode) -> None:
+        self._following.discard(node)
+        if self._invalidations.active and (
+            node.is_importing or node in self._dispatcher.slots.owners
+        ):
+            self._invalidations.invalidate_all()
+
+    def _note_move(self, former: UpstreamNode, slots: set[int]) -> None:
+        self._invalidations.invalidate_all()
+
+    def _deliver(self, target: int, keys: bytes | None) -> None:
+        if (session := self._engine.sessions.get(target)) is not None:
+            deliver(session, keys, is_redirected=True)
+
+
+def _forward(siblings: Siblings, source: Session, target: int, keys: bytes | None) -> bool:
+    """Send an invalidation to another worker's client. Return False if no worker can have it."""
+    owner = siblings.find_owner(target)
+    if not owner or owner == siblings.number:
+        return False
+    if not siblings.post(owner, "invalidate", target, keys) and source.wake is not None:
+        source.closing = True  # the client must notice that it has missed an invalidation
+        source.wake()
+    return True

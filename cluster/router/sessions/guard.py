@@ -26,7 +26,13 @@ from sentrio.node.engine.command import (
     Command,
 )
 from sentrio.node.engine.proxies import ROUTER_NAME
-from sentrio.node.engine.session import GATE_MULTI, GATE_NO_TOUCH, GATE_SUBSCRIBED, Session
+from sentrio.node.engine.session import (
+    GATE_CACHING,
+    GATE_MULTI,
+    GATE_PUSHED,
+    GATE_SUBSCRIBED,
+    Session,
+)
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, QUEUED, Error, Reply
 from sentrio.node.protocol.slots import key_slot
@@ -141,7 +147,7 @@ class RouterGuard:
             denial = self._rights.check(client, call)
             if denial is not None:
                 if type(denial) is Error and command.name == b"exec":
-                    self._transactions.end_watches(client)  # the engine discards the transaction
+                    self._transactions.watches.end(client)  # the engine discards the transaction
                 return denial
         if gate & GATE_MULTI and command.name not in NEVER_QUEUED:
             return QUEUED  # the engine queues the command
@@ -155,8 +161,8 @@ class RouterGuard:
         client.is_fenced = False
         if session.out_size >= MAX_UNREAD_BYTES:
             return client.wait_until_drained(call)
-        if not client.pool_is_current:
-            refusal = self._choose_pool(client, call)
+        if not client.pool_is_current or gate & GATE_PUSHED:
+            refusal = self._update_identity(client, call)
             if refusal is not None:
                 return refusal
         handler = route.handler
@@ -165,13 +171,16 @@ class RouterGuard:
         if client.count and (client.has_unordered or not route.keeps_order):
             return client.wait_for_replies(call)
         client.has_unordered = False
+        call.is_postponed = False
         reply = handler(client, call)
+        if session.gate & GATE_CACHING and reply is NO_REPLY and not call.is_postponed:
+            session.end_caching(command)
         if client.count and not route.keeps_order:
             client.fence()
         return reply
 
-    def _choose_pool(self, client: Client, call: Call) -> Reply:
-        """Select the pool of node connections for the client's login, protocol and database.
+    def _update_identity(self, client: Client, call: Call) -> Reply:
+        """Note the client's login, protocol, database and modes for its next requests.
 
         Return None if routing can continue. Otherwise return an error, or NO_REPLY if the request
         was postponed.
@@ -180,20 +189,12 @@ class RouterGuard:
         is_peer = session.is_proxy and session.info.name == ROUTER_NAME
         if is_peer and call.command.name not in PEER_COMMANDS:
             return Error(refusals.RESERVED_NAME)
-        if not client.is_admitted:
+        if not client.login.proof:
             refusal = self._logins.check_admission(client, call)
             if refusal is not None:
                 return refusal
-        if client.caching_request:
-            client.note_request(call.command, call.argv)
-        if client.tracker is not None or client.watched or session.gate & GATE_NO_TOUCH:
-            pool = client.get_own_pool()
-        else:
-            pool = client.dispatcher.find_pool(client.identity)
-        if pool is not client.pool and client.count:
-            return client.wait_for_replies(call)
-        client.pool = pool
-        client.pool_is_current = client.is_admitted and not (client.caching_request or is_peer)
+        client.identity = client.make_identity()
+        client.pool_is_current = bool(client.login.proof) and not is_peer
         return None
 
     def _route_by_keys(self, client: Client, call: Call) -> Reply:

@@ -30,19 +30,19 @@ from sentrio.cluster.router.client import Client, PostponedCall
 from sentrio.cluster.router.encoded import NULLS, read_items, read_pairs, read_text
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
-from sentrio.cluster.router.upstream.identity import Identity
+from sentrio.cluster.router.upstream.identity import ROUTER
 from sentrio.node.acl.selector import RuleError, Selector
-from sentrio.node.acl.user import Denial, User, digest_password
+from sentrio.node.acl.user import Denial, User
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine.admission import find_context, find_database
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
+from sentrio.node.engine.impersonation import NO_LOGIN, WRONG_PASSWORD
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, encode, encode_error
 from sentrio.node.protocol.retries import DENIALS
 from sentrio.node.services.access.log import AclLog
-from sentrio.node.services.clients.connection import WRONG_PASSWORD
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -53,7 +53,6 @@ if TYPE_CHECKING:
 MAX_RULES_AGE_NS: Final = 100_000_000
 MAX_WAIT_NS: Final = 100_000_000  # how long a request waits for a refresh of stale rules
 USER_CHANGES: Final = (b"acl|setuser", b"acl|deluser", b"acl|load")
-NO_LOGIN: Final = Error(b"NOAUTH Authentication required.")
 # The errors with which a node refuses ACL GETUSER to the router. All other errors are treated as
 # temporary.
 UNREADABLE: Final = (*DENIALS, b"-ERR unknown")
@@ -87,23 +86,11 @@ class Rights:
         self.log = AclLog(server)
         self._dispatcher = dispatcher
         self._engine = server.engine
-        self._pool = self._dispatcher.open_pool(Identity(b"", b"", 2, 0))
-        self._pool.is_recorded = False
         self._rules: dict[bytes, UserRules] = {}  # by user name
         self._serial = 0
         self._has_warned = False
         broadcasting.reply_filters |= dict.fromkeys(USER_CHANGES, self._forget_all)
         broadcasting.own_parts[b"acl|log"] = self._report_denials
-
-    def log_in(self, user: bytes, password: bytes) -> None:
-        """Set the router's own login for new connections."""
-        was_anonymous = not self._pool.identity.password
-        self._pool.identity = Identity(user if password else b"", password, 2, 0)
-        if was_anonymous and password:
-            # A connection that was opened just after the nodes got the password would stay refused.
-            for upstream in list(self._pool.upstreams.values()):
-                upstream.close()
-                self._pool.driver.events.reroute(upstream)
 
     def check(self, client: Client, call: Call) -> Reply:
         """Return None if the client's user may send a request, and otherwise the error.
@@ -114,7 +101,7 @@ class Rights:
         if command.flags & NO_AUTH:
             return None
         session = client.session
-        name = client.user or DEFAULT
+        name = client.login.user
         rules = self._find_rules(name)
         is_current, call.has_current_rules = call.has_current_rules, False
         if is_current and call.rules_error:
@@ -132,14 +119,15 @@ class Rights:
             return NO_REPLY
         user = rules.user
         if user is not None and user is not client.confirmed_user:
-            if name != DEFAULT and not _has_password(user, client.password):
+            has_password = user.needs_no_password or client.login.proof in user.passwords
+            if name != DEFAULT and not has_password:
                 call.has_current_rules = is_current
                 return self._confirm_login(client, call, user)
             client.confirmed_user = user
         if user is None:
             error = Error(WRONG_PASSWORD)
-        elif not user.is_open and self._lacks_login(client):
-            error = NO_LOGIN
+        elif not user.is_open and not client.login.proof:
+            error = Error(NO_LOGIN)
         else:
             denial = user.check(command, call.argv, find_database(session))
             if denial is None and command.name == b"exec" and not user.unlimited:
@@ -151,18 +139,11 @@ class Rights:
             error = Error(b"NOPERM " + denial.explain(name))
         return error if is_current else self._wait_for_current(client, call, rules)
 
-    def _lacks_login(self, client: Client) -> bool:
-        """Return whether a client has neither logged in, nor been let in without a password."""
-        if client.user or client.password:
-            return False
-        return not (client.is_admitted and self._dispatcher.was_open)
-
     def _confirm_login(self, client: Client, call: Call, user: User) -> Reply:
         """Postpone a request until a node has accepted the client's login. Return NO_REPLY."""
-        pool = self._dispatcher.find_pool(client.identity)
+        pool, auth = self._dispatcher.control, client.login.make_auth()
         finish = partial(_finish_confirmation, client.postpone(call), user)
-        # HELLO needs no permission, so only a refused login or an outage makes it fail.
-        self._dispatcher.ask(pool, [b"HELLO"], client.home_slot, finish, True, client)
+        self._dispatcher.ask(pool, auth, client.home_slot, finish, True, client, ROUTER)
         return NO_REPLY
 
     # Fetching the rules from a node.
@@ -170,7 +151,7 @@ class Rights:
     def _wait_for_current(self, client: Client, call: Call, rules: UserRules) -> Reply:
         client.is_new_login = False
         self._ask(
-            client.user or DEFAULT,
+            client.login.user,
             client.home_slot,
             partial(_finish_wait, client.postpone(call), rules),
             client,
@@ -189,7 +170,7 @@ class Rights:
         refresh_ns = rules.refresh_ns
         if refresh_ns is None:
             refresh_ns = now_ns
-            self._refresh(client.user or DEFAULT, client.home_slot)
+            self._refresh(client.login.user, client.home_slot)
         is_pending = rules.refresh_ns is not None  # the refresh may have failed at once
         return is_pending and age_ns >= MAX_RULES_AGE_NS and now_ns - refresh_ns < MAX_WAIT_NS
 
@@ -214,7 +195,8 @@ class Rights:
                 self._warn(wire)
             on_reply(wire)
 
-        self._dispatcher.ask(self._pool, [b"ACL", b"GETUSER", name], slot, take, True, sender)
+        request = [b"ACL", b"GETUSER", name]
+        self._dispatcher.ask(self._dispatcher.control, request, slot, take, True, sender, ROUTER)
 
     def _warn(self, wire: bytes) -> None:
         if wire.startswith(b"-NOPERM") and not self._has_warned:
@@ -282,11 +264,6 @@ def _check_transaction(user: User, session: Session) -> Denial | None:
             index = parse_integer(queued.argv[1])
             database = database if index is None or index < 0 else index
     return denial
-
-
-def _has_password(user: User, password: bytes) -> bool:
-    """Return whether a password is valid for a user, even if the user is disabled."""
-    return user.needs_no_password or digest_password(password) in user.passwords
 
 
 def _finish_confirmation(postponed: PostponedCall, user: User, wire: bytes) -> None:

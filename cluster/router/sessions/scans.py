@@ -11,7 +11,7 @@ from sentrio.cluster.router.client import Client, Handlers
 from sentrio.cluster.router.encoded import read_items, read_text, write_items
 from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
-from sentrio.cluster.router.upstream.request import Callback, RequestGroup
+from sentrio.cluster.router.upstream.request import Callback
 from sentrio.node.engine.command import Command
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Reply
@@ -68,9 +68,6 @@ class Scans:
                 reply(wire)
 
         request = dispatcher.make(step.argv, step.slot, True, client)
-        if client.caching_request:
-            request.group = RequestGroup([client.caching_request, step.argv], False)
-            client.caching_request = []
         request.receiver = Callback(take)
         if step.importer is None:
             dispatcher.send(client.pool, request)

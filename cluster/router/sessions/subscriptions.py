@@ -21,7 +21,6 @@ from sentrio.cluster.router.encoded import read_items, read_text
 from sentrio.cluster.router.sessions.duplicates import Duplicates
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import SKIPPED
-from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Pool
 from sentrio.cluster.router.upstream.request import Request, RequestCallback, RequestGroup
@@ -68,15 +67,6 @@ class Subscriptions:
         """Subscribe at the nodes, and reply to the client once they have confirmed."""
         if client.count:
             return client.wait_for_replies(call)
-        pubsub_pool = client.pubsub_pool
-        if pubsub_pool is not None and pubsub_pool.identity.key[:2] != (
-            client.user,
-            client.password,
-        ):
-            self._dispatcher.close_pool(pubsub_pool)  # the nodes must check the new user's ACL
-            client.pubsub_pool = None
-            self._open(client)
-            self.resubscribe(client)
         wait = client.block(call)
         self._subscribe_upstream(
             client, call.command.name, call.argv[1:], partial(self._confirm, client, wait), True
@@ -186,11 +176,9 @@ class Subscriptions:
     def _open(self, client: Client) -> Pool:
         """Return the pool of connections for the client's subscriptions, creating it if needed."""
         if client.pubsub_pool is None:
-            identity = Identity(client.user, client.password, 3, client.session.db.index)
             client.pubsub_node = None
             duplicates = Duplicates()
             client.pubsub_pool = self._dispatcher.open_pool(
-                identity,
                 on_push=partial(self._deliver, client, duplicates),
                 on_loss=partial(self._recover, client, duplicates),
             )

@@ -4,9 +4,7 @@ The engine queues the commands. If one node owns all their keys and all watched 
 commands there unchanged. Otherwise the commands become one plan (a sequence of steps for the
 shards), which runs as a distributed transaction.
 
-Nodes watch keys per connection, so a client uses private connections from WATCH until EXEC. A plan
-first locks all keys, including the watched ones. It then asks over these connections whether a
-watched key has changed.
+A plan locks the watched keys, too, and first asks their nodes whether they have changed.
 """
 
 # Compiled by mypyc with -O2.
@@ -16,11 +14,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.call import MULTI_SLOT, NO_SLOT, Call, find_slot
-from sentrio.cluster.router.client import Client, Handlers
+from sentrio.cluster.router.client import Client, ClientWatch, Handlers
 from sentrio.cluster.router.encoded import NULLS, read_items, write_items
-from sentrio.cluster.router.execution.collector import ReplyCollector
 from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
-from sentrio.cluster.router.planning.merging import take_first
 from sentrio.cluster.router.planning.modules import may_use_all_shards
 from sentrio.cluster.router.planning.planner import is_script, is_setting, lock_keys
 from sentrio.cluster.router.planning.script_runner import make_digest
@@ -28,14 +24,11 @@ from sentrio.cluster.router.planning.scripts import EVALS
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_share
 from sentrio.cluster.router.sessions.unsupported import CLUSTER_COMMANDS, UNSHAREABLE, find_refusal
-from sentrio.cluster.router.upstream.errors import NEEDS_TRANSACTION
+from sentrio.cluster.router.sessions.watches import Watches, check_watch
 from sentrio.cluster.router.upstream.request import ABORTED, Receiver, Request, RequestGroup
-from sentrio.cluster.transactions.protocol.locks import key_lock
 from sentrio.cluster.transactions.protocol.steps import (
-    WATCH_CHECK,
     Execution,
     Finish,
-    Message,
     Plan,
     reply_with,
 )
@@ -43,7 +36,6 @@ from sentrio.node.engine.command import (
     ADMIN,
     NO_MANDATORY_KEYS,
     NOSCRIPT,
-    TOUCHES_ARBITRARY_KEYS,
     WRITE,
     Command,
 )
@@ -60,8 +52,7 @@ from sentrio.node.protocol.resp import (
     encode,
     encode_error,
 )
-from sentrio.node.protocol.retries import CLUSTER_FAULTS, NOT_EXECUTED, UNCONFIRMED
-from sentrio.node.protocol.slots import key_slot
+from sentrio.node.protocol.retries import NOT_EXECUTED, UNCONFIRMED
 
 if TYPE_CHECKING:
     from sentrio.node.engine.transaction import QueuedCommand
@@ -86,7 +77,6 @@ STALE_FUNCTION: Final = (
 MULTI: Final = [b"MULTI"]
 EXEC: Final = [b"EXEC"]
 NO_TRANSACTION: Final = b"-ERR EXEC without MULTI\r\n"
-NO_CHANGE: Final = b"*0\r\n"  # an empty MULTI/EXEC's reply if no watched key has changed
 
 
 class TransactionRouter:
@@ -100,56 +90,26 @@ class TransactionRouter:
         self.broadcasting = broadcasting
         self.scripts = cross_slot.scripts
         self._dispatcher = cross_slot.coordination.dispatcher
+        self.watches = Watches(cross_slot.coordination.masters)
         handlers |= {
-            b"watch": self.watch,
+            b"watch": self.watches.add,
             b"unwatch": self.unwatch,
             b"discard": self.discard,
             b"exec": self.execute,
         }
 
-    # Starting and ending watches.
-
-    def watch(self, client: Client, call: Call) -> Reply:
-        """Watch keys over the client's own connections (WATCH)."""
-        if client.session.transaction is not None:
-            return None  # the engine refuses it
-        if not client.watched and client.tracker is None:
-            client.pool = client.get_own_pool()
-        keys: dict[int, list[bytes]] = {}
-        for key in call.argv[1:]:
-            keys.setdefault(key_slot(key), []).append(key)
-            client.watched.setdefault(key_slot(key), set()).add(key)
-        batch, index = client.add()
-
-        def finish(wire: bytes) -> None:
-            # If an outage has failed the WATCH, a transaction pipelined behind it must not run
-            # unguarded.
-            if client.watched and wire.startswith(CLUSTER_FAULTS):
-                client.watch_lost = True
-            batch.fulfill(index, wire)
-
-        collector = ReplyCollector(client, len(keys), take_first, finish)
-        for number, (slot, names) in enumerate(keys.items()):
-            take = partial(collector.take, number)
-            self._dispatcher.ask(client.pool, [call.argv[0], *names], slot, take, False, client)
-        return NO_REPLY
+    # Ending watches.
 
     def unwatch(self, client: Client, call: Call) -> Reply:
         """End all watches (UNWATCH)."""
-        self.end_watches(client)
+        self.watches.end(client)
         return None
 
     def discard(self, client: Client, call: Call) -> Reply:
         """End all watches, and let the engine discard the queued commands (DISCARD)."""
         if client.session.transaction is not None:
-            self.end_watches(client)
+            self.watches.end(client)
         return None
-
-    def end_watches(self, client: Client) -> None:
-        """End the client's watches at the nodes."""
-        for slot in client.watched:
-            self._dispatcher.ask(client.pool, [b"UNWATCH"], slot, _ignore)
-        _reset_watch_state(client)
 
     # Executing a transaction.
 
@@ -160,13 +120,13 @@ class TransactionRouter:
         if transaction is None:
             return None
         queue = transaction.queue
-        if transaction.has_failed or not (queue or client.watched):
-            self.end_watches(client)
+        if transaction.has_failed or not (queue or client.watch):
+            self.watches.end(client)
             return None
         # A transaction is "personal" if it uses or changes the state of the client's connection,
         # such as its watches. It then cannot be batched with other requests into one distributed
         # transaction.
-        is_personal = bool(client.watched)
+        is_personal = client.watch is not None
         needs_all_masters = False
         for queued in queue:
             if not queued.command.spec.keys:
@@ -176,22 +136,19 @@ class TransactionRouter:
             return NO_REPLY
         session.discard_transaction()
         if _calls_changed_function(queue):
-            self.end_watches(client)
+            self.watches.end(client)
             return Encoded(ABORTED + STALE_FUNCTION)
         for queued in queue:
             error = find_refusal(queued.command, queued.argv)
             if error is not None:
-                self.end_watches(client)
+                self.watches.end(client)
                 return Encoded(_explain_failure(encode_error(error.text)))
             if self._is_refused(queued.command):
-                self.end_watches(client)
+                self.watches.end(client)
                 return Encoded(
                     ABORTED + b"the router cannot queue '%b'. Send it before MULTI or after EXEC."
                     b"\r\n" % queued.command.name
                 )
-        if client.watch_lost:
-            self.end_watches(client)
-            return NULL_ARRAY
         slot = MULTI_SLOT if needs_all_masters else self._choose_slot(client, queue)
         self._send(client, queue, slot, is_personal or needs_all_masters)
         return NO_REPLY
@@ -199,27 +156,14 @@ class TransactionRouter:
     def _choose_slot(self, client: Client, queue: list[QueuedCommand]) -> int:
         """Return a slot of the node that can execute a transaction, NO_SLOT, or MULTI_SLOT."""
         dispatcher = self._dispatcher
-        slots = list(client.watched)
-        if slots and client.needs_plan:
-            client.needs_plan = False
-            return MULTI_SLOT
+        slots = [] if client.watch is None else list(client.watch.keys.values())
         for queued in queue:
             command, argv = queued.command, queued.argv
             slot = self._cross_slot.choose_slot(command, argv, find_slot(command, argv))
             if slot == MULTI_SLOT or command.name == b"select" or _runs_in_router(command):
                 return MULTI_SLOT
-            if client.watched and command.flags & (NO_MANDATORY_KEYS | TOUCHES_ARBITRARY_KEYS):
-                if not dispatcher.slots.has_one_shard:
-                    # The command may turn out to need another shard. A single node would then roll
-                    # the transaction back and end the watches, so it could not be retried.
-                    return MULTI_SLOT
             if slot != NO_SLOT:
                 slots.append(slot)
-            elif client.watched and command.name == b"publish":
-                # PUBLISH must run at the node for the client's keyless requests, which is the owner
-                # of `home_slot`. Another node would refuse the transaction, and that refusal would
-                # end the watches.
-                slots.append(client.home_slot)
         for slot in slots:
             if dispatcher.slots.owners[slot] is not dispatcher.slots.owners[slots[0]]:
                 return MULTI_SLOT
@@ -247,11 +191,13 @@ class TransactionRouter:
         request.is_distributed = slot == MULTI_SLOT
         request.any_node = slot == NO_SLOT
         request.may_share = not is_personal
-        plan = _TransactionPlan(self._cross_slot, client, queue, bool(client.watched))
+        watch, client.watch = client.watch, None
+        if watch is not None:
+            request.identity = client.make_identity(watch.name, len(watch.keys))
+        plan = _TransactionPlan(self._cross_slot, client, queue, watch)
         request.make_plan = plan.make
         receiver = request.receiver = _ExecReceiver(self, client, plan)
-        requests = [client.caching_request, MULTI] if client.caching_request else [MULTI]
-        client.caching_request = []
+        requests = [MULTI]
         for position, queued in enumerate(queue):
             command, argv = queued.command, queued.argv
             if slot != MULTI_SLOT:
@@ -263,9 +209,6 @@ class TransactionRouter:
             requests.append(argv)
         requests.append(EXEC)
         request.group = RequestGroup(requests, False)
-        if slot != MULTI_SLOT:
-            request.pinned = bool(client.watched)  # a retry elsewhere would ignore the watches
-            _reset_watch_state(client)
         client.send(request)
 
 
@@ -287,10 +230,8 @@ class _ExecReceiver(Receiver):
         client = self._client
         if not request.is_distributed:
             wire = self._rewrite(request, wire)
-        elif self._plan.has_checked_watches:
-            _reset_watch_state(client)
-        elif self._plan.is_watched and client.own_pool is not None:
-            self._router.end_watches(client)
+        if self._plan.watch is not None:
+            self._router.watches.ended.append(self._plan.watch.name)
         settings: dict[int, QueuedCommand] = {}
         executed = self._plan.queue if wire[0] == ARRAY and wire not in NULLS else []
         for position, queued in enumerate(executed):
@@ -313,9 +254,6 @@ class _ExecReceiver(Receiver):
         if wire[0] == ERROR:
             if request.group is not None and NO_TRANSACTION in request.group.replies:
                 return encode_error(refusals.MULTI_REVOKED)
-            if request.pinned and wire.startswith(NOT_EXECUTED):
-                client.needs_plan = wire == NEEDS_TRANSACTION
-                return encode(NULL_ARRAY, client.session.protocol)  # the keys may have moved
         elif self.scans and (items := read_items(wire)):
             origin = client.dispatcher.origin.run_id
             for position, scan in self.scans.items():
@@ -332,35 +270,19 @@ class _TransactionPlan:
         cross_slot: CrossSlotRequests,
         client: Client,
         queue: list[QueuedCommand],
-        is_watched: bool,
+        watch: ClientWatch | None,
     ) -> None:
-        self.is_watched = is_watched
-        self.has_checked_watches = False  # checking the watches also ends them at the nodes
+        self.watch = watch
         self._cross_slot = cross_slot
         self._client = client
         self.queue = queue
 
     def make(self, execution: Execution) -> Plan:
-        client = self._client
-        if self.is_watched or any(is_script(queued.command) for queued in self.queue):
+        if self.watch is not None or any(is_script(queued.command) for queued in self.queue):
             for queued in self.queue:
                 lock_keys(execution, queued.command, queued.argv)
-        if self.is_watched:
-            execution.shortcuts = 0  # a second attempt could not check the watches
-            null = reply_with(encode(NULL_ARRAY, execution.context.protocol))
-            if self.has_checked_watches:
-                return null  # an earlier attempt has ended the watches, so assume a change
-            for keys in client.watched.values():
-                for key in sorted(keys):
-                    execution.lock(key_lock(key), False)
-            yield from execution.run([])
-            owners = client.dispatcher.slots.owners
-            slots = {owners[slot]: slot for slot in client.watched}.values()
-            checks = [Message(WATCH_CHECK, None, slot, []) for slot in slots]
-            self.has_checked_watches = True
-            yield checks
-            if client.watch_lost or any(check.reply != NO_CHANGE for check in checks):
-                return null
+        if self.watch is not None and not (yield from check_watch(execution, self.watch)):
+            return reply_with(encode(NULL_ARRAY, execution.context.protocol))
         finishes: list[Finish] = []
         for queued in self.queue:
             command, argv = queued.command, queued.argv
@@ -423,20 +345,8 @@ def _runs_in_router(command: Command) -> bool:
     return _is_client(command) or command.name in CLUSTER_COMMANDS
 
 
-def _reset_watch_state(client: Client) -> None:
-    """Forget the client's watches, so that it can return to the shared connections."""
-    if client.watched:
-        client.watched = {}
-        client.pool_is_current = False
-    client.watch_lost = False
-
-
 def _explain_failure(wire: bytes) -> bytes:
     """Return the reply to EXEC, turning an error that discarded the transaction into EXECABORT."""
     if wire[0] == ERROR and not wire.startswith(PASSTHROUGH_ERRORS):
         return ABORTED + wire[1:].removeprefix(b"ERR ").removeprefix(refusals.REFUSED)
     return wire
-
-
-def _ignore(wire: bytes) -> None:
-    """Discard a reply."""

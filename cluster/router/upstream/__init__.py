@@ -2,10 +2,9 @@
 
 From the bottom up:
 
-- :mod:`.node`, :mod:`.identity` and :mod:`.request`: a node, a connection's login, and a request.
+- :mod:`.node`, :mod:`.identity` and :mod:`.request`: a node, a request's user, and a request.
 - :mod:`.errors`: the error replies for requests that no node has answered.
-- :mod:`.verified`: keeps logins valid after their passwords are removed.
-- :mod:`.connection`: one pipelined connection. :mod:`.pool`: the connections of one identity.
+- :mod:`.connection`: one pipelined connection. :mod:`.pool`: one of them for each node.
 - :mod:`.sequence`: keeps the order of a client's requests.
 - :mod:`.overtaking`: finds the requests that a retry would reorder.
 - :mod:`.slot_map`: the nodes, and the owner of each slot.

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 from mypy_extensions import i64
 
 from sentrio.cluster.router.upstream.errors import DISCARDED
+from sentrio.cluster.router.upstream.identity import ROUTER
 from sentrio.cluster.router.upstream.node import UNKNOWN, UpstreamNode
 from sentrio.cluster.router.upstream.request import DEFERRED, Request, Sender
 from sentrio.node.engine.engine import Engine
@@ -130,6 +131,7 @@ class PipelinedConnection:
         "_acknowledged",
         "_unacknowledged_bytes",
         "_reads_end",
+        "_identity",
     )
 
     def __init__(self, transport: Transport, target: UpstreamNode) -> None:
@@ -172,6 +174,7 @@ class PipelinedConnection:
         # The position after the last sent request that may be a read, counted over all requests of
         # this connection. Reads may be in flight until this many requests have been answered.
         self._reads_end = 0
+        self._identity = ROUTER.wire  # as whom the node executes the next request
 
     @property
     def is_busy(self) -> bool:
@@ -329,7 +332,7 @@ class PipelinedConnection:
             self.last_read_ns = self.transport.engine.ended_ns
         if self.stream:
             self._prepare_stream()
-        data = b"".join([request.encode() for request in self.queue])
+        data = self._encode_queue()
         self._sent.extend(self.queue)
         self.queue.clear()
         try:
@@ -341,6 +344,17 @@ class PipelinedConnection:
         if sent < len(data):
             self._unsent = memoryview(data)[sent:]
             self.transport.hub.poller.modify(self._fd, READABLE | WRITABLE)
+
+    def _encode_queue(self) -> bytes:
+        """Encode the queued requests, and switch the node to each one's client if necessary."""
+        parts: list[bytes] = []
+        for request in self.queue:
+            identity = request.identity.wire
+            if identity != self._identity:
+                self._identity = identity
+                parts.append(identity)
+            parts.append(request.encode())
+        return b"".join(parts)
 
     def handle_events(self, events: int) -> None:
         """Send and receive, according to the poller's ``events`` for the socket."""

@@ -12,12 +12,13 @@ from sentrio.cluster.router.encoded import NULLS, read_text
 from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import NO_ACCESS
+from sentrio.cluster.router.upstream.identity import HELLO, IMPERSONATE
 from sentrio.cluster.router.upstream.node import UNKNOWN
 from sentrio.cluster.router.upstream.pool import Upstream
 from sentrio.cluster.router.upstream.probe import LoginDenied
 from sentrio.cluster.router.upstream.request import Request
 from sentrio.node.client.errors import Unreachable
-from sentrio.node.config.syntax import decode
+from sentrio.node.config.syntax import encode
 from sentrio.node.engine.suspension import BUSY
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR, MalformedReply
@@ -57,9 +58,8 @@ class PoolConnector:
         close = partial(_close, stream)
         try:
             credentials = self._discovery.credentials
-            is_own_login = decode(upstream.pool.identity.password) == credentials.password
             refusal = await self._set_up(stream, upstream)
-            if refusal == NO_ACCESS or (is_own_login and refusal.startswith(b"-WRONGPASS")):
+            if refusal == NO_ACCESS:
                 # The password may have been changed through another router a moment ago.
                 await self._discovery.look_for_new_password()
                 if self._discovery.credentials is not credentials:
@@ -87,11 +87,18 @@ class PoolConnector:
         except LoginDenied:
             return NO_ACCESS
         with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
-            refusal = await _handshake(self._dispatcher, stream, upstream)
+            refusal = await _handshake(self._make_login(), stream, upstream)
             if not refusal and upstream.process is UNKNOWN:
                 await _serve_urgent(stream, upstream)
                 return encode_error(BUSY.text)
         return refusal
+
+    def _make_login(self) -> list[list[bytes]]:
+        credentials = self._discovery.credentials
+        if credentials.password:
+            return [[b"AUTH", encode(credentials.user), encode(credentials.password)]]
+        # RESET undoes an automatic login by the router's certificate.
+        return [[b"RESET"]] if self._dispatcher.engine.config.boolean("tls-cluster") else []
 
     def _open_wire(self, sock: socket.socket) -> Any:
         # The descriptor of an encrypted connection must not be read directly.
@@ -107,28 +114,16 @@ def _close(stream: Any) -> None:
     stream.socket.close()
 
 
-async def _handshake(dispatcher: Dispatcher, stream: trio.abc.Stream, upstream: Upstream) -> bytes:
+async def _handshake(
+    login: list[list[bytes]], stream: trio.abc.Stream, upstream: Upstream
+) -> bytes:
     """Send the connection's setup requests. Return the first error, or empty bytes.
 
     HELLO is always sent, to prove that the node is alive. A proxy such as Docker's accepts
     connections for a dead node, and writes sent there could not be retried safely.
     """
     pool = upstream.pool
-    requests = pool.identity.handshake_requests()
-    setup = list(pool.setup_requests)
-    if token := dispatcher.logins.find_token(pool.identity.user, pool.identity.password):
-        login = requests.pop(0)
-        (reply,) = await _exchange(stream, upstream, [login])
-        if reply.startswith(b"-WRONGPASS"):
-            (reply,) = await _exchange(stream, upstream, [[*login[:-1], token]])
-        if reply[0] == ERROR:
-            return _explain(reply)
-    if pool.prepare is not None:
-        setup.append(await pool.prepare(upstream.target))
-    is_anonymous = not (pool.identity.user or pool.identity.password)
-    is_plain = is_anonymous and len(requests) == 1 and not setup and pool.identity.protocol == 2
-    if is_anonymous and dispatcher.engine.config.boolean("tls-cluster"):
-        requests.insert(0, [b"RESET"])  # undoes an automatic login by the router's certificate
+    requests, setup = [*login, HELLO, IMPERSONATE], pool.setup_requests
     if pool.is_recorded and upstream.process is not UNKNOWN:
         replies = await _exchange(stream, upstream, [*requests, OPEN_STREAM, *setup])
         opened = replies.pop(len(requests))
@@ -145,10 +140,6 @@ async def _handshake(dispatcher: Dispatcher, stream: trio.abc.Stream, upstream: 
         if pool.on_push is not None and not upstream.is_closed:
             pool.on_push(wire)
     refusal = next((reply for reply in replies if reply[0] == ERROR), b"")
-    if is_plain and refusal.startswith(b"-NOAUTH"):
-        return b""  # keep the connection, so that each request gets the usual NOAUTH error
-    if is_anonymous and not refusal:
-        dispatcher.was_open = True
     return _explain(refusal)
 
 
@@ -158,7 +149,7 @@ def _explain(refusal: bytes) -> bytes:
         # Reword the error, because it is the node that is full, and the client's own connection
         # stays open.
         return encode_error(refusals.NODE_IS_FULL)
-    return refusal
+    return NO_ACCESS if refusal.startswith((b"-WRONGPASS", b"-NOAUTH")) else refusal
 
 
 async def _serve_urgent(stream: trio.abc.Stream, upstream: Upstream) -> None:
@@ -170,6 +161,7 @@ async def _serve_urgent(stream: trio.abc.Stream, upstream: Upstream) -> None:
         request = next(filter(_is_urgent, upstream.queue), None)
         if request is None:
             return
+        await stream.send_all(request.identity.wire)
         replies = await _exchange(stream, upstream, [request.argv])
         if request in upstream.queue:
             upstream.queue.remove(request)

@@ -22,7 +22,7 @@ requests are dropped, too.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -38,12 +38,12 @@ from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Hold, Pool, PoolDriver, Upstream
 from sentrio.cluster.router.upstream.request import (
     Callback,
+    Receiver,
     Request,
     Sender,
 )
 from sentrio.cluster.router.upstream.sequence import is_worth_a_transaction, must_wait
 from sentrio.cluster.router.upstream.slot_map import SlotMap
-from sentrio.cluster.router.upstream.verified import VerifiedLogins
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
@@ -74,7 +74,7 @@ class Dispatcher(PoolDriver):
 
         request = dispatcher.make([b"GET", key], key_slot(key), is_retryable=True)
         request.receiver = Callback(on_reply)  # called with the encoded reply
-        dispatcher.send(dispatcher.find_pool(identity), request)
+        dispatcher.send(dispatcher.shared, request)
         dispatcher.flush()  # only needed in a task or timer; the event loop flushes otherwise
     """
 
@@ -82,11 +82,11 @@ class Dispatcher(PoolDriver):
         super().__init__(engine, hub)
         self.slots = SlotMap(engine)
         self.timeout_ns = 0  # the value of `router-timeout`
-        self.pools: dict[Pool, None] = {}  # all open pools, both shared and private
-        # The pools that clients share, by identity.
-        self.shared: dict[tuple[bytes, bytes, int, int], Pool] = {}
-        self.logins = VerifiedLogins(engine)
-        self.was_open = False  # a node has accepted a connection without a password
+        self.pools: dict[Pool, None] = {}  # all open pools
+        self.shared = self.open_pool()  # for the requests of all clients
+        # For requests that must not wait behind a long script, such as AUTH and SCRIPT KILL.
+        self.control = self.open_pool()
+        self.control.is_recorded = False
         # A callback that runs a request as a distributed transaction. `Coordination` sets it.
         self.distribute: Callable[[Request], None] | None = None
         self.retry_needed = trio.Event()  # set when a request begins to wait for a retry
@@ -98,34 +98,21 @@ class Dispatcher(PoolDriver):
 
     # Managing pools and connections.
 
-    def find_pool(self, identity: Identity) -> Pool:
-        """Return the shared connections for an identity."""
-        pool = self.shared.get(identity.key)
-        if pool is None:
-            pool = self.shared[identity.key] = self.open_pool(identity)
-        return pool
-
     def open_pool(
         self,
-        identity: Identity,
         on_push: Callable[[bytes], None] | None = None,
         on_loss: Callable[[UpstreamNode], None] | None = None,
         on_move: Callable[[int], None] | None = None,
-        prepare: Callable[[UpstreamNode], Awaitable[list[bytes]]] | None = None,
     ) -> Pool:
         """Return a new private pool. The caller must close it."""
-        pool = Pool(self, identity, on_push, on_loss, on_move, prepare)
+        pool = Pool(self, on_push, on_loss, on_move)
         self.pools[pool] = None
         return pool
 
     def close_pool(self, pool: Pool) -> None:
-        """Close a pool, or defer that while it is referenced. Pending requests get no reply."""
-        if self.shared.get(pool.identity.key) is pool:
-            del self.shared[pool.identity.key]
-        pool.close_requested = True
-        if not pool.ref_count:
-            self.pools.pop(pool, None)
-            pool.close()
+        """Close a pool. Pending requests get no reply."""
+        self.pools.pop(pool, None)
+        pool.close()
 
     # Sending and delaying requests.
 
@@ -135,7 +122,9 @@ class Dispatcher(PoolDriver):
         """Return a new request."""
         self._serial += 1
         request = Request(argv, slot, is_retryable, self._serial)
-        request.sender = sender
+        if sender is not None:
+            request.sender = sender
+            request.identity = sender.identity
         return request
 
     def send(self, pool: Pool, request: Request) -> None:
@@ -206,7 +195,7 @@ class Dispatcher(PoolDriver):
             assert self.distribute is not None
             self.distribute(request)
         else:
-            self.send(pool if pool in self.pools else self.find_pool(pool.identity), request)
+            self.send(pool, request)
 
     def ask(
         self,
@@ -216,6 +205,7 @@ class Dispatcher(PoolDriver):
         on_reply: Callable[[bytes], None],
         any_node: bool = False,
         sender: Sender | None = None,
+        identity: Identity | None = None,
     ) -> Request:
         """Send a read-only request to the owner of a slot, and call ``on_reply`` with the reply.
 
@@ -223,10 +213,20 @@ class Dispatcher(PoolDriver):
         for the reply. If this request is dropped, the client's request is dropped with it.
         """
         request = self.make(argv, slot, True, sender)
+        request.identity = identity or request.identity
         request.any_node = any_node
         request.receiver = Callback(on_reply)
         self.send(pool, request)
         return request
+
+    def notify(
+        self, upstream: Upstream, argv: list[bytes], receiver: Receiver | None = None
+    ) -> None:
+        """Send the router's own request on one connection. It fails instead of being retried."""
+        request = self.make(argv, 0, True)
+        request.pinned = True
+        request.receiver = receiver
+        upstream.post(request)
 
     def _choose_node(self, pool: Pool, request: Request) -> None:
         """Direct a keyless request to a live node.

@@ -1,17 +1,17 @@
-"""The connections of one identity, and the requests that are held back to keep their order."""
+"""One connection for each node, and the requests that are held back to keep their order."""
 
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 
 from sentrio.cluster.router.upstream.connection import PipelinedConnection, Transport
-from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Request
 from sentrio.node.engine.engine import Engine
 from sentrio.node.server.hub import Hub
+from sentrio.node.services.tracking.invalidations import REPORT
 from sentrio.node.system.wire import Wire
 
 
@@ -46,6 +46,9 @@ class PoolDriver(Transport):
     def __init__(self, engine: Engine, hub: Hub) -> None:
         super().__init__(engine, hub)
         self.events = ConnectionEvents()  # replaced before the first connection opens
+        # For client-side caching: the reports of nodes, and the ends of connections that had data.
+        self.on_tracking_report: Callable[[bytes], None] | None = None
+        self.on_close: list[Callable[[UpstreamNode], None]] = []
 
     def drop_abandoned(self, upstream: Upstream) -> None:
         """Drop the requests whose clients left while the connection was being opened."""
@@ -80,54 +83,45 @@ class Hold:
 
 
 class Pool:
-    """The connections for one :class:`Identity`, at most one per node.
+    """Connections for one purpose, at most one per node.
 
     - ``is_recorded``: its connections ask the nodes to record the replies to writes
       (:mod:`.recovery`). By default, this is off for pools that receive push messages.
     - ``setup_requests``: sent on each new connection, after the login.
-    - ``prepare``: returns one more setup request, which depends on the node.
     - ``on_push``: called with each push message.
+    - ``awaits_pushes``: its nodes are probed while they are silent, as if it had ``on_push``.
     - ``on_loss``: called with the node when a connection ends, unless the pool was closed.
     - ``on_move``: called with each slot that moves away from a connected node.
-    - ``ref_count``: tasks that still need the connections. Closing is deferred until it is 0.
     """
 
     __slots__ = (
         "driver",
-        "identity",
         "upstreams",
         "holds",
         "is_recorded",
         "setup_requests",
-        "prepare",
         "on_push",
+        "awaits_pushes",
         "on_loss",
         "on_move",
-        "ref_count",
-        "close_requested",
     )
 
     def __init__(
         self,
         driver: PoolDriver,
-        identity: Identity,
         on_push: Callable[[bytes], None] | None,
         on_loss: Callable[[UpstreamNode], None] | None,
         on_move: Callable[[int], None] | None,
-        prepare: Callable[[UpstreamNode], Awaitable[list[bytes]]] | None,
     ) -> None:
         self.driver = driver
-        self.identity = identity
         self.upstreams: dict[UpstreamNode, Upstream] = {}
         self.holds: dict[int, Hold] = {}  # by slot
         self.is_recorded = on_push is None
         self.setup_requests: list[list[bytes]] = []
-        self.prepare = prepare
         self.on_push = on_push
+        self.awaits_pushes = False
         self.on_loss = on_loss
         self.on_move = on_move
-        self.ref_count = 0
-        self.close_requested = False
 
     def open(self, target: UpstreamNode) -> Upstream:
         """Return the connection to a node, and start connecting if there is none yet."""
@@ -162,7 +156,6 @@ class Pool:
                 request.connection = None  # break the reference cycle
         self.holds = {}
         # The callbacks belong to the pool's client, and would form a reference cycle with it.
-        self.prepare = None
         self.on_push = None
         self.on_loss = None
         self.on_move = None
@@ -189,6 +182,8 @@ class Upstream(PipelinedConnection):
     def close(self) -> None:
         if self.pool.upstreams.get(self.target) is self:
             del self.pool.upstreams[self.target]
+            for notify in self.pool.driver.on_close if self.sock and self.pool.is_recorded else ():
+                notify(self.target)
         super().close()
 
     def fail(self) -> None:
@@ -231,8 +226,10 @@ class Upstream(PipelinedConnection):
         self._holds = [(count + 1 if count > sent else count, hold) for count, hold in self._holds]
 
     def _take_push(self, wire: bytes) -> None:
-        if self.pool.on_push is not None:
-            self.pool.on_push(wire)
+        pool = self.pool
+        take = pool.driver.on_tracking_report if wire.startswith(REPORT) else pool.on_push
+        if take is not None:
+            take(wire)
 
     def _take_ticket(self, request: Request, ticket: bytes, later: list[Request]) -> None:
         self.pool.driver.events.claim(self, request, ticket, later)

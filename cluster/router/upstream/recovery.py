@@ -25,7 +25,6 @@ from sentrio.cluster.router.upstream.errors import (
     UNBOUND,
     UNCERTAIN,
 )
-from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.overtaking import find_overtaken, is_step, may_write
 from sentrio.cluster.router.upstream.pool import Pool, Upstream
@@ -56,10 +55,10 @@ class Recoveries:
         self.running: dict[Recovery, None] = {}
         self.count = 0  # the total number of recoveries started
         self._dispatcher = dispatcher
-        # Dedicated connections for CLUSTER COMPLETIONS FETCH, by login. On a shared connection, a
-        # FETCH could wait behind a request that in turn waits for the replies that the FETCH is to
-        # recover.
-        self._pools: dict[tuple[bytes, bytes], Pool] = {}
+        # On a shared connection, CLUSTER COMPLETIONS FETCH could wait behind a request that in turn
+        # waits for the replies that the FETCH is to recover.
+        self._pool = dispatcher.open_pool()
+        self._pool.is_recorded = False
 
     def begin(self, upstream: Upstream, sent: list[tuple[int, Request]]) -> None:
         """Start recovering a broken connection's in-flight requests.
@@ -67,13 +66,7 @@ class Recoveries:
         ``sent`` pairs each request with the index of its last reply, counted as the node numbers
         the connection's recorded replies.
         """
-        identity = upstream.pool.identity
-        login = identity.user, identity.password
-        pool = self._pools.get(login)
-        if pool is None:
-            pool = self._pools[login] = self._dispatcher.open_pool(Identity(*login, 2, 0))
-            pool.is_recorded = False
-        self.running[Recovery(self._dispatcher, upstream, sent, pool)] = None
+        self.running[Recovery(self._dispatcher, upstream, sent, self._pool)] = None
         self.count += 1
         self._dispatcher.retry_needed.set()
 
@@ -84,8 +77,7 @@ class Recoveries:
             if recovery.has_ended:
                 del self.running[recovery]
         if not self.running:
-            while self._pools:
-                self._dispatcher.close_pool(self._pools.popitem()[1])
+            self._pool.close()
         self._dispatcher.flush()
         return bool(self.running)
 
@@ -142,10 +134,7 @@ class Recovery:
         for node in nodes:
             if node not in self._asked:
                 self._asked.add(node)
-                request = dispatcher.make(argv, 0, True)
-                request.pinned = True
-                request.receiver = Callback(partial(self._take, node))
-                self._pool.open(node).post(request)
+                dispatcher.notify(self._pool.open(node), argv, Callback(partial(self._take, node)))
 
     def _find_nodes(self) -> list[UpstreamNode]:
         """Return the nodes to ask for the broken connection's recorded replies.

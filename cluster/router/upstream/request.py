@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable
 from typing import Final
 
+from sentrio.cluster.router.upstream.identity import NEW_CLIENT, ROUTER, Identity
 from sentrio.cluster.transactions.protocol.steps import Execution, Plan, ScriptState
 from sentrio.node.engine.promises import Promises, ReplyBatch
 from sentrio.node.engine.proxies import EXECUTED, TICKET
@@ -31,15 +32,17 @@ class Sender(Promises):
 
     - ``dropped``: the ``Request.serial`` from which the client's requests are dropped unexecuted; 0
       if none are.
+    - ``identity``: as whom nodes execute the client's next request.
     - ``last``: the newest unanswered request in the client's ordered sequence (:mod:`.sequence`).
     """
 
-    __slots__ = ("connection", "dropped", "last")
+    __slots__ = ("connection", "dropped", "last", "identity")
 
     def __init__(self, connection: Connection) -> None:
         super().__init__(connection.session, is_routed=True)
         self.connection = connection
         self.dropped = 0
+        self.identity = NEW_CLIENT
         self.last: Request | None = None
 
     def proceed(self, request: Request) -> None:
@@ -182,6 +185,7 @@ class Request:
     - ``group``: if not None, the requests to send instead of ``argv``.
     - ``serial``: increases with every request of the router.
     - ``sender``: the client that it is sent for; None for internal requests.
+    - ``identity``: as whom it is executed: by default its ``sender``, or else the router.
     - ``is_stalled``: it has waited for a shard without a master.
     - ``is_runaway``: it is a script that has made its node reply BUSY to other requests. Sentinels
       replace such a master, and the script is not resent to the successor.
@@ -209,6 +213,7 @@ class Request:
         "group",
         "serial",
         "sender",
+        "identity",
         "is_stalled",
         "is_runaway",
         "is_kept",
@@ -239,6 +244,7 @@ class Request:
         self.group: RequestGroup | None = None
         self.serial = serial
         self.sender: Sender | None = None
+        self.identity: Identity = ROUTER
         self.is_stalled = False
         self.is_runaway = False
         self.is_kept = False

@@ -15,6 +15,7 @@ from typing import Final
 
 from sentrio.cluster.router.upstream.dispatcher import MAX_CONNECTION_LOSSES, Dispatcher
 from sentrio.cluster.router.upstream.errors import CONNECTION_KEEPS_CLOSING, UNBOUND, UNCERTAIN
+from sentrio.cluster.router.upstream.identity import ROUTER
 from sentrio.cluster.router.upstream.overtaking import find_overtaken
 from sentrio.cluster.router.upstream.pool import Upstream
 from sentrio.cluster.router.upstream.request import ChunkCallback, Request
@@ -71,10 +72,11 @@ class TicketClaim:
         self._upstream = upstream
         self._request = request
         self._is_overtaken = is_overtaken
-        self._pool = dispatcher.open_pool(upstream.pool.identity)
+        self._pool = dispatcher.open_pool()
         self._pool.is_recorded = False
         argv = [b"CLUSTER", b"COMPLETIONS", b"CLAIM", ticket]
         claim = dispatcher.make(argv, request.slot, True, request.sender)
+        claim.identity = ROUTER
         claim.pinned = True
         claim.index = request.index  # so that a reply suppressed by CLIENT REPLY is not buffered
         claim.receiver = ChunkCallback(self._take, self._take_chunks)

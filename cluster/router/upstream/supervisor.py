@@ -34,6 +34,7 @@ from sentrio.cluster.router.upstream.errors import (
     UNBOUND,
     UNCERTAIN,
 )
+from sentrio.cluster.router.upstream.identity import HELLO
 from sentrio.cluster.router.upstream.overtaking import (
     find_overtaken,
     is_administrative,
@@ -108,7 +109,7 @@ class ConnectionSupervisor(ConnectionEvents):
             upstream.target.is_lost = not upstream.stream
             upstream.close()
         else:
-            self._post_internal(upstream, pool.identity.make_hello(), 0)
+            self._dispatcher.notify(upstream, HELLO)
         waiting.sort(key=_get_first_serial)
         for request, _ in waiting:
             request.connection = None
@@ -139,12 +140,6 @@ class ConnectionSupervisor(ConnectionEvents):
                 self._repeat(upstream, request, wire)
         for hold in holds:
             self._dispatcher.release(hold)
-
-    def _post_internal(self, upstream: Upstream, argv: list[bytes], slot: int) -> None:
-        """Send a request about the connection itself, and ignore its reply."""
-        request = self._dispatcher.make(argv, slot, True)
-        request.pinned = True
-        upstream.post(request)
 
     def _repeat(self, upstream: Upstream, request: Request, wire: bytes) -> None:
         """Resend a request that was refused with the error ``wire``, or never sent (b"")."""
@@ -198,10 +193,9 @@ class ConnectionSupervisor(ConnectionEvents):
             else:
                 self._dispatcher.record_failure(request)
                 self._dispatcher.send(pool, request)
-        elif request.name == b"watch" or (request.argv and request.group is not None):
+        elif request.name == b"watch":
             # Do not follow ASK, but wait for the migration. EXEC would go to the slot's owner,
-            # which would not know of a WATCH at the importing node. And ASKING cannot be combined
-            # with CLIENT CACHING, since each applies only to the next request.
+            # which would not know of a WATCH at the importing node.
             self._dispatcher.delay(pool, request, UNBOUND)
         elif self._dispatcher.record_failure(request):
             request.answer(UNBOUND)
@@ -211,7 +205,7 @@ class ConnectionSupervisor(ConnectionEvents):
             importer = pool.open(self._slots.find_target(host, port))
             importer.target.is_importing = True
             if not must_wait(request, importer):
-                self._post_internal(importer, ASKING, request.slot)
+                self._dispatcher.notify(importer, ASKING)
                 request.connection = importer
                 importer.post(request)
                 importer.hold_slot(request.slot)

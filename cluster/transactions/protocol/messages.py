@@ -51,7 +51,7 @@ TIME: Final = b"AT"
 TOKEN: Final = b"TOKEN"  # the fencing token, which a first request needs in order to prepare
 DURABLE: Final = b"DURABLE"  # has no words; the reply waits until the shard has fsynced its log
 # Sets the database and RESP version of the following steps. If ACLs apply to these steps, the user,
-# the password and the context for ACL LOG follow.
+# the proof of its login and the context for ACL LOG follow. The client's modes, if any, come last.
 CONTEXT: Final = b"AS"
 # Like CONTEXT, for steps that may run although memory is full, such as the steps of RENAME or of a
 # script that has already written.
@@ -72,6 +72,8 @@ PERMIT: Final = b"PERMIT"
 # Checks only the memory and disk limits. The step is refused if they would refuse a write command.
 # The only word is the command's name, before any `rename-command`.
 ADMIT: Final = b"ADMIT"
+# The words are the name of a watch and its number of keys here. The reply is 0 if none has changed.
+WATCHED: Final = b"WATCHED"
 READ: Final = b"READ"  # a command that changes nothing
 WRITE: Final = b"WRITE"  # a single-slot write, executed now and undone if necessary
 SCRIPT: Final = b"SCRIPT"  # like WRITE, for a script whose declared keys are in one slot

@@ -47,12 +47,11 @@ PINNED: Final = 0  # to `Message.node`, without retries; if that fails, the repl
 COMMITTING: Final = 1  # to the owner of its slot, exactly once
 DIRECT: Final = 2  # as an ordinary request of the client, to the owner of its slot
 PREPARING: Final = 3  # to `Message.node`, at most once; a lost reply is fetched from the shard
-WATCH_CHECK: Final = 4  # as an empty transaction on the client's watching connection
-YIELD: Final = 5  # nothing is sent; the generator resumes after `delay_ns`, letting other work run
+YIELD: Final = 4  # nothing is sent; the generator resumes after `delay_ns`, letting other work run
 # Fetches the reply of a slow read that a node computes in a child process, on a separate
 # connection. The message's only word is the ticket that the node returned for the read. The reply
 # is meant for the client, and if it is long, the plan sees only a part of it.
-CLAIM: Final = 6
+CLAIM: Final = 5
 
 WRITING_KINDS: Final = frozenset((WRITE, EXPORT, STORE, ADOPT, STAGE, DEFER))
 KEYLESS_KINDS: Final = frozenset((CHECK, GIVE, ADMIT, PERMIT, RUNNING))
@@ -66,7 +65,7 @@ class StepContext:
     """
 
     __slots__ = (
-        *("db", "protocol", "user", "password", "allows_oom", "origin"),
+        *("db", "protocol", "user", "proof", "modes", "allows_oom", "origin"),
         *("words", "unchecked_words"),
     )
 
@@ -75,7 +74,8 @@ class StepContext:
         db: int,
         protocol: int,
         user: bytes,
-        password: bytes,
+        proof: bytes,
+        modes: bytes = b"",
         allows_oom: bool = False,
         origin: bytes = b"toplevel",
     ) -> None:
@@ -84,19 +84,25 @@ class StepContext:
         self.db = db
         self.protocol = protocol
         self.user = user
-        self.password = password
+        self.proof = proof
         self.unchecked_words = [b"%d" % db, b"%d" % protocol]
-        self.words = [*self.unchecked_words, user, password, origin]
+        self.words = [*self.unchecked_words, user, proof, origin]
+        self.modes = modes  # see `node/engine/impersonation.py`
+        if modes:
+            self.unchecked_words.append(modes)
+            self.words.append(modes)
 
     def replace(self, db: int, protocol: int, origin: bytes) -> StepContext:
         """Return a copy with another database, protocol and origin."""
-        return StepContext(db, protocol, self.user, self.password, self.allows_oom, origin)
+        return StepContext(db, protocol, self.user, self.proof, self.modes, self.allows_oom, origin)
 
     def allow_oom(self) -> StepContext:
         """Return an equal context in which ``allows_oom`` is set."""
         if self.allows_oom:
             return self
-        return StepContext(self.db, self.protocol, self.user, self.password, True, self.origin)
+        return StepContext(
+            self.db, self.protocol, self.user, self.proof, self.modes, True, self.origin
+        )
 
 
 class Step:
@@ -211,7 +217,6 @@ class Execution(ABC):
     The generator methods raise the exceptions of :mod:`.coordinator`.
 
     home_slot      where steps without keys go, if no other step has chosen a shard
-    read_keys      unless it is None, plans add the keys that the client reads
     used_keys      unless it is None, plans add all keys that the client uses
     is_private     the plan reads data that are not meant for the client's reply
     is_in_script   the current command was called by a script
@@ -234,7 +239,6 @@ class Execution(ABC):
     def __init__(self, context: StepContext) -> None:
         self.context = context  # the database, RESP version and user for new steps
         self.home_slot = 0
-        self.read_keys: list[bytes] | None = None
         self.used_keys: list[bytes] | None = None
         self.is_private = False
         self.is_in_script = False

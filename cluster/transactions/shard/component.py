@@ -87,7 +87,7 @@ class ShardTransactions(TaskComponent):
         self._cluster = cluster
         self._migration = migration
         self._node = node
-        self.workspace = Workspace(engine, DATA_GROUPS, self._check_script)
+        self.workspace = Workspace(engine, DATA_GROUPS, node.tracking, self._check_script)
         self._expirations = Expirations(engine.keyspace)
         runner, in_place = node.scripts.runner, self.workspace.in_place
         self._delegated = DelegatedScripts(runner, in_place, self._try_to_lock)

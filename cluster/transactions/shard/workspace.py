@@ -59,23 +59,24 @@ from sentrio.cluster.transactions.shard.in_place import (
 )
 from sentrio.cluster.transactions.shard.scratch import make_session
 from sentrio.cluster.transactions.shard.transfers import Transfers
-from sentrio.node.acl.user import User, digest_password
+from sentrio.node.acl.user import User
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine import command as commands
 from sentrio.node.engine.admission import check_rights
 from sentrio.node.engine.command import Command, Group, wrong_arity
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_MEMORY, STAGE_REPLICA, STAGE_SYNC
+from sentrio.node.engine.impersonation import NO_LOGIN, WRONG_PASSWORD
 from sentrio.node.engine.links import LinkExchange
 from sentrio.node.engine.meter import OVERSIZED, is_oversized
 from sentrio.node.engine.proxies import CROWDED, TICKET, is_shared
-from sentrio.node.engine.session import GATE_RESTRICTED, Session
+from sentrio.node.engine.session import GATE_NO_TOUCH, GATE_READS, GATE_RESTRICTED, Session
 from sentrio.node.keyspace.database import EVENT_TYPE_CHANGED, Database
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError, encode, encode_error
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.scripting.runner import OOM
-from sentrio.node.services.clients.connection import WRONG_PASSWORD
+from sentrio.node.services.tracking.commands import Tracking
 
 StepHandler = Callable[[TransactionPart, Session, list[bytes]], Reply]
 
@@ -84,9 +85,7 @@ LOG_NAME: Final = b"sentrio-transactions"
 # The limit for all replies to one request. The connection's own limit applies to each operation
 # (step) in the request.
 MAX_REPLY_BYTES: Final = 1 << 30
-MAX_LOGINS: Final = 1_000  # the size of the cache of verified logins
 NO_DATABASE: Final = b"ERR DB index is out of range"
-NO_LOGIN: Final = b"NOAUTH Authentication required."
 
 
 class Workspace:
@@ -100,6 +99,7 @@ class Workspace:
         self,
         engine: Engine,
         data_groups: Sequence[Group],
+        tracking: Tracking,
         check_script: Callable[[Command, list[bytes]], Reply],
     ) -> None:
         self.handlers: dict[bytes, StepHandler] = {}
@@ -118,7 +118,10 @@ class Workspace:
         self._allows_oom = False  # whether steps may run although memory is full
         self._reply_limit = 0  # the maximum bytes of one step's reply
         self._reply_room = 0  # bytes that the replies of the request may still take
-        self._logins: dict[tuple[bytes, bytes], User] = {}
+        self._tracking = tracking
+        self._modes = b""  # those of the client whose steps run
+        # Steps get an operator's ACL rules, but may not run the commands reserved for operators.
+        self._operator = engine.users.operator.copy()
 
     def use_link(self, link: Session | None) -> None:
         """Set the coordinator's connection, if any, on whose behalf the next commands run."""
@@ -172,6 +175,7 @@ class Workspace:
                     replies.append(self._encode(self._run(part, kind, words)))
         finally:
             keyspace.now = now
+            self._set_modes(b"")
             if gathered.given or gathered.used:
                 gathered.given = {}
                 gathered.used = []
@@ -213,6 +217,7 @@ class Workspace:
             return self.handlers[kind](part, session, argv)
         self.in_place.catch_up(part)
         if kind == FETCH:
+            self._track(argv[:1])
             return self.gathered.fetch(session, argv[0], int(argv[1]) if len(argv) > 1 else 0)
         if kind == LINKED:
             return self._run_linked(part, argv)
@@ -226,6 +231,8 @@ class Workspace:
         if kind == TRIAL:
             return self.in_place.try_write(session, command, argv)
         if kind == APPLY:
+            if self._modes:
+                self._track([argv[at] for at in command.key_positions(argv)])
             return self.gathered.apply(part, session, command, argv)
         if kind == STORE:
             return self.gathered.store(part, session, command, argv)
@@ -275,11 +282,26 @@ class Workspace:
         session = self._session
         session.db = self._find_database(words[0])
         session.protocol = 3 if words[1] == b"3" else 2
-        self._is_checked = len(words) > 2
+        self._is_checked = len(words) > 3
+        self._set_modes(words[-1] if len(words) in (3, 6) else b"")
         if self._is_checked:
             session.user = self._log_in(words[2], words[3])
             self._origin = words[4]
         session.set_gate(GATE_RESTRICTED, self._is_checked and not session.user.unlimited)
+
+    def _set_modes(self, modes: bytes) -> None:
+        if modes != self._modes and self._link is not None:
+            self._modes = modes
+            self._tracking.apply_modes(self._link, self._session, modes)
+            self._engine.keyspace.touches_keys = not self._session.gate & GATE_NO_TOUCH
+
+    def _track(self, keys: list[bytes]) -> None:
+        """Track keys that a command reads as copies, if its client caches them."""
+        session = self._session
+        if session.gate & GATE_READS and session.tracker is not None:
+            for key in keys:
+                if key not in self.gathered.given:
+                    self._tracking.invalidations.add_reader(key, session.tracker)
 
     def _find_database(self, word: bytes) -> Database:
         databases = self._engine.keyspace.databases
@@ -288,33 +310,16 @@ class Workspace:
             raise _refuse(NO_DATABASE)
         return databases[index]
 
-    def _log_in(self, name: bytes, password: bytes) -> User:
+    def _log_in(self, name: bytes, proof: bytes) -> User:
         """Return the ACL user of a router's client. Raises StepRefused.
 
-        As on a direct connection, a login outlasts a change of the password. So a password that
-        does not match is usually accepted too, because the router has already verified the login.
-        Rejecting it would add no security, since the router may also send steps without any ACL
-        check.
+        The coordinator needs no further right for this, since it may also send unchecked steps.
         """
         users = self._engine.users
-        if not name and not password:
-            if not (users.default.enabled and users.default.needs_no_password):
-                raise _refuse(NO_LOGIN)
-            return users.default
-        if name in (b"", DEFAULT) and users.operator.accepts(password):
-            # Several clients' steps share the session, so it gets a copy of the operator user. The
-            # copy has the same ACL rules, but may not run the commands reserved for operators.
-            return users.operator.copy()
-        user = users.find(name) if name else users.default
-        if user is None or self._logins.get((name, password)) is not user:
-            if user is not None and not user.accepts(password):
-                user = users.find_former_login(user.name, digest_password(password))
-            if user is None:
-                raise _refuse(WRONG_PASSWORD)
-            if len(self._logins) >= MAX_LOGINS:
-                self._logins = {}
-            self._logins[name, password] = user
-        return user
+        user = users.find_proven(users.operator, name or DEFAULT, proof)
+        if user is None:
+            raise _refuse(WRONG_PASSWORD if proof else NO_LOGIN)
+        return self._operator if user is users.operator else user
 
     def _find_command(self, argv: list[bytes]) -> Command:
         table = self._engine.table
@@ -337,7 +342,9 @@ class Workspace:
                 refusal = guard(session, command, argv)
                 if type(refusal) is Error:
                     raise _refuse(refusal.text)
-        if session.gate and (denial := self._find_denial(command, argv, self._origin)):
+        if session.gate & GATE_NO_TOUCH:
+            engine.keyspace.touches_keys = command.name == b"touch"
+        if denial := self._find_denial(command, argv, self._origin):
             raise _refuse(denial)
         if is_executed and command.flags & commands.WRITE:
             self._admit_write(part, command, argv)
@@ -349,6 +356,8 @@ class Workspace:
         If ``context`` is not empty, a denial is added to ACL LOG with that context.
         """
         session = self._session
+        if not session.gate & GATE_RESTRICTED:
+            return b""
         if context:
             denial = check_rights(session, command, argv, context)
             command.rejected += denial is not None
@@ -390,7 +399,7 @@ class Workspace:
         command = self._find_command(argv)
         if not command.accepts(len(argv)):
             raise _refuse(wrong_arity(command).text)
-        denial = self._find_denial(command, argv, context) if self._session.gate else b""
+        denial = self._find_denial(command, argv, context)
         return Error(denial) if denial else OK
 
     def _check(self, part: TransactionPart, command: Command, argv: list[bytes]) -> Reply:

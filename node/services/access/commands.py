@@ -225,7 +225,7 @@ class AccessControl(Component):
         """Delete a user and disconnect the clients that are authenticated as that user."""
         self.users.remove(user.name)
         for session in list(self.engine.sessions.values()):
-            if session.user is user:
+            if session.principal is user:
                 session.user = self.users.default
                 session.authenticated = False
                 self._disconnect(session)

@@ -9,12 +9,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.acl.proofs import OPERATOR, PROOF_PREFIX
+from sentrio.node.acl.user import digest_password
 from sentrio.node.config import ConfigError, ConfigFileError
 from sentrio.node.config.logins import CONTROL_DIRECTIVES
 from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR, arity_error, cut_at_nul, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.impersonation import WRONG_PASSWORD
 from sentrio.node.engine.proxies import ROUTER_NAME, is_internal_name, is_sentinel
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
@@ -58,7 +61,6 @@ NO_PASSWORD: Final = (
     b"ERR AUTH <password> called without any password configured for the default user. "
     b"Are you sure your configuration is correct?"
 )
-WRONG_PASSWORD: Final = b"WRONGPASS invalid username-password pair or user is disabled."
 HELLO_FIRST: Final = (
     b"NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO "
     b"<proto> AUTH <user> <pass> option can be used to authenticate the client and select the "
@@ -163,7 +165,6 @@ class Connections(Component):
         # `protected-control`, a secret that equals `requirepass` logs in as the default user.
         ordinary = b"" if is_protected else config.raw_bytes("requirepass")
         self._users.set_secrets([each for each in secrets if each and each != ordinary])
-        self._users.requirepass = config.raw_bytes("requirepass")
         self._users.is_control_protected = is_protected
 
     # Authentication.
@@ -216,6 +217,8 @@ class Connections(Component):
         """Restrict the client if it must authenticate, or if its user has limited permissions."""
         if session.is_replaying:
             return
+        if session.impersonation is not None:
+            session.user = session.impersonation.find_user(self._users)
         unauthenticated = not session.authenticated and not self._is_open_to(session)
         session.set_gate(GATE_UNAUTHENTICATED, unauthenticated)
         session.set_gate(GATE_RESTRICTED, not session.user.unlimited)
@@ -234,16 +237,32 @@ class Connections(Component):
         session.authenticated = True
         self._update(session)
 
-    def authenticate(self, session: Session, name: bytes, password: bytes, command: bytes) -> None:
-        """Log in with a password, for AUTH or HELLO. Raises ReplyError if the login fails."""
-        user = self._users.find_login(name, password)
+    def authenticate(self, session: Session, name: bytes, password: bytes, command: bytes) -> Reply:
+        """Log in with a password, and return the reply to AUTH. Raises ReplyError.
+
+        A router that acts for its clients stays logged in as itself, and gets a proof of the
+        client's login (:mod:`sentrio.node.acl.proofs`).
+        """
+        users = self._users
+        is_trusted = session.authenticated and users.may_impersonate(session.user)
+        if is_trusted and password.startswith(PROOF_PREFIX):
+            proof = password.removeprefix(PROOF_PREFIX)
+            user = users.find_proven(session.user, name, proof)
+        else:
+            proof = b""
+            user = users.find_login(name, password)
         if user is not self._users.operator and self._needs_secret(session):
             raise ReplyError(DENIED)
         if user is None:
             for notify in self.on_wrong_password:
                 notify(session, name, command)
             raise ReplyError(WRONG_PASSWORD)
-        self.log_in(session, user)
+        if session.impersonation is None:
+            self.log_in(session, user)
+            return OK
+        if user is users.operator:
+            return OPERATOR
+        return proof if proof not in (b"", OPERATOR) else digest_password(password)
 
     # Commands.
 
@@ -276,8 +295,7 @@ class Connections(Component):
             and not users.operator.accepts(password)
         ):
             raise ReplyError(NO_PASSWORD)
-        self.authenticate(ctx, user, password, argv[0])
-        return OK
+        return self.authenticate(ctx, user, password, argv[0])
 
     @GROUP.command(
         "hello",

@@ -206,7 +206,7 @@ class SlowReads(Component):
         read.
         """
         relay = self._tickets.get(ticket)
-        if relay is None or relay.session.user is not session.user or not is_shared(session):
+        if relay is None or relay.session.principal is not session.user or not is_shared(session):
             raise ReplyError(UNKNOWN_TICKET.text)
         del self._tickets[ticket]
         relay.attach(self._hub.connections[session.socket.fd], self._block(session, argv))

@@ -13,9 +13,17 @@ from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.impersonation import NO_TOUCH, TRACKS_READS
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.engine.session import GATE_CACHING, GATE_PUSHED, GATE_READS, Session
+from sentrio.node.engine.session import (
+    GATE_CACHING,
+    GATE_NO_TOUCH,
+    GATE_PUSHED,
+    GATE_READS,
+    Session,
+)
 from sentrio.node.engine.tracker import (
+    TRACK_FOR_ROUTER,
     TRACK_NOTHING,
     TRACK_OPTIN,
     TRACK_OPTOUT,
@@ -73,7 +81,9 @@ class TrackingOptions:
                     raise ReplyError(TWO_CLIENTS)
                 self.redirect = integer(args.take())
                 target = ctx.engine.sessions.get(self.redirect)
-                if target is None or not ctx.may_disturb(target):
+                # A router checks the ID itself, since the target may be in another process.
+                is_unchecked = ctx.is_routed and self.redirect > 0
+                if not is_unchecked and (target is None or not ctx.may_disturb(target)):
                     raise ReplyError(NO_CLIENT)
             elif option == b"prefix":
                 self.prefixes.append(args.take())
@@ -164,14 +174,48 @@ class Tracking(Component):
         if session.tracker is not None:
             self._stop(session, session.tracker)
 
-    def _start(self, session: Session, options: TrackingOptions) -> None:
-        """Turn tracking on for a client, or change its tracking options."""
+    def apply_modes(self, link: Session, session: Session, modes: bytes) -> None:
+        """Give ``session`` the modes of a client whose requests arrive on a router's ``link``.
+
+        :mod:`sentrio.node.engine.impersonation` defines the format.
+        """
+        flags, _, client = modes.partition(b":")
+        session.set_gate(GATE_READS, TRACKS_READS in flags)
+        session.set_gate(GATE_NO_TOUCH, NO_TOUCH in flags)
+        session.tracker = self._track_for_router(link) if client else link.tracker
+        if session.tracker is not None:
+            session.tracker.client = client
+
+    def follow_for_router(self, link: Session, prefixes: list[bytes], is_wanted: bool) -> None:
+        """Begin or cease to report the changes of keys with these prefixes to a router."""
+        tracker = self._track_for_router(link)
+        for text in prefixes:
+            if is_wanted:
+                tracker.prefixes[text] = None
+                self.invalidations.router_prefixes.follow(text, tracker)
+            elif text in tracker.prefixes:
+                del tracker.prefixes[text]
+                self.invalidations.router_prefixes.unfollow(text, tracker)
+
+    def _track_for_router(self, link: Session) -> TrackingClient:
+        tracker = self._find_tracker(link)
+        if tracker.mode == TRACK_NOTHING:
+            tracker.mode = TRACK_FOR_ROUTER
+            self.invalidations.active[tracker] = None
+        return tracker
+
+    def _find_tracker(self, session: Session) -> TrackingClient:
         tracker = session.tracker
         if tracker is None:
             tracker = session.tracker = self.invalidations.keys.enter(session)
             if not self._trackers:
                 self.engine.keyspace.observe(self.invalidations)
             self._trackers += 1
+        return tracker
+
+    def _start(self, session: Session, options: TrackingOptions) -> None:
+        """Turn tracking on for a client, or change its tracking options."""
+        tracker = self._find_tracker(session)
         mode = options.mode
         if mode != tracker.mode:
             session.set_gate(GATE_CACHING, False)
@@ -181,7 +225,7 @@ class Tracking(Component):
         tracker.noloop = options.is_noloop
         tracker.broken = False
         tracker.redirect = options.redirect
-        if options.redirect:
+        if options.redirect in self.engine.sessions:
             self.engine.sessions[options.redirect].set_gate(GATE_PUSHED, True)
         self.invalidations.active[tracker] = None
         if mode == TRACK_PREFIXES:
@@ -196,6 +240,8 @@ class Tracking(Component):
         The keys that the client has read stay in the tracking table until it disconnects, in case
         it turns tracking on again.
         """
+        if tracker.mode == TRACK_FOR_ROUTER:
+            self.follow_for_router(session, [*tracker.prefixes], False)
         for text in tracker.prefixes:
             self.invalidations.prefixes.unfollow(text, tracker)
         tracker.prefixes = {}

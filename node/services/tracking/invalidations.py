@@ -7,16 +7,25 @@ one message per prefix and batch.
 
 An invalidation caused by the client's own command follows that command's reply (``Session.send``).
 Behaviour follows Redis's tracking.c.
+
+A router has this table, too. A node tracks keys once for each of a router's connections, and sends
+*reports* from which the router finds the clients to invalidate.
 """
 
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.command import Command, legacy_range
 from sentrio.node.engine.session import GATE_SUBSCRIBED, Session
-from sentrio.node.engine.tracker import TRACK_NOTHING, TRACK_PREFIXES, TrackingClient
+from sentrio.node.engine.tracker import (
+    TRACK_FOR_ROUTER,
+    TRACK_NOTHING,
+    TRACK_PREFIXES,
+    TrackingClient,
+)
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.keyspace.observer import KeyspaceObserver
@@ -38,6 +47,15 @@ PUSH: Final = b">2\r\n$10\r\ninvalidate\r\n"
 MESSAGE: Final = b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n"
 BROKEN: Final = b">2\r\n$21\r\ntracking-redir-broken\r\n:%d\r\n"
 
+# A report is a push message with this head, one of the following kinds, a client's ID and a key.
+REPORT: Final = b">4\r\n+tracking\r\n"
+READ: Final = b"read"  # the client has read the key
+CHANGED: Final = b"changed"  # a key that was read has changed; the client, if any, has changed it
+MATCHED: Final = b"matched"  # the same for a key with a prefix that the router follows
+FLUSHED: Final = b"flushed"
+# A router that leaves this many bytes unread is disconnected instead of getting more reports.
+MAX_UNREAD_BYTES: Final = 256 * 1024 * 1024
+
 
 class Invalidations(KeyspaceObserver):
     """The keys and prefixes that clients track, and the invalidation messages for them.
@@ -45,10 +63,13 @@ class Invalidations(KeyspaceObserver):
     - ``active``: the clients that have tracking on.
     - ``limit``: the maximum number of tracked keys, or 0 for no limit.
     - ``rounds``: the remaining passes of :meth:`review` over all tracked keys.
+    - ``router_prefixes``: the prefixes that routers follow for their clients.
+    - ``forward``: in a router, sends keys to a REDIRECT target in another process. It takes the
+      tracking client, the ID of the target and the keys, and returns whether the target may exist.
     """
 
     __slots__ = (
-        *("keys", "prefixes", "active", "limit", "rounds"),
+        *("keys", "prefixes", "active", "limit", "rounds", "router_prefixes", "forward"),
         *("_engine", "_kinds", "_cursor"),
     )
 
@@ -59,6 +80,8 @@ class Invalidations(KeyspaceObserver):
         self.active: dict[TrackingClient, None] = {}
         self.limit = 0
         self.rounds = 0
+        self.router_prefixes = TrackedPrefixes()
+        self.forward: Callable[[Session, int, bytes | None], bool] | None = None
         self._engine = engine
         self._kinds: dict[Command, int] = {}  # caches the results of `_find_kind`
         self._cursor = 0  # the scan cursor of `review`
@@ -75,14 +98,20 @@ class Invalidations(KeyspaceObserver):
         if kind < 0:
             kind = self._kinds[command] = _find_kind(command)
         if kind == FIRST:
-            self.keys.add(argv[1], tracker)
+            self.add_reader(argv[1], tracker)
         elif kind == SPECIFIED:
             try:
                 positions = command.key_positions(argv)
             except ValueError:
                 return  # the command has replied with an error
             for position in positions:
-                self.keys.add(argv[position], tracker)
+                self.add_reader(argv[position], tracker)
+
+    def add_reader(self, key: bytes, tracker: TrackingClient) -> None:
+        """Track a key for a client that has read it."""
+        self.keys.add(key, tracker)
+        if tracker.mode == TRACK_FOR_ROUTER:
+            _report(tracker, READ, tracker.client, key)
         if self.limit and len(self.keys) > self.limit:
             self.evict()
 
@@ -106,17 +135,45 @@ class Invalidations(KeyspaceObserver):
         """Send every tracking client a null invalidation, which flushes its cache."""
         self.keys.clear()
         for tracker in list(self.active):
-            self._send(tracker, None)
+            if tracker.mode == TRACK_FOR_ROUTER:
+                _report(tracker, FLUSHED, b"", b"")
+            else:
+                self.send(tracker, None)
 
     def key_changed(self, db: Database, key: bytes) -> None:
         """Invalidate a key for its readers, and queue it for the matching BCAST prefixes."""
         if len(self.prefixes) and not key.startswith(STAGED_PREFIX):
-            writer = self._engine.gated
-            first = self.prefixes.note(key, None if writer is None else writer.tracker)
-            if first is not None:
-                _wake(first)
+            self.queue_broadcast(key, self._find_writer())
+        if len(self.router_prefixes) and not key.startswith(STAGED_PREFIX):
+            matches = self.router_prefixes.match(key)
+            for router in {each: None for prefix in matches for each in prefix.followers}:
+                _report(router, MATCHED, self._identify_writer(), key)
         if len(self.keys):
             self._invalidate(key, False)
+
+    def _find_writer(self) -> TrackingClient | None:
+        session = self._engine.gated
+        return None if session is None else session.tracker
+
+    def _identify_writer(self) -> bytes:
+        writer = self._find_writer()
+        return b"" if writer is None else writer.client
+
+    def queue_broadcast(self, key: bytes, writer: TrackingClient | None) -> None:
+        """Include a changed key in the next :meth:`broadcast`, if it has a tracked prefix."""
+        first = self.prefixes.note(key, writer)
+        if first is not None:
+            _wake(first)
+
+    def invalidate_remote(self, key: bytes, writer: TrackingClient | None) -> None:
+        """Invalidate a key for the clients of a router, after a node has reported its change."""
+        content = _encode_keys([key])
+        for tracker in self.keys.take(key) or []:
+            if tracker is writer and tracker.noloop:
+                # The writer may have read the key again, over another connection to the node.
+                self.keys.add(key, tracker)
+            elif tracker.mode not in (TRACK_NOTHING, TRACK_PREFIXES):
+                self.send(tracker, content)
 
     def note_lost_slots(self) -> None:
         """Schedule :meth:`review` for keys in slots that have moved to another shard.
@@ -147,8 +204,10 @@ class Invalidations(KeyspaceObserver):
             session = tracker.session
             if session is None or tracker.mode in (TRACK_NOTHING, TRACK_PREFIXES):
                 continue
-            if always or not tracker.noloop or session.running is None:
-                self._send(tracker, content)
+            if tracker.mode == TRACK_FOR_ROUTER:
+                _report(tracker, CHANGED, b"" if always else self._identify_writer(), key)
+            elif always or not tracker.noloop or session.running is None:
+                self.send(tracker, content)
 
     def broadcast(self) -> None:
         """Send BCAST clients the keys that have changed since the last broadcast."""
@@ -160,29 +219,39 @@ class Invalidations(KeyspaceObserver):
             writers = set(changed.values())
             for tracker in list(prefix.followers):
                 if not tracker.noloop or tracker not in writers:
-                    self._send(tracker, content)
+                    self.send(tracker, content)
                     continue
                 others = [key for key in keys if changed[key] is not tracker]
                 if others:
-                    self._send(tracker, _encode_keys(others))
+                    self.send(tracker, _encode_keys(others))
 
-    def _send(self, tracker: TrackingClient, content: bytes | None) -> None:
+    def send(self, tracker: TrackingClient, content: bytes | None) -> None:
         """Send a client an invalidation. ``content`` is the encoded keys, or None for all keys."""
         session = tracker.session
         if session is None:
             return
-        if tracker.redirect:
-            target = self._engine.sessions.get(tracker.redirect)
-            if target is None:
-                tracker.broken = True
-                if session.protocol > 2:
-                    session.send(BROKEN % tracker.redirect)
-                return
-            session = target
-        if session.protocol > 2:
-            session.send(PUSH + (b"_\r\n" if content is None else content))
-        elif tracker.redirect and session.gate & GATE_SUBSCRIBED:
-            session.send(MESSAGE + (b"$-1\r\n" if content is None else content))
+        target = self._engine.sessions.get(tracker.redirect) if tracker.redirect else session
+        if target is not None:
+            deliver(target, content, tracker.redirect != 0)
+        elif self.forward is None or not self.forward(session, tracker.redirect, content):
+            tracker.broken = True
+            if session.protocol > 2:
+                session.send(BROKEN % tracker.redirect)
+
+
+def deliver(session: Session, content: bytes | None, is_redirected: bool) -> None:
+    """Send an invalidation of the encoded keys, or of all keys, if the connection can take it."""
+    if session.protocol > 2:
+        session.send(PUSH + (b"_\r\n" if content is None else content))
+    elif is_redirected and session.gate & GATE_SUBSCRIBED:
+        session.send(MESSAGE + (b"$-1\r\n" if content is None else content))
+
+
+def _report(router: TrackingClient, kind: bytes, client: bytes, key: bytes) -> None:
+    link = router.session
+    if link is not None:
+        link.killed = link.killed or link.out_size > MAX_UNREAD_BYTES
+        link.send(b"%b+%b\r\n+%b\r\n$%d\r\n%b\r\n" % (REPORT, kind, client, len(key), key))
 
 
 def _find_kind(command: Command) -> int:

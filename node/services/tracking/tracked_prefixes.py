@@ -42,6 +42,9 @@ class TrackedPrefixes:
         """Return the number of prefixes."""
         return len(self._prefixes)
 
+    def __contains__(self, text: bytes) -> bool:
+        return text in self._prefixes
+
     def follow(self, text: bytes, tracker: TrackingClient) -> None:
         """Subscribe a client to a prefix."""
         prefix = self._prefixes.get(text)
@@ -62,23 +65,29 @@ class TrackedPrefixes:
                 del self._counts[len(text)]
                 self._lengths = sorted(self._counts)
 
+    def match(self, key: bytes) -> list[Prefix]:
+        """Return the prefixes with which a key begins."""
+        found: list[Prefix] = []
+        for length in self._lengths:
+            if length > len(key):
+                break
+            prefix = self._prefixes.get(key[:length])
+            if prefix is not None:
+                found.append(prefix)
+        return found
+
     def note(self, key: bytes, writer: TrackingClient | None) -> Prefix | None:
         """Record a changed key under each matching prefix.
 
         Return the first such prefix if no changes were pending before, otherwise None.
         """
         first: Prefix | None = None
-        size = len(key)
-        for length in self._lengths:
-            if length > size:
-                break
-            prefix = self._prefixes.get(key[:length])
-            if prefix is not None:
-                if not prefix.changed:
-                    if not self._changed:
-                        first = prefix
-                    self._changed.append(prefix)
-                prefix.changed[key] = writer
+        for prefix in self.match(key):
+            if not prefix.changed:
+                if not self._changed:
+                    first = prefix
+                self._changed.append(prefix)
+            prefix.changed[key] = writer
         return first
 
     def take_changed(self) -> list[Prefix]:

@@ -31,7 +31,6 @@ from sentrio.cluster.router.sessions.blocking.arguments import (
     STREAM,
 )
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
-from sentrio.cluster.router.upstream.identity import Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Pool
 from sentrio.node.protocol import refusals, retries
@@ -359,12 +358,6 @@ class QueueTable:
     def now_ns(self) -> int:
         return self._dispatcher.engine.ended_ns
 
-    def log_in(self, user: bytes, password: bytes) -> None:
-        """Set the router's own login for new connections."""
-        self._user, self._password = user if password else b"", password
-        for db, pool in self._pools.items():
-            pool.identity = Identity(self._user, self._password, 3, db)
-
     def find(self, name: QueueName) -> KeyQueue:
         """Return the named queue, creating it if needed. The caller must then add a command."""
         queue = self.queues.get(name)
@@ -403,11 +396,10 @@ class QueueTable:
         self._used_ns = self._dispatcher.engine.ended_ns
         pool = self._pools.get(db)
         if pool is None:
-            identity = Identity(self._user, self._password, 3, db)
             pool = self._pools[db] = self._dispatcher.open_pool(
-                identity, self._invalidate, self._note_loss, self._note_move
+                self._invalidate, self._note_loss, self._note_move
             )
-            pool.setup_requests = [TRACKING]
+            pool.setup_requests = [[b"SELECT", b"%d" % db], TRACKING]
         return pool
 
     def tick(self, now_ns: int) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from sentrio.cluster.operator.deployment.renewal import FOLLOW_VARIABLE, renew_credentials
-from sentrio.node.acl.tokens import make_token
+from sentrio.node.acl.proofs import PROOF_PREFIX
 from sentrio.node.client.login import Credentials
 from sentrio.node.server.process import CannotStart
 from tests.support.clients.wire import OK
@@ -114,25 +114,29 @@ def test_login_follows_secret_rotation(tmp_path: Path, monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize(
-    ("key", "name", "claims_operator", "rules", "outcome"),
+    ("protection", "login", "name", "proof", "outcome"),
     [
-        (b"s", b"default", True, "+@all", "operator"),
-        (b"s", b"default", False, "+@all", "user"),
-        (b"a", b"default", True, "+@all", "user"),
-        (b"a", b"bob", False, "+@all", "user"),
-        (b"a", b"bob", False, "-get", "refused"),
-        (b"a", b"default", False, "<a", "refused"),
-        (b"guess", b"default", False, "+@all", "refused"),
-        (b"", b"default", False, "+@all", "refused"),
+        ("yes", ["s"], b"default", b"operator", "operator"),
+        ("yes", ["s"], b"default", b"hash", "user"),
+        ("yes", ["s"], b"bob", b"hash", "user"),
+        ("yes", ["s"], b"bob", b"", "refused"),
+        ("yes", ["s"], b"unknown", b"hash", "refused"),
+        ("yes", ["a"], b"default", b"operator", "refused"),
+        ("yes", ["a"], b"bob", b"hash", "refused"),
+        ("no", ["a"], b"default", b"operator", "user"),
+        ("no", ["bob", "pw"], b"default", b"hash", "refused"),
+        ("no", ["guess"], b"default", b"hash", "refused"),
     ],
 )
-def test_a_token_gives_no_more_rights_than_its_key(
-    tmp_path: Path, key: bytes, name: bytes, claims_operator: bool, rules: str, outcome: str
+def test_only_a_trusted_user_logs_in_with_a_proof(
+    tmp_path: Path, protection: str, login: list[str], name: bytes, proof: bytes, outcome: str
 ) -> None:
-    with start(tmp_path, "a", "protected-control yes", "user bob on >pw +@all") as server:
+    lines = (f"protected-control {protection}", "user bob on >pw +@all -acl|setuser")
+    with start(tmp_path, "a", *lines) as server:
         admin, client = server.connect(), server.connect()
-        assert admin("AUTH", "s") == admin("ACL", "SETUSER", "default", rules) == OK
+        client("AUTH", *login)
         found = "refused"
-        if client("AUTH", name, make_token(key, name, b"former", claims_operator)) == OK:
+        if client("AUTH", name, PROOF_PREFIX + proof) == OK:
+            assert admin("AUTH", "s") == admin("CONFIG", "SET", "protected-control", "yes") == OK
             found = "user" if "NOPERM" in repr(client("CREDENTIALS", "SECRET")) else "operator"
         assert found == outcome

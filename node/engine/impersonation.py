@@ -1,0 +1,48 @@
+"""The state of a router's connection that executes each request as a different client.
+
+CLUSTER IMPERSONATE (`cluster/managed/commands/sessions.py`) switches between the clients.
+"""
+
+# Compiled by mypyc with -O2.
+from __future__ import annotations
+
+from typing import Final
+
+from sentrio.node.acl.user import User
+from sentrio.node.acl.users import Users
+from sentrio.node.protocol import refusals
+
+NO_LOGIN: Final = b"NOAUTH Authentication required."
+WRONG_PASSWORD: Final = b"WRONGPASS invalid username-password pair or user is disabled."
+
+# A client's *modes* are empty, or else any of these letters, a colon and the client's ID.
+TRACKS_READS: Final = b"r"
+NO_TOUCH: Final = b"n"
+
+
+class Impersonation:
+    """Who has logged in on a router's connection, and for whom the router acts now.
+
+    - ``principal``: the router's own user.
+    - ``name``, ``proof``: the client's login (:mod:`..acl.proofs`); empty for the router itself.
+    - ``database_error``: why the client's database cannot be selected, or empty.
+    - ``refusal``: the error for all of the client's requests, or empty.
+    """
+
+    __slots__ = ("principal", "name", "proof", "database_error", "refusal")
+
+    def __init__(self, principal: User) -> None:
+        self.principal = principal
+        self.name = self.proof = self.database_error = self.refusal = b""
+
+    def find_user(self, users: Users) -> User:
+        """Return the user whose rights apply now, and update ``refusal``."""
+        user: User | None = self.principal
+        self.refusal = self.database_error
+        if self.name:
+            user = users.find_proven(self.principal, self.name, self.proof)
+            if not users.may_impersonate(self.principal):
+                self.refusal = refusals.ROUTER_MAY_NOT_IMPERSONATE
+            elif user is None:
+                self.refusal = WRONG_PASSWORD if self.proof else NO_LOGIN
+        return users.unprivileged if user is None or self.refusal else user
