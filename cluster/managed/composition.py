@@ -21,6 +21,7 @@ from sentrio.cluster.managed.open_slots import OpenSlots
 from sentrio.cluster.managed.sent_keys import SentKeys
 from sentrio.cluster.managed.sharing.libraries import SharedLibraries
 from sentrio.cluster.managed.sharing.settings import SharedSettings
+from sentrio.cluster.managed.timings import MIN_REPORTED_NS, report_timing
 from sentrio.cluster.member.composition import install_member
 from sentrio.node.engine.component import Component
 
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 def install_managed(server: Server, node: NodeComponents) -> list[Component]:
     """Make the components. Raises ConfigFileError if `nodes.conf` is unusable."""
     engine = server.engine
+    engine.observers.observe_slow(report_timing, MIN_REPORTED_NS)
     cluster = ManagedCluster(server, node)
     shared = install_member(server, node, cluster)
     completions = CompletionLog(

@@ -181,13 +181,18 @@ class Client(Sender):
         session.running = call.command
         wait = session.engine.blocking.wait(session, call.argv, timeout_ms, timeout_reply)
         session.running = None
+        if self.call is not None and self.call.argv is call.argv and not self.call.is_awaited:
+            self.call.is_awaited = True
+            wait.call = self.call
         wait.unblockable = timeout_reply is not NO_REPLY
         return wait
 
     def postpone(self, call: Call) -> PostponedCall:
         """Block the client, and return a handle whose ``resume`` routes the request again."""
         call.is_postponed = True
-        return PostponedCall(self, call, self.block(call))
+        wait = self.block(call)
+        wait.call = None  # the request is counted when it is routed again
+        return PostponedCall(self, call, wait)
 
     def wait_for_replies(self, call: Call) -> Reply:
         """Route a request again once all earlier ones are answered. Return NO_REPLY."""

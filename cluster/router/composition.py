@@ -54,11 +54,9 @@ REMOTE: Final[Sequence[Group]] = (
     configuration.GROUP,
     debugging.GROUP,
     hotkeys.GROUP,
-    latency.GROUP,
     memory.GROUP,
     monitor.GROUP,
     pubsub.GROUP,
-    slowlog.GROUP,
     scripts.GROUP,
     functions.GROUP,
     aof.GROUP,
@@ -102,7 +100,9 @@ def compose(
             CertificateRenewal(server),
             Introspection(server),
             ServerCommands(server),
-            telemetry := Telemetry(server),
+            latency.Latency(server),
+            slow_log := slowlog.SlowLog(server),
+            telemetry := Telemetry(server, slow_log),
         ]
         siblings = None if role is None else role(server)
         if siblings is not None:

@@ -20,7 +20,7 @@ NODE_SECTIONS: Final = (
 ROUTER_DIRECTIVES: Final = frozenset(
     (
         *("masterauth", "masteruser", "cluster-secret", "cluster-previous-secret"),
-        *("maxmemory-clients", "latency-tracking-info-percentiles"),
+        "maxmemory-clients",
     )
 )
 # Directives that only apply to nodes, although they are not in NODE_SECTIONS.

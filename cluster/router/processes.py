@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import traceback
 from collections.abc import Callable
 from functools import partial
@@ -51,6 +52,7 @@ def compose_router(
             redirect_to_null(2)
 
     def work(number: int) -> None:
+        table.pids[number] = os.getpid()
         Title(config, "router").show(f"{NAME}-worker")
         try:
             run_worker(build(role=partial(WorkerProcess, table=table, number=number)))

@@ -8,8 +8,9 @@ import trio
 
 from sentrio.cluster.router.administration.clients import ClusterClients
 from sentrio.cluster.router.administration.colocation import Colocation
+from sentrio.cluster.router.administration.command_logs import LogSettings
 from sentrio.cluster.router.administration.drain import Drain
-from sentrio.cluster.router.administration.info import ROUTER_SECTION
+from sentrio.cluster.router.administration.info import ROUTER_SECTION, RouterInfo
 from sentrio.cluster.router.administration.monitoring import MonitorRouting
 from sentrio.cluster.router.administration.peers import Peers
 from sentrio.cluster.router.administration.reports import list_report_merges
@@ -88,14 +89,18 @@ class Router(Component):
         self._watchdog = Watchdog(dispatcher, self.discovery, self._start)
         self._isolation = IsolationDetector(self.discovery, server.network, server.log, self._start)
 
-        broadcasts = Broadcasts(dispatcher, list_report_merges(dispatcher))
+        self._info = RouterInfo(server.engine)
+        self._log_settings = LogSettings(server.engine, self.discovery)
+        broadcasts = Broadcasts(dispatcher, list_report_merges(dispatcher, self._info))
         scripts = ScriptPlans(dispatcher, broadcasts)
         self.coordination = Coordination(dispatcher, scripts.planner, self._start)
 
         handlers = make_refusing_handlers()
         broadcasting = Broadcasting(handlers, dispatcher, self.discovery, broadcasts, self._start)
         broadcasting.reply_filters[b"config|resetstat"] = self._reset_statistics
-        broadcasting.reply_filters[b"config|set"] = auth_gate.follow_password
+        broadcasting.reply_filters[b"config|set"] = lambda argv, wire: self._log_settings.follow(
+            argv, auth_gate.follow_password(argv, wire)
+        )
         logins = Logins(handlers, dispatcher, auth_gate)
         self.rights = Rights(server, dispatcher, broadcasting)
         cross_slot = CrossSlotRequests(handlers, self.coordination, scripts, broadcasting)
@@ -118,11 +123,11 @@ class Router(Component):
         affinity = self.coordination.affinity
         self._colocation = Colocation(dispatcher, self.discovery, affinity, self._start)
         self._drain = Drain(server, self._peers, self.coordination, siblings)
+        self._totals: WorkerTotals | None = None
         if siblings is not None:
             WorkerState(handlers, siblings, broadcasting, clients, self.rights.log)
-            totals = WorkerTotals(siblings)
-            broadcasting.relays[b"info"] = totals.complete_info
-            telemetry.totals.append(totals.collect)
+            self._totals = WorkerTotals(siblings, broadcasting, self._info)
+            telemetry.totals.append(self._totals.collect)
         config.on_change(("router-order", "router-timeout"), self._configure)
         config.on_change(
             ("masteruser", "masterauth", "requirepass", *CONTROL_DIRECTIVES), self._log_in
@@ -146,6 +151,8 @@ class Router(Component):
             user, password = "default", secret
             default_password = default_password or None
         self.discovery.log_in(Credentials(user, password), default_password)
+        # That has closed the connections by which the nodes know that this router is up.
+        self._start(self._peers.announce)
 
     def sections(self) -> Sequence[Section]:
         return [Section(ROUTER_SECTION, self._collect), Section("Stats", self.rights.log.collect)]
@@ -153,6 +160,9 @@ class Router(Component):
     def reset_statistics(self) -> None:
         self.rights.log.reset_counts()
         self.coordination.patterns.clear()
+        self._info.node_counts.clear()
+        if self._totals is not None:
+            self._totals.clear()
 
     def _collect(self) -> Fields:
         return [
@@ -257,6 +267,9 @@ class Router(Component):
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self.discovery.run)
             self._start(self._peers.run)
+            self._start(self._log_settings.run)
+            if self._totals is not None:
+                self._start(self._totals.run)
             self._nursery.start_soon(self._drain.run)
             if self.siblings is not None:
                 self._nursery.start_soon(self.siblings.serve, self.discovery, self.dispatcher)

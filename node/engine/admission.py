@@ -166,7 +166,8 @@ def refuse(session: Session, command: Command | None, refusal: Reply) -> Reply:
     """
     if type(refusal) is Error:
         note_refusal(session, refusal)
-    if command is not None:
+    # A router's guard also returns ordinary replies, and counts those itself.
+    if command is not None and (type(refusal) is Error or not session.is_routed):
         command.rejected += 1
         if command.name == b"exec" and type(refusal) is Error:
             session.discard_transaction()

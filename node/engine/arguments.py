@@ -35,8 +35,6 @@ NO_SUCH_KEY: Final = b"ERR no such key"
 TOO_LONG: Final = b"ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 TOO_MANY_KEYS: Final = b"ERR Number of keys can't be greater than number of args"
 
-# Handlers overwrite secret arguments with this, so that SLOWLOG and MONITOR do not show them.
-REDACTED: Final = b"(redacted)"
 
 # The range of C's int, for arguments that Redis stores as an int.
 INT_MIN: Final = -(1 << 31)

@@ -27,6 +27,7 @@ from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
     from sentrio.node.engine.engine import Engine
+    from sentrio.node.engine.forwarded import ForwardedCall
     from sentrio.node.engine.session import Session
     from sentrio.node.keyspace.database import Database
 
@@ -53,6 +54,7 @@ class Wait:
         "is_paused",
         "spent",
         "size",
+        "call",
     )
 
     def __init__(
@@ -86,6 +88,7 @@ class Wait:
         self.is_paused = False
         self.spent = 0  # nanoseconds that the handler's unsuccessful attempts have taken
         self.size = sum(map(len, argv))  # bytes of the request's arguments
+        self.call: ForwardedCall | None = None  # on a router, counts the command when the wait ends
 
 
 class Blocking:
@@ -270,10 +273,13 @@ class Blocking:
 
     def end(self, wait: Wait, reply: Reply) -> None:
         """Unblock a client with ``reply``, and let its next requests run."""
+        call, wait.call = wait.call, None
         self.cancel(wait)
         engine = self.engine
         size = engine.reply(wait.session, reply)
-        if size > engine.meter.large_reply or wait.size > engine.meter.large_request // 8:
+        if call is not None:
+            call.finish_with(reply)
+        elif size > engine.meter.large_reply or wait.size > engine.meter.large_request // 8:
             request = request_size(wait.argv)
             engine.meter.report(wait.session, wait.command, wait.argv, request, size)
         if wait.session.wake is not None:
@@ -281,7 +287,8 @@ class Blocking:
 
     def finish(self, wait: Wait, reply: Reply) -> None:
         """Unblock a client with ``reply`` without running the command again, and count the call."""
-        self.engine.count_failure(wait.command, reply)
+        if wait.call is None:
+            self.engine.count_failure(wait.command, reply)
         self.finish_counted(wait, reply)
 
     def finish_counted(self, wait: Wait, reply: Reply) -> None:
@@ -293,6 +300,8 @@ class Blocking:
         """Unblock a client without a reply, because it has disconnected, for example."""
         if wait.session.blocked is wait:
             wait.session.blocked = None
+        if wait.call is not None:
+            wait.call.finish_with(NO_REPLY)
         if wait in self.postponed:
             del self.postponed[wait]
             return
@@ -367,7 +376,8 @@ class Blocking:
 
     def _count(self, wait: Wait, reply: Reply) -> None:
         """Update the statistics for a blocked command that ends without being run again."""
-        self.engine.count_call(wait.session, wait.command, wait.argv, wait.spent, reply)
+        if wait.call is None:
+            self.engine.count_call(wait.session, wait.command, wait.argv, wait.spent, reply)
 
     def serve(self) -> None:
         """Resume the clients blocked on ``keyspace.ready``, until no more keys become ready."""

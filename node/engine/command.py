@@ -455,6 +455,14 @@ class Command:
         """
         return self.access != 0 or self.flags & MAY_REPLICATE != 0
 
+    def add_stats(self, nanoseconds: int, rejected: int, failed: int, histogram: list[int]) -> None:
+        """Add the counters of another process."""
+        self.nanoseconds += nanoseconds
+        self.rejected += rejected
+        self.failed += failed
+        for bucket, count in enumerate(histogram):
+            self.histogram[bucket] += count
+
     def reset_stats(self) -> None:
         """Reset the counters (CONFIG RESETSTAT)."""
         self.nanoseconds = 0

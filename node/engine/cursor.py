@@ -10,7 +10,8 @@ from typing import Final, TypeVar
 
 from mypy_extensions import mypyc_attr
 
-from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR
+from sentrio.node.engine.arguments import SYNTAX_ERROR
+from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.protocol.number import is_integer, to_integer
 from sentrio.node.protocol.resp import ReplyError
 

@@ -275,6 +275,12 @@ class Engine:
         else:
             self.ended_ns = now
 
+    def measure_lap(self) -> int:
+        """Return the nanoseconds since ``ended_ns``, and set that to the current time."""
+        began_ns = self.ended_ns
+        self.ended_ns = int(self._monotonic() * 1e9 + 0.5)
+        return self.ended_ns - began_ns
+
     # Execution.
 
     def execute(self, session: Session, argv: list[bytes]) -> None:

@@ -134,7 +134,7 @@ class SizeMeter:
         self, session: Session, command: Command, argv: list[bytes], request: int, reply: int
     ) -> None:
         """Notify the listeners if ``request`` or ``reply`` (bytes) exceeds its threshold."""
-        if session.blocked is None:
+        if session.blocked is None or session.is_routed:
             if request > self.large_request:
                 _notify(self.on_large_request, session, command, argv, request)
             if reply > self.large_reply:

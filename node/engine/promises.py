@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from sentrio.node.engine.forwarded import ForwardedCall
 from sentrio.node.engine.session import LARGE_REPLY, Session
 
 SUPPRESSED: Final = -1  # the index of a reply that the client has turned off
@@ -23,7 +24,7 @@ SUPPRESSED: Final = -1  # the index of a reply that the client has turned off
 class ReplyBatch:
     """Consecutive replies of one client, of which ``missing`` are still placeholders."""
 
-    __slots__ = ("promises", "replies", "missing", "size", "chunks")
+    __slots__ = ("promises", "replies", "missing", "size", "chunks", "calls")
 
     def __init__(self, promises: Promises, replies: list[bytes]) -> None:
         self.promises = promises
@@ -33,6 +34,8 @@ class ReplyBatch:
         # For replies that are split into chunks: all chunks but the first, by reply index. The
         # first chunk is in `replies`. None if no reply of the batch is split.
         self.chunks: dict[int, list[bytes]] | None = None
+        # On a router, the command of each reserved reply, by index.
+        self.calls: dict[int, ForwardedCall] | None = None
 
     def fulfill_chunks(self, index: int, chunks: list[bytes]) -> None:
         """Like :meth:`fulfill`, for a large reply whose chunks would take too long to join."""
@@ -45,7 +48,14 @@ class ReplyBatch:
             self.size += size
             promises.received += size
             promises.reply_size += size
+            self._count(index, chunks[0], len(chunks[0]) + size)
         self.fulfill(index, chunks[0])
+
+    def _count(self, index: int, wire: bytes, size: int) -> None:
+        if self.calls is not None:
+            call = self.calls.get(index)
+            if call is not None:
+                call.finish(wire, size)
 
     def insert_chunks(self) -> None:
         """Insert the remaining chunks of each split reply after its first one, before sending."""
@@ -58,6 +68,7 @@ class ReplyBatch:
         """Store the encoded reply at ``index``, or discard it if the index is SUPPRESSED."""
         promises = self.promises
         session = promises.session
+        self._count(index, wire, len(wire))
         if index != SUPPRESSED and not session.killed:
             self.replies[index] = wire
             self.size += len(wire)
@@ -88,6 +99,7 @@ class Promises:
         "reply_size",
         "received",
         "on_all_fulfilled",
+        "call",
         "batches",
         "_current",
     )
@@ -100,6 +112,7 @@ class Promises:
         self.reply_size = 0  # bytes of the fulfilled replies in all batches
         self.received = 0  # total bytes of all replies ever fulfilled
         self.on_all_fulfilled: Callable[[], None] | None = None  # called when `count` has become 0
+        self.call: ForwardedCall | None = None  # on a router, the command that was routed last
         # The batches that still lack a reply, or that follow such a batch.
         self.batches: deque[ReplyBatch] = deque()
         # The batch whose list of replies is ``session.out``, if that list is waiting for a reply.
@@ -121,6 +134,12 @@ class Promises:
         self.count += 1
         if session.reply_mode:
             return batch, SUPPRESSED
+        call = self.call
+        if call is not None:
+            call.is_awaited = True
+            if batch.calls is None:
+                batch.calls = {}
+            batch.calls[len(out)] = call
         out.append(b"")
         return batch, len(out) - 1
 

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from typing import Any
 
 import httpx
 import psutil
@@ -102,14 +103,35 @@ def test_commands_reach_the_clients_of_another_worker(cluster: Cluster) -> None:
 def test_a_dead_worker_is_replaced_and_none_outlives_the_router(cluster: Cluster) -> None:
     with RouterProcess(cluster.nodes, *WORKERS) as router, connect_to_each(router) as clients:
         ids = list(map(client_id, clients))
+        assert clients[0]("CONFIG", "SET", "slowlog-log-slower-than", 0) == OK
+        for number in range(4):
+            clients[number % 2]("INCR", number)
+        before = info(clients[0], "everything")
         os.kill(await_workers(router)[0], signal.SIGKILL)
         await_workers(router, 3)
         assert [each("PING") for each in clients if not each.has_input()] == [PONG]
         with connect_to_each(router) as later:
             assert len({each >> 32 for each in (*ids, *map(client_id, later))}) == 3
+            after = info(later[0], "everything")
+            assert after["cmdstat_incr"].startswith("calls=4,")
+            for name in ("total_commands_processed", "total_connections_received"):
+                assert int(after[name]) >= int(before[name]) + 2
+            entries: Any = later[1]("SLOWLOG", "GET", -1)
+            assert [int(each[3][1]) for each in entries if each[3][0] == b"INCR"] == [3, 2, 1, 0]
+            script = "return redis.call('INFO', 'commandstats')"
+            assert "cmdstat_incr:calls=4," in repr(later[0]("EVAL", script, 2, "a", "b"))
         family = psutil.Process(router.pid).children(recursive=True)
         router.kill()
         wait_until(lambda: not any(is_running(each.pid) for each in family), "their end")
+
+
+@pytest.mark.long
+def test_a_hung_worker_is_replaced(cluster: Cluster) -> None:
+    router = RouterProcess(cluster.nodes, *WORKERS, "--router-timeout", "1000")
+    with router, connect_to_each(router) as clients:
+        os.kill(await_workers(router)[0], signal.SIGSTOP)
+        await_workers(router, 3)
+        assert [each("PING") for each in clients if not each.has_input()] == [PONG]
 
 
 def test_all_workers_drain(cluster: Cluster) -> None:

@@ -8,7 +8,7 @@ numbers.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.encoded import read_text, write_text
@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 # Parsed INFO replies: section name -> field name -> the value from each server that has the field.
 Sections = dict[str, dict[str, list[str]]]
+# The values of NODE_COUNTERS by `stats_id`, which changes when a node's counters start over.
+NodeCounts = dict[str, list[int]]
 
 ROUTER_SECTION: Final = "Router"
 DEFAULT_REQUESTS: Final = frozenset((b"default", b"all", b"everything"))
@@ -35,17 +37,18 @@ SOFTWARE: Final = re.compile(r"(redis|sentrio)_(?!mode).*|total_blocking_.*")
 OWN_FIELDS: Final = frozenset(
     (
         *("total_connections_received", "rejected_connections", "evicted_clients"),
+        *("total_commands_processed", "instantaneous_ops_per_sec", "total_error_replies"),
         *("total_net_input_bytes", "total_net_output_bytes"),
         *("instantaneous_input_kbps", "instantaneous_output_kbps"),
         *("total_reads_processed", "total_writes_processed"),
         *("client_query_buffer_limit_disconnections", "client_output_buffer_limit_disconnections"),
     )
 )
-# The statistics to which the router's own figures are added, because the router executes commands
-# such as PING itself and has errors of its own.
-COUNTED_SECTIONS: Final = ("Commandstats", "Errorstats", "Latencystats")
-COUNTED_FIELDS: Final = (
-    *("total_commands_processed", "total_error_replies"),
+# The sections about the commands that the router's clients have sent.
+COMMAND_SECTIONS: Final = ("Commandstats", "Errorstats", "Latencystats")
+# The counters that are summed over the router and all masters that it has seen, so they never fall.
+NODE_COUNTERS: Final = (
+    *("keyspace_hits", "keyspace_misses", "expired_keys", "expired_subkeys", "evicted_keys"),
     *("acl_access_denied_cmd", "acl_access_denied_key", "acl_access_denied_channel"),
 )
 # The sections of the masters that are left out, because they describe a single process or its place
@@ -74,35 +77,79 @@ QUOTIENTS: Final = {
 }
 
 
-def merge_info(
-    engine: Engine, argv: list[bytes], hosts: Sequence[str], parts: list[bytes]
-) -> bytes:
-    """Merge the masters' INFO replies ``parts`` into the reply to the request ``argv``.
+class RouterInfo:
+    """Makes the replies to INFO. In a worker, ``totals`` has the figures of the whole router."""
 
-    ``engine`` is the router's engine, and ``hosts`` has the host of each master.
-    """
-    sections = parse_sections([read_text(part) for part in parts])
-    for name in DROPPED_SECTIONS:
-        sections.pop(name, None)
-    wanted = [name.lower() for name in (*OWN_SECTIONS, "Stats", *COUNTED_SECTIONS, *ADDED_SECTIONS)]
-    information = find_component(engine.components, Information)
-    own = parse_sections([information.print(wanted)])
-    _count_own(sections, own)
-    if "Memory" in sections:
-        _count_hosts_once(sections["Memory"], hosts)
-    merged = {
-        title: _merge_section(title, fields, own) if fields else {}
-        for title, fields in sections.items()
-    }
-    requests = {word.lower() for word in argv[1:]} or DEFAULT_REQUESTS
-    for title in ADDED_SECTIONS:
-        if title in own and requests & {title.lower().encode(), *DEFAULT_REQUESTS}:
-            merged[title] = {name: values[0] for name, values in own[title].items()}
-    texts = [
-        f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
-        for title, fields in merged.items()
-    ]
-    return write_text("\r\n".join(texts).encode("latin-1"), parts[0])
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self.node_counts: NodeCounts = {}
+        self.totals: Sections | None = None
+
+    def merge(self, argv: list[bytes], hosts: Sequence[str], parts: list[bytes]) -> bytes:
+        """Merge the replies ``parts`` of the masters on ``hosts`` into the reply to ``argv``."""
+        sections = parse_sections([read_text(part) for part in parts])
+        for title in DROPPED_SECTIONS:
+            sections.pop(title, None)
+        stats = sections.get("Stats", {})
+        if len(ids := stats.pop("stats_id", [])) == len(parts):
+            for at, stats_id in enumerate(ids):
+                self.add_node_counts({stats_id: [int(stats[name][at]) for name in NODE_COUNTERS]})
+        if "Memory" in sections:
+            _count_hosts_once(sections["Memory"], hosts)
+        own = self.totals or self.read_own({})
+        for title, fields in sections.items():
+            if fields and title not in COMMAND_SECTIONS:
+                merged = _merge_section(title, fields, own)
+                sections[title] = {name: [value] for name, value in merged.items()}
+        requests = {word.lower() for word in argv[1:]} or DEFAULT_REQUESTS
+        for title in ADDED_SECTIONS:
+            if title in own and requests & {title.lower().encode(), *DEFAULT_REQUESTS}:
+                sections[title] = {}
+        return write_text(_format_with_own(sections, own), parts[0])
+
+    def insert_own(self, wire: bytes) -> bytes:
+        """Return an encoded reply to INFO with the router's current figures."""
+        sections = parse_sections([read_text(wire)])
+        return write_text(_format_with_own(sections, self.totals or self.read_own({})), wire)
+
+    def add_node_counts(self, counts: NodeCounts) -> None:
+        """Keep the highest value that has been seen of each counter."""
+        for name, values in counts.items():
+            self.node_counts[name] = list(map(max, values, self.node_counts.get(name, values)))
+
+    def read_own(self, sums: Sections) -> Sections:
+        """Return the router's figures: the sections in ``sums``, and else those of this process."""
+        titles = (*OWN_SECTIONS, "Stats", *COMMAND_SECTIONS, *ADDED_SECTIONS)
+        own = parse_sections([self.print(titles)]) | sums
+        stats = own["Stats"]
+        for at, name in enumerate(NODE_COUNTERS):
+            at_nodes = sum(values[at] for values in self.node_counts.values())
+            stats[name] = [str(int(stats[name][0]) + at_nodes)]
+        return own
+
+    def print(self, titles: Sequence[str]) -> bytes:
+        """Return sections of this process's own INFO."""
+        information = find_component(self._engine.components, Information)
+        return information.print([title.lower() for title in titles])
+
+
+def _format_with_own(sections: Sections, own: Sections) -> bytes:
+    """Return the text of ``sections``, in which the router's fields have the values in ``own``."""
+    texts = []
+    for title, fields in sections.items():
+        if title in COMMAND_SECTIONS:
+            fields.clear()
+        if title in (*COMMAND_SECTIONS, *ADDED_SECTIONS):
+            fields.update(own[title])
+        elif title == "Replication":
+            fields["master_replid"] = own["Server"]["run_id"]
+        for name in fields.keys() & own.get(title, {}).keys():
+            is_own = title in OWN_SECTIONS and not SOFTWARE.fullmatch(name)
+            if is_own or name in OWN_FIELDS or name in NODE_COUNTERS:
+                fields[name] = own[title][name]
+        lines = [f"{name}:{value}\r\n" for name, values in fields.items() for value in values]
+        texts.append(f"# {title}\r\n{''.join(lines)}")
+    return "\r\n".join(texts).encode("latin-1")
 
 
 def parse_sections(texts: list[bytes]) -> Sections:
@@ -117,14 +164,6 @@ def parse_sections(texts: list[bytes]) -> Sections:
                 name, _, value = line.partition(":")
                 fields.setdefault(name, []).append(value)
     return sections
-
-
-def _count_own(sections: Sections, own: Sections) -> None:
-    for title in COUNTED_SECTIONS:
-        for name, values in own[title].items() if title in sections else ():
-            sections[title].setdefault(name, []).extend(values)
-    for name in COUNTED_FIELDS if "Stats" in sections else ():
-        sections["Stats"].setdefault(name, []).extend(own["Stats"][name])
 
 
 def _count_hosts_once(memory: dict[str, list[str]], hosts: Sequence[str]) -> None:
@@ -158,9 +197,7 @@ def _merge_section(title: str, fields: dict[str, list[str]], own: Sections) -> d
     if title in OWN_SECTIONS:
         return _describe_router(fields, own[title])
     merged = {name: merge_field(name, values) for name, values in fields.items()}
-    if title == "Stats":
-        merged |= {name: own[title][name][0] for name in OWN_FIELDS if name in merged}
-    elif title == "Keyspace":
+    if title == "Keyspace":
         merged = dict(sorted(merged.items(), key=lambda field: (len(field[0]), field[0])))
     _derive(merged)
     return merged
@@ -203,18 +240,13 @@ def merge_field(name: str, values: list[str]) -> str:
 def _merge_records(name: str, values: list[str]) -> str:
     """Merge values such as `keys=1,expires=0`."""
     records = [dict(pair.partition("=")[::2] for pair in value.split(",")) for value in values]
-    # Percentiles cannot be added. The maximum over the masters is an upper bound for the percentile
-    # of all calls.
-    combine: Callable[[list[str]], str] = _find_maximum if name.startswith("latency_") else _add
     merged = {}
     for key in dict.fromkeys(key for record in records for key in record):
         found = [record[key] for record in records if key in record]
         if not all(map(NUMBER.fullmatch, found)):
             merged[key] = found[0]
         else:
-            merged[key] = _find_maximum(found) if key.endswith("_max") else combine(found)
-    if "usec_per_call" in merged:
-        merged["usec_per_call"] = f"{int(merged['usec']) / max(1, int(merged['calls'])):.2f}"
+            merged[key] = _find_maximum(found) if key.endswith("_max") else _add(found)
     if "avg_ttl" in merged:
         total = sum(int(record["avg_ttl"]) * int(record["expires"]) for record in records)
         merged["avg_ttl"] = str(total // max(1, int(merged["expires"])))

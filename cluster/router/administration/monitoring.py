@@ -28,10 +28,10 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply as PlainReply
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.engine.admission import NEVER_QUEUED
-from sentrio.node.engine.arguments import REDACTED
 from sentrio.node.engine.command import ADMIN, MAY_REPLICATE, READONLY, WRITE, Command
 from sentrio.node.engine.guards import STAGE_ROUTER_MONITOR
 from sentrio.node.engine.proxies import ROUTER_NAME
+from sentrio.node.engine.redaction import redact_request
 from sentrio.node.engine.session import GATE_NO_KEYSPACE, REPLY_OFF, Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply
 from sentrio.node.protocol.retries import DENIALS, list_codes
@@ -128,7 +128,7 @@ class MonitorRouting:
         if command.name == b"select" and len(argv[1]) < 10 and argv[1].isdigit():
             if int(argv[1]) < len(self._engine.keyspace.databases):
                 database = int(argv[1])
-        self._send_line(session, database, _redact(command, argv))
+        self._send_line(session, database, redact_request(self._engine.config, command, argv))
 
     def _send_line(self, session: Session, database: int, argv: list[bytes]) -> None:
         line = format_line(session, database, argv)
@@ -244,17 +244,3 @@ class MonitorFeed:
 def _is_handshake(line: bytes) -> bool:
     found = COMMAND.match(line)
     return found is not None and found[1].lower() in HANDSHAKE
-
-
-def _redact(command: Command, argv: list[bytes]) -> list[bytes]:
-    """Return a request with its passwords redacted, as a node's MONITOR would show it."""
-    if command.name == b"auth":
-        return [argv[0], *[REDACTED] * (len(argv) - 1)]
-    if command.name not in (b"hello", b"migrate"):
-        return argv
-    counts = {b"auth": 2} if command.name == b"hello" else {b"auth": 1, b"auth2": 2}
-    words = list(argv)
-    for at, word in enumerate(argv):
-        for secret in range(at + 1, min(at + 1 + counts.get(word.lower(), 0), len(argv))):
-            words[secret] = REDACTED
-    return words

@@ -113,6 +113,11 @@ class Peers:
             # Idle nodes are awake on whole seconds anyway.
             await trio.sleep(ANNOUNCE_INTERVAL_SECONDS - self._dispatcher.engine.clock.wall() % 1)
 
+    async def announce(self) -> None:
+        """Register this router with all nodes now."""
+        if self._is_announcing:
+            await self.find_routers()
+
     def leave_address(self) -> None:
         """Stop announcing this router, because a new router process has taken over its address."""
         self._is_announcing = False
@@ -269,13 +274,14 @@ class Peers:
         worker = self._worker if address.host == WORKER_HOST else None
         network = self._network if worker is None else WorkerNetwork(worker.table)
         connection = AsyncConnection(network, address, Credentials(), REPLY_TIMEOUT_SECONDS)
-        hello: list[Word] = ["HELLO", 2, "SETNAME", ROUTER_NAME, "PROXY", *client.login.make_auth()]
+        hello: list[Word] = ["HELLO", 2, "SETNAME", ROUTER_NAME, "PROXY"]
         try:
             if credentials.password:
-                await connection.call("AUTH", credentials.user, credentials.password)
+                await connection.call(*hello, "AUTH", credentials.user, credentials.password)
             elif self._config.boolean("tls-cluster"):
                 await connection.call("RESET")  # undoes a login by the router's certificate
-            return connection, parse_pairs(await connection.call(*hello))["id"]
+            reply = await connection.call(*hello, *client.login.make_auth())
+            return connection, parse_pairs(reply)["id"]
         except ErrorReply:
             connection.close()
             raise

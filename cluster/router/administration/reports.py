@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sentrio.cluster.router.administration.info import merge_info
+from sentrio.cluster.router.administration.command_logs import list_log_merges
+from sentrio.cluster.router.administration.info import RouterInfo
 from sentrio.cluster.router.encoded import (
     NULLS,
     read_items,
@@ -48,7 +49,7 @@ MEMORY_QUOTIENTS: Final = {
 }
 
 
-def list_report_merges(dispatcher: Dispatcher) -> dict[bytes, ReportMerge]:
+def list_report_merges(dispatcher: Dispatcher, info: RouterInfo) -> dict[bytes, ReportMerge]:
     """Return the function that merges each report, by the name of its command."""
 
     def list_masters() -> list[UpstreamNode]:
@@ -56,16 +57,14 @@ def list_report_merges(dispatcher: Dispatcher) -> dict[bytes, ReportMerge]:
 
     def merge_info_of_masters(argv: list[bytes], parts: list[bytes]) -> bytes:
         hosts = [master.host for master in list_masters() + dispatcher.slots.list_importers()]
-        return merge_info(dispatcher.engine, argv, hosts, parts)
+        return info.merge(argv, hosts, parts)
 
     return {
         b"info": merge_info_of_masters,
         b"debug": merge_debug,
         b"acl|log": merge_acl_log,
-        b"commandlog|get": merge_slow_log,
-        b"slowlog|get": merge_slow_log,
+        **list_log_merges(dispatcher.engine),
         b"function|stats": lambda _, parts: merge_function_stats(parts),
-        b"latency|histogram": lambda _, parts: merge_latency_histogram(parts),
         b"latency|history": lambda _, parts: merge_latency_history(parts),
         b"latency|latest": lambda _, parts: merge_latency_latest(parts),
         b"memory|stats": lambda _, parts: merge_memory_stats(parts),
@@ -73,19 +72,6 @@ def list_report_merges(dispatcher: Dispatcher) -> dict[bytes, ReportMerge]:
             TEXT_REPORTS, lambda _, parts: merge_texts(list(map(str, list_masters())), parts)
         ),
     }
-
-
-def merge_slow_log(argv: list[bytes], parts: list[bytes]) -> bytes:
-    """Merge SLOWLOG GET or COMMANDLOG GET, newest first.
-
-    Entries are sorted by ID. In replies to a router, a node uses each entry's Unix time in
-    microseconds as the entry's ID.
-    """
-    items = [item for part in parts for item in read_items(part)]
-    entries = [(read_number(read_items(item)[0]), item) for item in items]
-    count = int(argv[2]) if len(argv) > 2 else DEFAULT_LOG_COUNT
-    entries.sort(reverse=True)
-    return write_items([item for _, item in entries[: None if count < 0 else count]])
 
 
 def merge_acl_log(argv: list[bytes], parts: list[bytes]) -> bytes:
@@ -154,25 +140,6 @@ def merge_function_stats(parts: list[bytes]) -> bytes:
     """Return the FUNCTION STATS of a master that is running a function, or the first reply."""
     running = (part for part in parts if read_pairs(part)[b"running_script"] not in NULLS)
     return next(running, parts[0])
-
-
-def merge_latency_histogram(parts: list[bytes]) -> bytes:
-    """Merge LATENCY HISTOGRAM: sum the calls and the cumulative counts of each command."""
-    commands = {}
-    for name, reports in _group(parts).items():
-        fields = _group(reports)
-        histograms = [
-            {int(bound): read_number(count) for bound, count in read_pairs(each).items()}
-            for each in fields[b"histogram_usec"]
-        ]
-        items = []
-        for bound in sorted(set().union(*histograms)):
-            counts = [[n for limit, n in each.items() if limit <= bound] for each in histograms]
-            items += [write_number(bound), write_number(sum(max(n, default=0) for n in counts))]
-        histogram = write_items(items, parts[0])
-        merged = {b"calls": merge_sum(fields[b"calls"]), b"histogram_usec": histogram}
-        commands[name] = write_pairs(merged, parts[0])
-    return write_pairs(commands, parts[0])
 
 
 def merge_latency_latest(parts: list[bytes]) -> bytes:

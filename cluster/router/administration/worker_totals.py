@@ -1,115 +1,199 @@
-"""Adds the figures of a router's other processes to its INFO and its metrics."""
+"""Collects the workers' statistics in the main process, where they outlast a worker.
+
+Each worker reports every second, and before a client or a scrape reads the totals. The main process
+adds the commands to its own engine's counters and logs, as if it had served them.
+"""
 
 from __future__ import annotations
 
+import re
 from collections import Counter
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+import trio
+
+from sentrio.cluster.router.administration.command_logs import LOG_COMMANDS, answer_from_logs
 from sentrio.cluster.router.administration.info import (
-    COUNTED_FIELDS,
-    COUNTED_SECTIONS,
-    OWN_FIELDS,
     ROUTER_SECTION,
+    NodeCounts,
+    RouterInfo,
     Sections,
     merge_field,
     parse_sections,
 )
-from sentrio.cluster.router.encoded import read_text, write_text
 from sentrio.cluster.router.execution.key_patterns import FIELD_PREFIX, MAX_SHOWN
 from sentrio.cluster.router.workers.table import MAIN
 from sentrio.node.engine.component import find_component
+from sentrio.node.engine.statistics import MAX_ERROR_CODES
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.services.diagnostics.info import Information
+from sentrio.node.protocol.resp import encode_error
+from sentrio.node.services.diagnostics.slowlog import SlowLog, SlowLogEntry
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.client import Client
+    from sentrio.cluster.router.sessions.broadcasting import Broadcasting
     from sentrio.cluster.router.workers.siblings import Siblings
     from sentrio.node.engine.information import Fields
 
-SUMMED_SECTIONS: Final = ("Clients", "Stats", *COUNTED_SECTIONS, ROUTER_SECTION)
+REPORT_INTERVAL_SECONDS: Final = 1.0
+SUMMED_SECTIONS: Final = ("Clients", "Stats", "CPU", ROUTER_SECTION)
 # The fields that describe the router as a whole, and so come from its main process.
-MAIN_FIELDS: Final = frozenset(
-    (
-        *("process_id", "run_id", "uptime_in_seconds", "uptime_in_days", "maxclients"),
-        *("router_state", "router_workers"),
-    )
+MAIN_FIELDS: Final = frozenset(("maxclients", "router_state", "router_workers"))
+# The beginnings of the fields in which a worker still counts after it has exited.
+COUNTERS: Final = re.compile(
+    r"total_(?!blocking|watched)|used_cpu|eventloop|acl_|rejected|evicted|unexpected|.*disconnect"
+    r"|router_(distributed|transaction_|script_|colocated)"
 )
 
 
+@dataclass(frozen=True, slots=True)
+class WorkerReport:
+    """A worker's SUMMED_SECTIONS, and what it has counted and logged since its last report.
+
+    ``commands`` has the nanoseconds, rejected calls, failed calls and histogram of each command.
+    """
+
+    id_base: int
+    sections: Sections
+    commands: dict[bytes, tuple[int, int, int, list[int]]]
+    errors: dict[bytes, int]
+    logs: list[list[SlowLogEntry]]
+    node_counts: NodeCounts
+
+
 class WorkerTotals:
-    """Collects the processes' own INFO. One that does not answer counts with its last figures."""
+    """Both sides of the reports. A worker that does not answer counts with its last one."""
 
-    def __init__(self, siblings: Siblings) -> None:
+    def __init__(self, siblings: Siblings, broadcasting: Broadcasting, info: RouterInfo) -> None:
         self._siblings = siblings
-        self._reports: dict[int, Sections] = {}
-        siblings.procedures["print_info"] = self._print
+        self._engine = siblings.engine
+        self._info = info
+        self._sections: dict[int, Sections] = {}  # by the base of the worker's client IDs
+        self._of_exited: Sections = {}  # the counters of the workers that have exited
+        self._relay_reset = broadcasting.relays[b"config|resetstat"]
+        broadcasting.relays |= dict.fromkeys(LOG_COMMANDS, self._read_logs)
+        broadcasting.relays |= {b"info": self._complete_info, b"config|resetstat": self._reset}
+        siblings.procedures |= {
+            "report": self._report,
+            "add_report": self._add_report,
+            "find_totals": self._find_totals,
+            "answer_from_logs": lambda argv, wire: answer_from_logs(self._engine, argv, [wire]),
+        }
 
-    async def complete_info(self, client: Client, argv: list[bytes], wire: bytes) -> bytes:
-        """Add the other processes to a worker's encoded reply to INFO."""
-        if wire[0] == ERROR:
-            return wire
-        sections = parse_sections([read_text(wire)])
-        titles: list[str] = [title for title in ("Server", *SUMMED_SECTIONS) if title in sections]
-        if not titles and "Replication" not in sections:
-            return wire
-        for number, report in (await self._gather(["Server", *titles])).items():
-            for title in titles:
-                for name, values in report.get(title, {}).items():
-                    if name in MAIN_FIELDS and number == MAIN:
-                        sections[title][name] = values
-                    elif _is_summed(title, name):
-                        sections[title].setdefault(name, []).extend(values)
-            if number == MAIN and "Replication" in sections:
-                sections["Replication"]["master_replid"] = report["Server"]["run_id"]
-        texts = []
-        for title, fields in sections.items():
-            lines = _add_up(fields) if title in titles else _list_lines(fields)
-            texts.append(f"# {title}\r\n" + "".join(f"{name}:{text}\r\n" for name, text in lines))
-        return write_text("\r\n".join(texts).encode("latin-1"), wire)
+    async def run(self) -> None:
+        """In the main process, ask for reports, and pass on the totals for INFO in scripts."""
+        while self._siblings.number == MAIN:
+            await trio.sleep(REPORT_INTERVAL_SECONDS)
+            await self._siblings.call_all("report", self._find_totals())
 
     async def collect(self) -> Fields:
         """Return the sums over all processes, for the metrics of the main process."""
-        titles = [*SUMMED_SECTIONS, "CPU"]
-        reports = await self._gather(titles)
-        totals: dict[str, list[str]] = {}
-        for report in (parse_sections([self._print(titles)]), *reports.values()):
-            for fields in report.values():
-                for name in fields.keys() - MAIN_FIELDS:
-                    totals.setdefault(name, []).extend(fields[name])
-        return _add_up(totals)
+        await self._gather()
+        sections = self._add_up().values()
+        return [(name, values[0]) for fields in sections for name, values in fields.items()]
 
-    async def _gather(self, titles: list[str]) -> dict[int, Sections]:
-        texts = await self._siblings.call_all("print_info", titles)
-        for number, text in texts.items():
-            if text is not None:
-                self._reports.setdefault(number, {}).update(parse_sections([text]))
-        return {number: self._reports[number] for number in texts if number in self._reports}
+    def clear(self) -> None:
+        """Forget the reports (CONFIG RESETSTAT)."""
+        self._sections, self._of_exited = {}, {}
 
-    def _print(self, titles: list[str]) -> bytes:
-        information = find_component(self._siblings.engine.components, Information)
-        return information.print([title.lower() for title in titles])
+    async def _gather(self) -> None:
+        await self._report()
+        await self._siblings.call_all("report")
+
+    # In a worker.
+
+    async def _complete_info(self, client: Client, argv: list[bytes], wire: bytes) -> bytes:
+        if wire[0] == ERROR:
+            return wire
+        await self._gather()
+        self._info.totals = await self._siblings.call(MAIN, "find_totals") or self._info.totals
+        return self._info.insert_own(wire)
+
+    async def _read_logs(self, client: Client, argv: list[bytes], wire: bytes) -> bytes:
+        if wire[0] == ERROR:
+            return wire
+        await self._gather()
+        reply = await self._siblings.call(MAIN, "answer_from_logs", argv, wire)
+        return reply or encode_error(refusals.WORKER_SILENT)
+
+    async def _reset(self, client: Client, argv: list[bytes], wire: bytes) -> bytes:
+        await self._gather()  # so that no earlier command is reported after the reset
+        return await self._relay_reset(client, argv, wire)
+
+    async def _report(self, totals: Sections | None = None) -> None:
+        siblings, engine, info = self._siblings, self._engine, self._info
+        if siblings.number == MAIN:
+            return
+        info.totals = totals or info.totals
+        used, logs = engine.table.find_used(), find_component(engine.components, SlowLog).logs
+        report = WorkerReport(
+            siblings.table.id_bases[siblings.number],
+            parse_sections([info.print(SUMMED_SECTIONS)]),
+            {c.name: (c.nanoseconds, c.rejected, c.failed, list(c.histogram)) for c in used},
+            engine.statistics.error_counts,
+            [list(log.entries) for log in logs],
+            info.node_counts,
+        )
+        for command in used:
+            command.reset_stats()
+        for log in logs:
+            log.entries.clear()
+        engine.statistics.error_counts, info.node_counts = {}, {}
+        await siblings.call(MAIN, "add_report", report)
+
+    # In the main process.
+
+    def _add_report(self, report: WorkerReport) -> None:
+        engine = self._engine
+        if self._siblings.find_owner(report.id_base):
+            self._sections[report.id_base] = report.sections
+        for command in engine.table.walk() if report.commands else ():
+            if command.name in report.commands:
+                command.add_stats(*report.commands[command.name])
+        errors = engine.statistics.error_counts
+        for code, count in report.errors.items():
+            if code in errors or len(errors) < MAX_ERROR_CODES:
+                errors[code] = errors.get(code, 0) + count
+        logs = find_component(engine.components, SlowLog).logs
+        for log, entries in zip(logs, report.logs, strict=True):
+            log.adopt(entries)
+        self._info.add_node_counts(report.node_counts)
+
+    def _find_totals(self) -> Sections:
+        return self._info.read_own(self._add_up())
+
+    def _add_up(self) -> Sections:
+        for base in [base for base in self._sections if not self._siblings.find_owner(base)]:
+            counters = {
+                title: {name: values for name, values in fields.items() if COUNTERS.match(name)}
+                for title, fields in self._sections.pop(base).items()
+            }
+            self._of_exited = _add_sections([self._of_exited, counters])
+        own = parse_sections([self._info.print(SUMMED_SECTIONS)])
+        return _add_sections([own, self._of_exited, *self._sections.values()])
 
 
-def _is_summed(title: str, name: str) -> bool:
-    if title == "Stats":
-        return name in OWN_FIELDS or name in COUNTED_FIELDS
-    return title in SUMMED_SECTIONS and name not in MAIN_FIELDS
+def _add_sections(reports: list[Sections]) -> Sections:
+    sections: Sections = {}
+    for report in reports:
+        for title, fields in report.items():
+            for name, values in fields.items():
+                sections.setdefault(title, {}).setdefault(name, []).extend(values)
+    return {title: _add_fields(fields) for title, fields in sections.items()}
 
 
-def _list_lines(fields: dict[str, list[str]]) -> Fields:
-    return [(name, value) for name, values in fields.items() for value in values]
-
-
-def _add_up(fields: dict[str, list[str]]) -> Fields:
+def _add_fields(fields: dict[str, list[str]]) -> dict[str, list[str]]:
     """Merge the values of each field. Key patterns are added up by their text, and ranked again."""
-    merged: Fields = []
+    merged = {}
     patterns: Counter[tuple[str, str]] = Counter()
     for name, values in fields.items():
         if name.startswith(FIELD_PREFIX):
             for keys, requests, tag in (value.split(",") for value in values):
                 patterns[keys, tag] += int(requests.partition("=")[2])
         else:
-            merged.append((name, merge_field(name, values) if values[1:] else values[0]))
+            merged[name] = [values[0] if name in MAIN_FIELDS else merge_field(name, values)]
     for rank, ((keys, tag), count) in enumerate(patterns.most_common(MAX_SHOWN)):
-        merged.append((f"{FIELD_PREFIX}{rank}", f"{keys},requests={count},{tag}"))
+        merged[f"{FIELD_PREFIX}{rank}"] = [f"{keys},requests={count},{tag}"]
     return merged

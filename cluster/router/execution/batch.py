@@ -61,6 +61,7 @@ from sentrio.cluster.transactions.protocol.steps import (
     Rounds,
     pause,
 )
+from sentrio.node.engine.forwarded import ForwardedCall
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.slots import key_slot
@@ -447,6 +448,12 @@ class _Delivery(Receiver):
     def admit(self, size: int) -> bool:
         # Only the reply to a PREPARE or a COMMIT tells whether the transaction has committed.
         return self.message.delivery in (PREPARING, COMMITTING) or self.batch.admit(size)
+
+    def list_calls(self) -> list[ForwardedCall]:
+        requests: list[Request] = []
+        for job in self.batch.jobs:
+            requests += [job.request, *[follower.request for follower in job.followers]]
+        return [request.call for request in requests if request.call is not None]
 
     def finish(self, wire: bytes) -> None:
         self.message.reply = wire

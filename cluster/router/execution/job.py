@@ -21,7 +21,29 @@ from sentrio.cluster.transactions.protocol.steps import (
     StepContext,
 )
 from sentrio.node.engine.command import Command
+from sentrio.node.engine.forwarded import ForwardedCall
 from sentrio.node.protocol.replies import ERROR
+
+
+def time_plan(call: ForwardedCall | None, plan: Plan) -> Plan:
+    """Run a plan, and add the router's time for it to the duration of ``call``."""
+    if call is None:
+        return (yield from plan)
+    read_clock = call.session.engine.clock.monotonic_ns
+    while True:
+        began_ns = read_clock()
+        try:
+            messages = next(plan)
+        except StopIteration as end:
+            call.spent_ns += read_clock() - began_ns
+            finish: Finish = end.value
+            return finish
+        call.spent_ns += read_clock() - began_ns
+        try:
+            yield messages
+        except GeneratorExit:
+            plan.close()
+            raise
 
 
 class PipelinedRequest:
@@ -86,7 +108,7 @@ class Job:
 
     def plan(self, execution: Execution) -> Plan:
         """Return the plan of the request and its followers."""
-        plan = self.make_plan(execution)
+        plan = time_plan(self.request.call, self.make_plan(execution))
         return self._plan_followers(execution, plan) if self.followers else plan
 
     def _plan_followers(self, execution: Execution, plan: Plan) -> Plan:

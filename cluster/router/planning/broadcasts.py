@@ -41,14 +41,14 @@ ALL_SHARDS: Final = "request_policy:all_shards"
 BEST_EFFORT: Final = frozenset((b"info", b"pubsub", b"script"))
 # Commands that must reach every node, although their tips do not say so.
 NODE_SETTINGS: Final = frozenset((b"acl|load", b"config|resetstat", b"config|rewrite"))
+# The reports that the router makes itself, after one master has accepted the request.
+OWN_REPORTS: Final = frozenset(
+    (b"commandlog|get", b"commandlog|len", b"slowlog|get", b"slowlog|len", b"latency|histogram")
+)
 # Reports about client requests. Only masters are asked, because a replica's report would repeat its
 # master's writes.
-MASTER_REPORTS: Final = frozenset(
-    (
-        *(b"acl|log", b"commandlog|get", b"commandlog|len", b"slowlog|get", b"slowlog|len"),
-        *(b"latency|doctor", b"latency|graph", b"latency|histogram", b"latency|history"),
-        b"latency|latest",
-    )
+MASTER_REPORTS: Final = OWN_REPORTS | frozenset(
+    (b"acl|log", b"latency|doctor", b"latency|graph", b"latency|history", b"latency|latest")
 )
 # The merge functions for commands whose tips give no response policy, or a policy that would not
 # produce the reply of a single server.
@@ -100,7 +100,7 @@ class Broadcasts:
         """
         masters = self._dispatcher.slots.masters()
         alive = [(slot, target) for slot, target in masters if not target.is_failed]
-        if to_one:
+        if to_one or command.name in OWN_REPORTS:
             masters.sort(key=lambda each: self._dispatcher.slots.find_live_slot(each[0]) != each[0])
             del masters[1:]
         elif alive and is_best_effort(command):

@@ -25,6 +25,7 @@ from sentrio.node.engine.command import (
     MODULE,
     Command,
 )
+from sentrio.node.engine.forwarded import ForwardedCall
 from sentrio.node.engine.proxies import ROUTER_NAME
 from sentrio.node.engine.session import (
     GATE_CACHING,
@@ -34,7 +35,7 @@ from sentrio.node.engine.session import (
     Session,
 )
 from sentrio.node.protocol import refusals
-from sentrio.node.protocol.resp import NO_REPLY, QUEUED, Error, Reply
+from sentrio.node.protocol.resp import NO_REPLY, QUEUED, Error, Reply, ReplyError
 from sentrio.node.protocol.slots import key_slot
 
 # A client's requests are postponed while it has this many bytes of unread replies.
@@ -51,6 +52,7 @@ PEER_COMMANDS: Final = frozenset(
         *(b"hello", b"monitor", b"reset", b"script|flush"),
     )
 )
+PEER_OPTIONS: Final = [b"SETNAME", ROUTER_NAME, b"PROXY"]  # of another router's HELLO
 
 
 class _Route:
@@ -118,6 +120,7 @@ class RouterGuard:
             and client.count < client.window
             and session.out_size < MAX_UNREAD_BYTES
         ):
+            forwarded = client.call = ForwardedCall(session, command, argv)
             request = client.make_request(command, argv, key_slot(argv[1]))
             if self.is_fully_ordered or client.last is not None:
                 request.may_share = True
@@ -125,6 +128,7 @@ class RouterGuard:
             else:
                 client.has_unordered = True
                 client.dispatcher.send(client.pool, request)
+            _note_routed(forwarded, NO_REPLY)
             return NO_REPLY
         client.resumed = None
         if call is None or call.argv is not argv:
@@ -172,7 +176,11 @@ class RouterGuard:
             return client.wait_for_replies(call)
         client.has_unordered = False
         call.is_postponed = False
+        forwarded = client.call = ForwardedCall(session, command, call.argv)
         reply = handler(client, call)
+        if reply is None and command.name == b"hello" and call.argv[2:] == PEER_OPTIONS:
+            return _greet_peer(session, call)
+        _note_routed(forwarded, reply)
         if session.gate & GATE_CACHING and reply is NO_REPLY and not call.is_postponed:
             session.end_caching(command)
         if client.count and not route.keeps_order:
@@ -211,3 +219,21 @@ class RouterGuard:
         )
         client.send(request)
         return NO_REPLY
+
+
+def _note_routed(call: ForwardedCall, reply: Reply) -> None:
+    """Add the time of its routing to a command, and count it unless its reply is awaited."""
+    if reply is None or type(reply) is Error:
+        call.discard()  # the engine counts it
+        return
+    call.spent_ns += call.session.engine.measure_lap()
+    if not call.is_awaited:
+        call.finish_with(reply)
+
+
+def _greet_peer(session: Session, call: Call) -> Reply:
+    """Execute another router's HELLO without counting it."""
+    try:
+        return call.command.handler(session, call.argv)
+    except ReplyError as error:
+        return Error(error.text)

@@ -136,6 +136,7 @@ class Logins:
         blocking = session.engine.blocking
         rest = _without_credentials(wait.argv)
         if wire[0] != ERROR and rest is not None and session.retry is not None:
+            wait.call = None  # the engine counts the command
             blocking.cancel(wait)
             session.retry(rest)  # let the engine apply HELLO's other options
         else:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.router.call import MULTI_SLOT, NO_SLOT, Call, find_slot
 from sentrio.cluster.router.client import Client, ClientWatch, Handlers
 from sentrio.cluster.router.encoded import NULLS, read_items, write_items
+from sentrio.cluster.router.execution.job import time_plan
 from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
 from sentrio.cluster.router.planning.modules import may_use_all_shards
 from sentrio.cluster.router.planning.planner import is_script, is_setting, lock_keys
@@ -39,6 +40,7 @@ from sentrio.node.engine.command import (
     WRITE,
     Command,
 )
+from sentrio.node.engine.forwarded import ForwardedCall
 from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
@@ -276,6 +278,9 @@ class _TransactionPlan:
         self._cross_slot = cross_slot
         self._client = client
         self.queue = queue
+        self._calls = [ForwardedCall(client.session, each.command, each.argv) for each in queue]
+        if client.call is not None:
+            client.call.queued = self._calls
 
     def make(self, execution: Execution) -> Plan:
         if self.watch is not None or any(is_script(queued.command) for queued in self.queue):
@@ -284,9 +289,10 @@ class _TransactionPlan:
         if self.watch is not None and not (yield from check_watch(execution, self.watch)):
             return reply_with(encode(NULL_ARRAY, execution.context.protocol))
         finishes: list[Finish] = []
-        for queued in self.queue:
+        for queued, call in zip(self.queue, self._calls, strict=True):
             command, argv = queued.command, queued.argv
             if _is_client(command):
+                call.discard()  # the engine counts it
                 finishes.append(partial(self._call_here, command, argv))
             elif command.name in CLUSTER_COMMANDS:
                 finishes.append(reply_with(encode_error(CLUSTER_DISABLED)))
@@ -295,7 +301,8 @@ class _TransactionPlan:
             else:
                 if command.name == b"script|load":
                     execution.script_state.loaded[make_digest(argv[2])] = argv[2]
-                finish = yield from self._cross_slot.planner.plan(execution, command, argv)
+                plan = self._cross_slot.planner.plan(execution, command, argv)
+                finish = yield from (plan if command.only_key else time_plan(call, plan))
                 if command.name == b"select":
                     finish = partial(self._select, finish, execution.context.db)
                 finishes.append(finish)

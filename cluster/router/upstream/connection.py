@@ -22,10 +22,12 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
 
+from sentrio.cluster.managed.timings import TIMING
 from sentrio.cluster.router.upstream.errors import DISCARDED
 from sentrio.cluster.router.upstream.identity import ROUTER
 from sentrio.cluster.router.upstream.node import UNKNOWN, UpstreamNode
 from sentrio.cluster.router.upstream.request import DEFERRED, Request, Sender
+from sentrio.cluster.router.upstream.timings import add_timing
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.promises import SUPPRESSED
 from sentrio.node.engine.recording import STREAM_ENDED
@@ -408,7 +410,10 @@ class PipelinedConnection:
         for wire in replies:
             kind = wire[0]
             if kind == PUSH:
-                self._take_push(wire)
+                if not wire.startswith(TIMING):
+                    self._take_push(wire)
+                elif at < len(sent):
+                    add_timing(sent[at].list_calls(), wire)
                 continue
             if at >= len(sent):
                 raise MalformedReply("a reply without a request")

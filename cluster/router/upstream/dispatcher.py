@@ -125,6 +125,7 @@ class Dispatcher(PoolDriver):
         if sender is not None:
             request.sender = sender
             request.identity = sender.identity
+            request.call = sender.call
         return request
 
     def send(self, pool: Pool, request: Request) -> None:

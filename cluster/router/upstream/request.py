@@ -9,6 +9,7 @@ from typing import Final
 
 from sentrio.cluster.router.upstream.identity import NEW_CLIENT, ROUTER, Identity
 from sentrio.cluster.transactions.protocol.steps import Execution, Plan, ScriptState
+from sentrio.node.engine.forwarded import ForwardedCall
 from sentrio.node.engine.promises import Promises, ReplyBatch
 from sentrio.node.engine.proxies import EXECUTED, TICKET
 from sentrio.node.engine.session import LARGE_REPLY
@@ -87,6 +88,10 @@ class Receiver:
     def admit(self, size: int) -> bool:
         """Return whether a reply of ``size`` bytes is wanted. If not, DISCARDED replaces it."""
         return True
+
+    def list_calls(self) -> list[ForwardedCall]:
+        """Return the clients' commands, if the request serves several."""
+        return []
 
 
 class Callback(Receiver):
@@ -186,6 +191,7 @@ class Request:
     - ``serial``: increases with every request of the router.
     - ``sender``: the client that it is sent for; None for internal requests.
     - ``identity``: as whom it is executed: by default its ``sender``, or else the router.
+    - ``call``: the client's command that it serves, or None.
     - ``is_stalled``: it has waited for a shard without a master.
     - ``is_runaway``: it is a script that has made its node reply BUSY to other requests. Sentinels
       replace such a master, and the script is not resent to the successor.
@@ -214,6 +220,7 @@ class Request:
         "serial",
         "sender",
         "identity",
+        "call",
         "is_stalled",
         "is_runaway",
         "is_kept",
@@ -245,6 +252,7 @@ class Request:
         self.serial = serial
         self.sender: Sender | None = None
         self.identity: Identity = ROUTER
+        self.call: ForwardedCall | None = None
         self.is_stalled = False
         self.is_runaway = False
         self.is_kept = False
@@ -302,6 +310,11 @@ class Request:
         if found is None:
             return False
         return not is_script or (not self.any_node and int(found[2]) == self.slot)
+
+    def list_calls(self) -> list[ForwardedCall]:
+        """Return the clients' commands that the request serves."""
+        calls = [] if self.receiver is None else self.receiver.list_calls()
+        return calls if calls or self.call is None else [self.call]
 
     def is_ticket(self, wire: bytes) -> bool:
         """Return whether a reply is a ticket for fetching a slow read (:mod:`.slow_reads`)."""

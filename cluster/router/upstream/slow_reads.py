@@ -71,6 +71,7 @@ class TicketClaim:
         self._claims = claims
         self._upstream = upstream
         self._request = request
+        self._began_ns = dispatcher.engine.ended_ns
         self._is_overtaken = is_overtaken
         self._pool = dispatcher.open_pool()
         self._pool.is_recorded = False
@@ -93,6 +94,8 @@ class TicketClaim:
         if self not in self._claims.running:
             return False
         del self._claims.running[self]
+        for call in self._request.list_calls():  # a node does not report its child's time
+            call.spent_ns += call.session.engine.ended_ns - self._began_ns
         self._claims.dispatcher.close_pool(self._pool)
         return True
 

@@ -1,14 +1,14 @@
 """Ordered calls from one process of a router to another.
 
 Messages are pickled. That is safe because a link is an unnamed socket pair between forks of one
-process, to which nobody else can connect.
+process, to which no other process can connect.
 """
 
 from __future__ import annotations
 
 import pickle
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -85,13 +85,15 @@ class SiblingLink:
                 await stream.send_all(data)
 
 
-async def answer_calls(stream: trio.abc.Stream, execute: Callable[[Any], object]) -> None:
+async def answer_calls(
+    stream: trio.abc.Stream, execute: Callable[[Any], Awaitable[object]]
+) -> None:
     """Serve the called end of a link, until the other process has exited."""
     buffer = bytearray()
     async with stream:
         with suppress(trio.BrokenResourceError):
             async for data in stream:
-                results = [_pack(execute(message)) for message in _unpack(buffer, data)]
+                results = [_pack(await execute(message)) for message in _unpack(buffer, data)]
                 await stream.send_all(b"".join(results))
 
 

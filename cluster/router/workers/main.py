@@ -6,6 +6,8 @@ connections unevenly, reset those in the queue of a worker that exits, and not s
 
 from __future__ import annotations
 
+import os
+import signal
 import socket
 from collections import deque
 from contextlib import suppress
@@ -31,6 +33,8 @@ if TYPE_CHECKING:
 MIN_RESPAWN_INTERVAL_SECONDS: Final = 1.0
 RESIZE_INTERVAL_SECONDS: Final = 5.0
 FORMING_INTERVAL_SECONDS: Final = 0.2
+PING_INTERVAL_SECONDS: Final = 1.0
+MIN_HANG_SECONDS: Final = 10.0
 EXIT_SECONDS: Final = 2.0  # how long the workers may take to exit after their drain
 
 
@@ -43,6 +47,7 @@ class MainProcess(Siblings):
         # How many clients each worker has been given. The worker that got the last one comes last.
         self._given: dict[int, int] = {}
         self._failed: set[int] = set()  # the workers that have ever been replaced
+        self._silent: set[int] = set()  # the workers that have not answered the last ping
         self._waiting: deque[tuple[bytes, socket.socket]] = deque()  # while all inboxes are full
         self._server_number = server.engine.keyspace.random.randrange(MAX_SERVER_NUMBER)
         self._is_sized = False  # there are as many workers as the cluster needs
@@ -93,7 +98,7 @@ class MainProcess(Siblings):
             self.table.id_bases[number] = self._server_number << CLIENT_BITS
             try:
                 with self._spawner.spawn(number) as lifeline:
-                    await trio.lowlevel.wait_readable(lifeline)
+                    await self._watch(number, lifeline)
             except ConnectionError:
                 raise RuntimeError("The process that forks the workers was killed") from None
             except OSError as error:
@@ -101,9 +106,29 @@ class MainProcess(Siblings):
             self._note_exit(number)
             await trio.sleep_until(began + MIN_RESPAWN_INTERVAL_SECONDS)
 
+    async def _watch(self, number: int, lifeline: socket.socket) -> None:
+        """Wait until a worker has exited. Kill it if it is silent for `router-timeout`."""
+        limit = max(MIN_HANG_SECONDS, self.engine.config.integer("router-timeout") / 1000)
+        missed = 0  # Unlike a clock, this count stands still while the whole router is frozen.
+        while True:
+            with trio.move_on_after(PING_INTERVAL_SECONDS):
+                await trio.lowlevel.wait_readable(lifeline)
+                return
+            if missed * PING_INTERVAL_SECONDS >= limit and (pid := self.table.pids[number]):
+                self.engine.log.warning(f"Worker {number} has hung for {limit:g} s, and is killed")
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+            elif await self.call(number, "ping"):
+                missed = 0
+                self._silent.discard(number)
+            else:
+                missed += 1
+                self._silent.add(number)
+
     def _note_exit(self, number: int) -> None:
         self.table.clear(number)
         self._failed.add(number)
+        self._silent.discard(number)
         if not self._is_stopping:
             self.engine.log.warning(f"Worker {number} has exited, and is replaced")
 
@@ -128,6 +153,7 @@ class MainProcess(Siblings):
     def _try_pass(self, kind: bytes, sock: socket.socket) -> bool:
         table, given = self.table, self._given
         usable = [each for each in given if table.is_ready[each] or each not in self._failed]
+        usable = [each for each in usable if each not in self._silent]
         for number in sorted(usable or given, key=lambda each: given[each] - table.released[each]):
             if table.try_pass(number, kind, sock):
                 given[number] = given.pop(number) + 1

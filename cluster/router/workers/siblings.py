@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import socket
 import traceback
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -33,7 +33,8 @@ MAX_SOCKETS_PER_EVENT: Final = 16
 class Siblings(Component):
     """Calls the router's other processes, and answers their calls. ``number`` is this process's.
 
-    ``procedures`` has the functions that the others may call, by name.
+    ``procedures`` has the functions that the others may call, by name. A worker's may be coroutines
+    that wait for the main process, but never the reverse, which could deadlock.
     """
 
     def __init__(self, server: Server, table: WorkerTable, number: int) -> None:
@@ -101,11 +102,12 @@ class Siblings(Component):
         await self._links[number].run(await _open_stream(self.table, number, LINK))
         del self._links[number]
 
-    def _execute(self, message: tuple[str, tuple[object, ...]]) -> object:
+    async def _execute(self, message: tuple[str, tuple[object, ...]]) -> object:
         name, arguments = message
         self.engine.refresh()
         try:
-            return self.procedures[name](*arguments)
+            result = self.procedures[name](*arguments)
+            return await result if isinstance(result, Awaitable) else result
         except Exception:
             self.engine.log.unexpected_error(f"the call '{name}'", traceback.format_exc())
             return None

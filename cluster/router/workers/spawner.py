@@ -74,4 +74,4 @@ def _fork(main: Callable[[], None]) -> None:
         record_bug(traceback.format_exc())
         traceback.print_exc()
     finally:
-        os._exit(0)  # nobody reads the exit code
+        os._exit(0)  # the exit code is never read

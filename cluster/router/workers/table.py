@@ -60,6 +60,7 @@ class WorkerTable:
             for end in ends:
                 end.setblocking(False)
         self.id_bases = self._share()  # the offset of its client IDs, or 0 if it does not run
+        self.pids = self._share()  # its process ID, or 0
         self.is_ready = self._share()  # whether it has found the cluster
         self.taken = self._share()  # how many clients have ever been taken from its inbox
         self.released = self._share()  # how many of these have left
@@ -75,6 +76,7 @@ class WorkerTable:
     def clear(self, number: int) -> None:
         """Record that a worker has exited."""
         self.id_bases[number] = self.is_ready[number] = self.client_bytes[number] = 0
+        self.pids[number] = 0
         self.released[number] = self.taken[number]
 
     def get_inbox(self, number: int) -> socket.socket:

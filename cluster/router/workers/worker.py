@@ -30,6 +30,7 @@ class WorkerProcess(Siblings):
         super().__init__(server, table, number)
         self.peers: set[Session] = set()  # the connections of other workers
         self.procedures["drain"] = self._drain
+        self.procedures["ping"] = lambda: True
         server.has_listeners = False
 
     def installed(self) -> None:
@@ -52,7 +53,7 @@ class WorkerProcess(Siblings):
         while (calls := await self.call(MAIN, "list_missed_calls")) is None:  # noqa: ASYNC110
             await trio.sleep(RETRY_SECONDS)
         for call in calls:
-            self._execute(call)
+            await self._execute(call)
 
     def _take(self, kind: bytes, sock: socket.socket | None) -> None:
         if kind == LINK:

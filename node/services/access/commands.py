@@ -24,7 +24,6 @@ from sentrio.node.acl.users import (
 )
 from sentrio.node.config.syntax import encode
 from sentrio.node.engine.arguments import (
-    REDACTED,
     arity_error,
     cut_at_nul,
     help_reply,
@@ -34,6 +33,7 @@ from sentrio.node.engine.arguments import (
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Section
+from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.protocol.words import quote_if_needed

@@ -11,8 +11,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET, is_reserved
-from sentrio.node.engine.arguments import REDACTED
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.protocol.resp import Reply, ReplyError
 
 if TYPE_CHECKING:

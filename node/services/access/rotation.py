@@ -25,10 +25,11 @@ from sentrio.node.config.credentials import (
     write_changes,
 )
 from sentrio.node.config.syntax import decode, encode
-from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR
+from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.server.process import CannotStart

@@ -13,12 +13,13 @@ from sentrio.node.acl.proofs import OPERATOR, PROOF_PREFIX
 from sentrio.node.acl.user import digest_password
 from sentrio.node.config import ConfigError, ConfigFileError
 from sentrio.node.config.logins import CONTROL_DIRECTIVES
-from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR, arity_error, cut_at_nul, integer
+from sentrio.node.engine.arguments import SYNTAX_ERROR, arity_error, cut_at_nul, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.impersonation import WRONG_PASSWORD
 from sentrio.node.engine.proxies import ROUTER_NAME, is_internal_name, is_sentinel
+from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
     GATE_NO_TOUCH,

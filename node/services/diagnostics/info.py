@@ -59,6 +59,8 @@ class Information(Component):
     ) -> None:
         super().__init__(server.engine)
         self._hub = server.hub
+        self._run_id = server.run_id.encode()
+        self._resets = 0
         self.stats = CoreStats(server, mode, count_replicated)
         # On a sentinel, the lower-case names of the only sections that INFO shows. None on other
         # servers, which show the sections of all components.
@@ -97,6 +99,7 @@ class Information(Component):
     def reset_statistics(self) -> None:
         self._hub.statistics = NetworkStatistics()
         self.stats.begin_rates()
+        self._resets += 1
 
     @GROUP.command(
         "info",
@@ -143,6 +146,10 @@ class Information(Component):
             # The router never sees the reply to a script's call, so it cannot hide the cluster.
             text = text.replace(b"\nredis_mode:cluster", b"\nredis_mode:standalone")
             text = text.replace(b"\ncluster_enabled:1", b"\ncluster_enabled:0")
+        elif is_routed:
+            # This tells the router when the counters have started over.
+            head = b"# Stats\r\n"
+            text = text.replace(head, b"%bstats_id:%b-%d\r\n" % (head, self._run_id, self._resets))
         # Redis's sentinel replies with a plain bulk string.
         return Verbatim(text) if self.offered is None else text
 

@@ -80,7 +80,15 @@ class SlowLogEntry:
 class ThresholdLog:
     """One type of command log (slow, large-request or large-reply), newest entry first."""
 
-    __slots__ = ("entries", "threshold", "max_entries", "max_arguments", "max_bytes", "_next_id")
+    __slots__ = (
+        "entries",
+        "threshold",
+        "max_entries",
+        "max_arguments",
+        "max_bytes",
+        "_next_id",
+        "_first_unseen_id",
+    )
 
     def __init__(self) -> None:
         self.entries: deque[SlowLogEntry] = deque()
@@ -88,7 +96,7 @@ class ThresholdLog:
         self.max_entries = 0
         self.max_arguments = 0  # the most arguments stored per entry
         self.max_bytes = 0  # the most bytes stored per argument
-        self._next_id = 0
+        self._next_id = self._first_unseen_id = 0
 
     def add(self, session: Session, argv: list[bytes], value: int, now: float) -> None:
         """Log a command if ``value`` reaches the threshold, and trim the log to ``max_entries``.
@@ -115,15 +123,26 @@ class ThresholdLog:
         while len(self.entries) > self.max_entries:
             self.entries.pop()
 
-    def show(self, count: int, is_proxy: bool) -> Reply:
-        """Return the newest ``count`` entries in the format of GET, or all for -1.
+    def adopt(self, entries: list[SlowLogEntry]) -> None:
+        """Add the entries of another process. Those not shown yet are ordered by their time."""
+        if not entries:
+            return
+        while self.entries and self.entries[0].id >= self._first_unseen_id:
+            entries.append(self.entries.popleft())
+            self._next_id -= 1
+        for entry in sorted(entries, key=lambda entry: entry.time_us):
+            entry.id = self._next_id
+            self._next_id += 1
+            self.entries.appendleft(entry)
+        while len(self.entries) > self.max_entries:
+            self.entries.pop()
 
-        A proxy gets each entry's exact time instead of its ID, so that it can merge the logs of
-        several nodes.
-        """
+    def show(self, count: int) -> Reply:
+        """Return the newest ``count`` entries in the format of GET, or all for -1."""
+        self._first_unseen_id = self._next_id
         return [
             [
-                entry.time_us if is_proxy else entry.id,
+                entry.id,
                 entry.time_us // 1_000_000,
                 entry.value,
                 entry.arguments,
@@ -143,6 +162,7 @@ class SlowLog(Component):
         self.slow = ThresholdLog()
         self.requests = ThresholdLog()
         self.replies = ThresholdLog()
+        self.logs = (self.slow, self.requests, self.replies)
         server.config.on_change(DIRECTIVES, self._configure)
         self.engine.meter.on_large_request.append(self._add_large_request)
         self.engine.meter.on_large_reply.append(self._add_large_reply)
@@ -158,7 +178,7 @@ class SlowLog(Component):
         self.requests.max_entries = config.integer("commandlog-large-request-max-len")
         self.replies.threshold = config.integer("commandlog-reply-larger-than")
         self.replies.max_entries = config.integer("commandlog-large-reply-max-len")
-        for log in (self.slow, self.requests, self.replies):
+        for log in self.logs:
             log.max_arguments = config.integer("slowlog-entry-max-argc")
             log.max_bytes = config.integer("slowlog-entry-max-string-len")
         engine.observers.observe_slow(
@@ -243,7 +263,7 @@ class SlowLog(Component):
             raise subcommand_error(argv)
         if len(argv) == 3:
             count = bounded_integer(argv[2], -1, error=NEGATIVE_COUNT)
-        return self.slow.show(count, ctx.is_proxy)
+        return self.slow.show(count)
 
     @GROUP.command(
         "slowlog|len",
@@ -299,7 +319,7 @@ class SlowLog(Component):
     def get_typed(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the newest entries of a type."""
         count = bounded_integer(argv[2], -1, error=NEGATIVE_COUNT)
-        return self._find(argv[3]).show(count, ctx.is_proxy)
+        return self._find(argv[3]).show(count)
 
     @GROUP.command(
         "commandlog|len",

@@ -6,8 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from sentrio.node.engine.arguments import REDACTED, SYNTAX_ERROR
+from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.protocol.resp import ReplyError
 
 

@@ -1,0 +1,101 @@
+"""Counts the commands that a router passes on, as the engine counts those that it executes.
+
+A command's duration is the router's own work on it, plus the times that the nodes report
+(`cluster/managed/timings.py`). So waiting never counts: not for a key, a lock, a replica, a new
+master, or another client's slow command.
+"""
+
+# Compiled by mypyc with -O2.
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.engine.meter import request_size
+from sentrio.node.engine.redaction import redact_request
+from sentrio.node.protocol.replies import ERROR, ReplySplitter
+from sentrio.node.protocol.resp import ARRAY, NO_REPLY, Encoded, Reply, encode
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.command import Command
+    from sentrio.node.engine.session import Session
+
+# The errors with which a server refuses a command before it runs (`rejected_calls`).
+REJECTIONS: Final = (
+    *(b"-NOPERM ", b"-NOAUTH ", b"-OOM ", b"-MISCONF ", b"-NOREPLICAS "),
+    *(b"-BUSY ", b"-LOADING ", b"-CLUSTERDOWN "),
+)
+
+
+class ForwardedCall:
+    """A client's command, from its arrival at a router until its reply.
+
+    - ``spent_ns``: its duration so far.
+    - ``queued``: for EXEC, the commands of the transaction.
+    - ``is_awaited``: a promise or a wait has taken over the duty to call :meth:`finish`.
+    - ``is_timed``: a node has reported a duration for it.
+    - ``is_open``: it has yet to be counted. The requests of other routers never are.
+    """
+
+    __slots__ = (
+        *("session", "command", "argv", "spent_ns", "queued"),
+        *("is_awaited", "is_timed", "is_open"),
+    )
+
+    def __init__(self, session: Session, command: Command, argv: list[bytes]) -> None:
+        self.session = session
+        self.command = command
+        self.argv = argv
+        self.spent_ns = 0
+        self.queued: list[ForwardedCall] | None = None
+        self.is_awaited = False
+        self.is_timed = False
+        self.is_open = not session.is_proxy
+
+    def finish(self, wire: bytes, size: int) -> None:
+        """Count the command once. ``wire`` is its reply of ``size`` bytes, the start, or empty."""
+        if not self.is_open:
+            return
+        session, command, argv = self.session, self.command, self.argv
+        engine = session.engine
+        queued = self.queued
+        self.discard()
+        if len(wire) > 0 and wire[0] == ERROR:
+            engine.statistics.count_error(wire[1:-2])
+            if wire.startswith(REJECTIONS):
+                command.rejected += 1
+                return
+            command.failed += 1
+        elif queued is not None:
+            _finish_queued(queued, wire)
+        meter, request = engine.meter, request_size(argv)
+        reply: Encoded | None = None
+        if self.spent_ns > engine.observers.slow_ns:
+            argv, reply = redact_request(engine.config, command, argv), Encoded(wire)
+        engine.count_call(session, command, argv, self.spent_ns, reply)
+        if request > meter.large_request or size > meter.large_reply:
+            argv = redact_request(engine.config, command, argv)
+            meter.report(session, command, argv, request, size)
+
+    def finish_with(self, reply: Reply) -> None:
+        """Like :meth:`finish`, for a reply that is not encoded yet, or NO_REPLY."""
+        wire = b"" if reply is NO_REPLY else encode(reply, self.session.protocol)
+        self.finish(wire, len(wire))
+
+    def discard(self) -> None:
+        """Leave the command uncounted, and free its arguments, which may be large."""
+        self.is_open = False
+        self.argv = _NO_ARGUMENTS
+        self.queued = None
+
+
+_NO_ARGUMENTS: Final[list[bytes]] = []
+
+
+def _finish_queued(queued: list[ForwardedCall], wire: bytes) -> None:
+    if not wire:
+        for call in queued:
+            call.finish(b"", 0)
+    elif wire[0] == ARRAY:
+        replies = ReplySplitter().feed(wire[wire.find(b"\n") + 1 :])
+        for call, reply in zip(queued, replies, strict=False):
+            call.finish(reply, len(reply))
