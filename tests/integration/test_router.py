@@ -301,9 +301,7 @@ def test_client_side_caching(router: int, client: Client) -> None:
         assert client("MSET", "a", "1", "b", "1") == OK
         assert items(reader.read()) == [b"invalidate", [b"b"]]
         assert reader("PING") == PONG
-    for words in ([], ["REDIRECT", "999999999"]):
-        error = client("CLIENT", "TRACKING", "ON", *words)
-        assert isinstance(error, Error), words
+    assert isinstance(client("CLIENT", "TRACKING", "ON", "REDIRECT", "999999999"), Error)
 
 
 @pytest.mark.parametrize(
@@ -325,14 +323,6 @@ def test_client_caching_applies_to_the_next_request_of_any_kind(
         assert client("SET", "a", "1") == OK
         assert reader("EXISTS", "b") == Push([b"invalidate", [b"a"]])
         assert reader.read() == 1
-
-
-def test_a_read_of_several_slots_is_not_cached(router: int, client: Client) -> None:
-    """No node tracks it, so the invalidation follows the reply at once."""
-    with Client(router, 3) as reader:
-        assert reader("CLIENT", "TRACKING", "ON") == OK
-        assert reader("MGET", "a", "b") == [NULL, NULL]
-        assert reader.read() == Push([b"invalidate", [b"a", b"b"]])
 
 
 def test_invalidations_for_another_client(router: int, client: Client) -> None:

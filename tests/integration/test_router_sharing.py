@@ -484,8 +484,7 @@ def test_tracking_outlasts_a_login(router: int, client: Client) -> None:
     with Client(router, 3) as reader:
         assert reader("CLIENT", "TRACKING", "ON") == OK
         assert reader("AUTH", "default", "any") == OK
-        assert reader("GET", "a") == EVERYTHING
-        assert reader.read() == NULL
+        assert reader("GET", "a") == NULL
         assert client("SET", "a", "1") == OK
         assert reader.read() == Push([b"invalidate", [b"a"]])
 
@@ -504,19 +503,9 @@ def test_tracking_outlasts_further_options(
     with Client(router, 3) as reader:
         assert reader("CLIENT", "TRACKING", *first.split()) == OK
         assert reader("GET", "a") == NULL
-        assert reader("CLIENT", "TRACKING", *second.split()) == EVERYTHING
-        assert (read_news(reader) == OK) == is_accepted
-        reader.send("GET", "a")
-        assert read_news(reader) == NULL
+        assert (reader("CLIENT", "TRACKING", *second.split()) == OK) == is_accepted
         assert client("SET", "a", "1") == OK
-        assert read_news(reader) == Push([b"invalidate", [b"a"]])
-
-
-def read_news(reader: Client) -> Reply:
-    """Return the next reply or message, except those that invalidate everything."""
-    while (message := reader.read()) == EVERYTHING:
-        pass
-    return message
+        assert reader.read() == Push([b"invalidate", [b"a"]])
 
 
 def test_bcast_tracking_handles_an_immediate_invalidation(

@@ -7,6 +7,7 @@
 - No write is UNCONFIRMED unless something fails. A planned failover is no failure.
 - In a cluster, requests over several slots are strictly serializable (:mod:`.shop`), and leave no
   locks or decisions behind.
+- A client's cache keeps no stale value (:mod:`.caching`).
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from sentrio.node.client.codec import Reply
 from tests.workload.administrator import Administrator
 from tests.workload.backups import SOURCE as BACKUP
 from tests.workload.backups import BackupClient
+from tests.workload.caching import CachingClient
 from tests.workload.clients import DONE, JOURNAL, LIBRARY, QUEUE, STREAM, Client
 from tests.workload.deployment import TAGS, NotYet, Shard
 from tests.workload.faults import Fault, Round
@@ -121,6 +123,9 @@ class SyncWorkload(Workload):
         shop_clients = self._make_shop_clients(shop)
         losses = self.counts["losses reported"]
 
+        cache = CachingClient(deployment, self._ledger, self._requests, list(shop.accounts))
+        is_over = trio.Event()
+
         async def read() -> None:
             while True:
                 await reader.read(tag)
@@ -132,15 +137,21 @@ class SyncWorkload(Workload):
                 await trio.sleep(READ_INTERVAL_SECONDS)
 
         try:
-            async with trio.open_nursery() as nursery:
+            async with trio.open_nursery() as outer, trio.open_nursery() as nursery:
+                if shop_clients:
+                    outer.start_soon(cache.keep_reading, is_over)
                 nursery.start_soon(read)
                 nursery.start_soon(listen)
                 await super()._run_round(round, [*clients, *shop_clients])
+                is_over.set()
                 nursery.cancel_scope.cancel()
         finally:
             for client in (reader, subscriber, *shop_clients):
                 await client.close()
         if shop_clients:
+            _, counters = await deployment.insist(partial(self._read_shop, shop))
+            await deployment.insist(partial(cache.check, counters))
+            await cache.close()
             await self._check_shop(shop, has_lost=self.counts["losses reported"] > losses)
 
     async def _check_shop(self, shop: Shop, *, has_lost: bool) -> None:

@@ -40,6 +40,7 @@ OWN_FIELDS: Final = frozenset(
         *("total_commands_processed", "instantaneous_ops_per_sec", "total_error_replies"),
         *("total_net_input_bytes", "total_net_output_bytes"),
         *("instantaneous_input_kbps", "instantaneous_output_kbps"),
+        *("tracking_total_keys", "tracking_total_items", "tracking_total_prefixes"),
         *("total_reads_processed", "total_writes_processed"),
         *("client_query_buffer_limit_disconnections", "client_output_buffer_limit_disconnections"),
     )
@@ -60,7 +61,7 @@ MAXIMUM: Final = re.compile(
     r"loading|async_loading|.*_in_progress|.*_scheduled|aof_pending_rewrite|active_defrag_running"
     r"|.*_time_sec|.*_consecutive_failures|current_cow_size_age|loading_eta_seconds|.*stale_perc"
     r"|latest_fork_usec|current_.*_time|instantaneous_eventloop_duration_usec|.*_max"
-    r"|used_memory_peak_time|number_of_.*|tracking_total_prefixes|hotkeys-.*|client_recent_max_.*"
+    r"|used_memory_peak_time|number_of_.*|hotkeys-.*|client_recent_max_.*"
 )
 MINIMUM: Final = frozenset(("rdb_last_save_time", "aof_enabled", "loading_start_time"))
 # The fields that are recomputed after merging, each as (dividend, divisor, factor, suffix).

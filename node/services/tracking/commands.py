@@ -152,7 +152,10 @@ class Tracking(Component):
         return [
             ("tracking_total_keys", len(invalidations.keys)),
             ("tracking_total_items", invalidations.keys.items),
-            ("tracking_total_prefixes", len(invalidations.prefixes)),
+            (
+                "tracking_total_prefixes",
+                len(invalidations.prefixes) + len(invalidations.router_prefixes),
+            ),
         ]
 
     # Clients.
