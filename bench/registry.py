@@ -43,6 +43,7 @@ MODULES: Final = PUBLISHED | {
     "passwords": "bench.passwords",
     "queues": "bench.queues.comparison",
     "replication": "bench.replication",
+    "router-connections": "bench.router_connections",
     "router-scaling": "bench.cross_shard.routers",
     "scale": "bench.scale",
     "scripts": "bench.scripts",

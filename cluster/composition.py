@@ -77,6 +77,6 @@ def _list_managed_commands(engine: Engine, node: NodeComponents) -> list[Compone
         SettingsCommand(engine, None),
         RouterRegistry(engine, None),
         TransactionCommands(engine, None),
-        WaiterRegistry(engine, None),
+        WaiterRegistry(engine, None, node.replication.master_side.acknowledgements),
         ModuleCommands(engine, None),
     ]

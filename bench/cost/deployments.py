@@ -63,6 +63,18 @@ class Deployment:
         self._router = router
         self._stored: set[Data] = set()
 
+    def count_router_connections(self) -> int:
+        """Return how many connections the router's processes have to nodes."""
+        router = psutil.Process(self._router)
+        links = [
+            link for each in (router, *router.children(True)) for link in each.net_connections()
+        ]
+        return sum(
+            link.raddr.port in self._nodes.values()
+            for link in links
+            if link.status == psutil.CONN_ESTABLISHED
+        )
+
     def store(self, data: Iterable[Data]) -> None:
         """Store those of the data that have not been stored yet. Raises RuntimeError."""
         with Client(self.address, timeout=TIMEOUT_SECONDS) as client:

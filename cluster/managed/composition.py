@@ -62,7 +62,7 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         SettingsCommand(engine, cluster),
         RouterRegistry(engine, cluster),
         TransactionCommands(engine, cluster, open_slots),
-        WaiterRegistry(engine, cluster),
+        WaiterRegistry(engine, cluster, node.replication.master_side.acknowledgements),
         shards,
         ModuleCommands(engine, shards),
         MixedReleases(cluster, node.modules),

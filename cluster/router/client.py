@@ -14,7 +14,7 @@ from sentrio.cluster.router.upstream.pool import Pool
 from sentrio.cluster.router.upstream.request import Request, Sender
 from sentrio.node.acl.user import User
 from sentrio.node.engine.blocking import Wait
-from sentrio.node.engine.command import READONLY, Command
+from sentrio.node.engine.command import BLOCKING, READONLY, Command
 from sentrio.node.engine.impersonation import NO_TOUCH, TRACKS_READS
 from sentrio.node.engine.session import GATE_NO_TOUCH, GATE_READS
 from sentrio.node.engine.tracker import TRACK_NOTHING
@@ -49,12 +49,10 @@ class Client(Sender):
     - ``pool_is_current``: ``identity`` matches its session. Enables the fast path.
     - ``login``: its user. It has a proof once a node has accepted it, with or without a password.
     - ``watch``: its watched keys, or None.
-    - ``blocking_pool``: connections borrowed for blocking commands, or None.
     - ``withdraw``: a callback that tries to cancel its blocking command before the command takes
       effect, or None.
-    - ``pop_depth``: the 1-based position of the key that served its last cross-shard blocking pop.
-    - ``skipped_attempts``: how many of its next blocking commands skip the non-blocking attempt,
-      because they are expected to find nothing.
+    - ``pop_depth``: the 1-based position of the key that served its last blocking command at once.
+      It is 0 if that command had to wait, and the next one is then expected to wait, too.
     - ``home_slot``: the slot whose owner executes its keyless requests.
     - ``pubsub_pool``: the connections that carry its subscriptions, or None.
     - ``pubsub_node``: the node that serves its channel and pattern subscriptions.
@@ -73,10 +71,8 @@ class Client(Sender):
         "pool_is_current",
         "watch",
         "login",
-        "blocking_pool",
         "withdraw",
         "pop_depth",
-        "skipped_attempts",
         "home_slot",
         "pubsub_pool",
         "pubsub_node",
@@ -95,10 +91,8 @@ class Client(Sender):
         self.pool_is_current = False
         self.watch: ClientWatch | None = None
         self.login = ANONYMOUS
-        self.blocking_pool: Pool | None = None
         self.withdraw: Callable[[], None] | None = None
         self.pop_depth = 1
-        self.skipped_attempts = 0
         # The owner of this slot executes keyless requests. All clients of all routers use the same
         # slot, so that publishers and subscribers meet at one node. A message then needs no hop on
         # the cluster bus, and PUBLISH counts its receivers exactly.
@@ -175,7 +169,8 @@ class Client(Sender):
     def block(self, call: Call, timeout_ms: int = 0, timeout_reply: Reply = NO_REPLY) -> Wait:
         """Block the client: execute none of its requests until the returned wait ends.
 
-        CLIENT UNBLOCK can end the wait only if there is a ``timeout_reply``.
+        CLIENT UNBLOCK can end the wait only if there is a ``timeout_reply``. A blocking command
+        is hidden from INFO and CLIENT LIST at first, since no node has seen it yet.
         """
         session = self.session
         session.running = call.command
@@ -185,6 +180,8 @@ class Client(Sender):
             self.call.is_awaited = True
             wait.call = self.call
         wait.unblockable = timeout_reply is not NO_REPLY
+        if call.command.flags & BLOCKING:
+            session.engine.blocking.hidden.add(wait)
         return wait
 
     def postpone(self, call: Call) -> PostponedCall:

@@ -28,6 +28,7 @@ from sentrio.cluster.router.sessions.caching import Caching
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests
 from sentrio.cluster.router.sessions.guard import RouterGuard
 from sentrio.cluster.router.sessions.logins import Logins
+from sentrio.cluster.router.sessions.module_commands import ModuleCommands
 from sentrio.cluster.router.sessions.rights import Rights
 from sentrio.cluster.router.sessions.scans import Scans
 from sentrio.cluster.router.sessions.subscriptions import Subscriptions
@@ -106,12 +107,20 @@ class Router(Component):
         cross_slot = CrossSlotRequests(handlers, self.coordination, scripts, broadcasting)
         transactions = TransactionRouter(handlers, cross_slot, broadcasting)
         self._watches = transactions.watches
-        self.blocking = BlockingRouter(handlers, cross_slot, self._start)
+        self.blocking = BlockingRouter(handlers, cross_slot)
+        self._module_commands = ModuleCommands(dispatcher)
         self._subscriptions = Subscriptions(handlers, dispatcher)
         self._caching = Caching(handlers, dispatcher, tracking, siblings, self._start)
         Scans(handlers, dispatcher)
         self.guard = RouterGuard(
-            handlers, logins, self.rights, transactions, cross_slot, broadcasting, self.blocking
+            handlers,
+            logins,
+            self.rights,
+            transactions,
+            cross_slot,
+            broadcasting,
+            self.blocking,
+            self._module_commands,
         )
 
         self._peers = Peers(server, dispatcher, self.discovery, self._isolation, siblings)
@@ -177,7 +186,7 @@ class Router(Component):
             ("router_transaction_retries", self.coordination.retries),
             ("router_script_mispredictions", self.coordination.mispredictions),
             ("router_colocated_slots", self._colocation.moved_slots),
-            ("router_awaited_keys", len(self.blocking.table.queues)),
+            ("router_awaited_keys", len(self.blocking.registry.awaited)),
             ("router_recoveries", self.supervisor.recoveries.count),
             ("router_slow_reads", len(self.supervisor.claims.running)),
             *self.coordination.patterns.collect(),
@@ -198,7 +207,8 @@ class Router(Component):
         self.dispatcher.close_stale()
         self._watchdog.tick(now_ns)
         self._isolation.tick(now_ns)
-        self.blocking.table.tick(now_ns)
+        self.blocking.registry.tick(now_ns)
+        self._module_commands.tick()
         self.supervisor.claims.tick()
         self.rights.tick(now_ns)
         self.coordination.tick(now_ns)
@@ -217,7 +227,6 @@ class Router(Component):
         is_busy = (
             self.coordination.batches
             or self.coordination.masters.has_work
-            or self.blocking.table.queues
             or self.supervisor.claims.running
             or self._watches.ended
             or dispatcher.shared.awaits_pushes
@@ -249,7 +258,6 @@ class Router(Component):
         if isinstance(client, Client):
             self._subscriptions.forget(client)
             self._monitoring.forget(session)
-            self.blocking.pools.release(client)
             self._watches.end(client)
 
     def _start(self, task: Callable[[], Awaitable[None]]) -> None:

@@ -50,6 +50,7 @@ class Wait:
         "serial",
         "on_end",
         "on_alarm",
+        "on_unblock",
         "unblockable",
         "is_paused",
         "spent",
@@ -81,6 +82,8 @@ class Wait:
         self.on_end: Callable[[Wait], None] | None = None  # called when the wait ends in any way
         # If set, this function is called at the time `alarm`, and the command does not run again.
         self.on_alarm: Callable[[], None] | None = None
+        # If set, `Blocking.unblock` leaves it to this function to end the wait with the reply.
+        self.on_unblock: Callable[[Reply], None] | None = None
         # Whether CLIENT UNBLOCK can end the wait. False for a postponed request, for example.
         self.unblockable = True
         # True if a client pause holds the request. The pause may outlast the client's timeout, so
@@ -122,7 +125,10 @@ class Blocking:
         "engine",
         "waits",
         "postponed",
+        "hidden",
+        "remote_counters",
         "queues",
+        "_observers",
         "_deadlines",
         "_alarms",
         "_serial",
@@ -136,9 +142,13 @@ class Blocking:
         # command has not run yet, because a guard (such as CLIENT PAUSE) has postponed it.
         self.waits: dict[Wait, None] = {}
         self.postponed: dict[Wait, None] = {}
-        # The waits on each key, in order of arrival. No entry is empty. `Database.blocking_keys`
-        # has the same keys.
+        self.hidden: set[Wait] = set()  # the `waits` whose clients are not reported as blocked
+        # Functions that count the clients which are blocked in routers, and wait for this server.
+        self.remote_counters: list[Callable[[], int]] = []
+        # The waits on each key in order of arrival, and the key's observers. No entry is empty.
+        # `Database.blocking_keys` has the keys of both.
         self.queues: dict[tuple[Database, bytes], dict[Wait, None]] = {}
+        self._observers: dict[tuple[Database, bytes], list[Callable[[], None]]] = {}
         # (deadline, serial, wait) of all waits that have a deadline.
         self._deadlines: SortedList[tuple[int, int, Wait]] = SortedList()
         # (alarm, serial, wait) of all waits that have an alarm.
@@ -208,6 +218,25 @@ class Blocking:
                 self.queues.setdefault((wait.db, key), {})[wait] = None
                 awaited[key] = awaited.get(key, 0) + int(wait.wakes_on_replace)
         return NO_REPLY
+
+    def observe(self, db: Database, key: bytes, observer: Callable[[], None]) -> None:
+        """Call ``observer`` after a key became ready or was deleted, and its waits were served."""
+        self._observers.setdefault((db, key), []).append(observer)
+        db.blocking_keys[key] = db.blocking_keys.get(key, 0) + 1
+
+    def stop_observing(self, db: Database, key: bytes, observer: Callable[[], None]) -> None:
+        """Undo :meth:`observe`."""
+        observers = self._observers[db, key]
+        observers.remove(observer)
+        if not observers:
+            del self._observers[db, key]
+        self._release_key(db, key, True)
+
+    def _release_key(self, db: Database, key: bytes, wakes_on_replace: bool) -> None:
+        if (db, key) in self.queues or (db, key) in self._observers:
+            db.blocking_keys[key] -= int(wakes_on_replace)
+        else:
+            del db.blocking_keys[key]
 
     def resume_after(self, wait: Wait, delay_ms: int) -> None:
         """Run a blocked command again after ``delay_ms``, unless its wait ends first.
@@ -306,6 +335,7 @@ class Blocking:
             del self.postponed[wait]
             return
         del self.waits[wait]
+        self.hidden.discard(wait)
         if wait.deadline:
             self._deadlines.discard((wait.deadline, wait.serial, wait))
         self._cancel_alarm(wait)
@@ -314,15 +344,22 @@ class Blocking:
             del waits[wait]
             if not waits:
                 del self.queues[wait.db, key]
-                del wait.db.blocking_keys[key]
-            elif wait.wakes_on_replace:
-                wait.db.blocking_keys[key] -= 1
+            self._release_key(wait.db, key, wait.wakes_on_replace)
         wait.on_alarm = None
+        wait.on_unblock = None
         # Clear the callback to break a reference cycle: its owner usually refers to the
         # :class:`Wait`.
         on_end, wait.on_end = wait.on_end, None
         if on_end is not None:
             on_end(wait)
+
+    @property
+    def blocked_count(self) -> int:
+        """The number of blocked clients, as INFO reports it."""
+        count = len(self.waits) + len(self.postponed) - len(self.hidden)
+        for counter in self.remote_counters:
+            count += counter()
+        return count
 
     @property
     def deadline_count(self) -> int:
@@ -371,7 +408,11 @@ class Blocking:
         wait = session.blocked
         if wait is None or not wait.unblockable:
             return False
-        self.finish(wait, wait.timeout_reply if error is None else Error(error))
+        reply = wait.timeout_reply if error is None else Error(error)
+        if wait.on_unblock is None:
+            self.finish(wait, reply)
+        else:
+            wait.on_unblock(reply)
         return True
 
     def _count(self, wait: Wait, reply: Reply) -> None:
@@ -391,6 +432,9 @@ class Blocking:
                 keyspace.ready = []
                 for db, key in ready:
                     self._serve_key(db, key)
+                    if self._observers:
+                        for observer in list(self._observers.get((db, key), [])):
+                            observer()
         finally:
             self._serving = False
 

@@ -58,7 +58,7 @@ HELLO_IS_RESERVED: Final = (
 )
 
 # With this timeout, a proxy's blocking command returns at once if it finds no data. So the proxy
-# can first try the command on a shared connection, without blocking its other clients.
+# can try the command on a shared connection, without blocking its other clients.
 NO_WAIT_MS: Final = 1
 
 ROUTER_NAME: Final = b"sentrio-router"  # the client name of a router's connections

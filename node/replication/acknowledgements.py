@@ -49,9 +49,10 @@ NO_LOG: Final = b"ERR WAITAOF cannot be used when numlocal is set but appendonly
 class WaitCondition:
     """The condition for which a client is blocked in WAIT or WAITAOF."""
 
-    __slots__ = ("replicas", "position", "needs_fsync", "local", "logged")
+    __slots__ = ("replicas", "position", "timeout_ms", "needs_fsync", "local", "logged")
 
-    def __init__(self, replicas: int, position: int) -> None:
+    def __init__(self, replicas: int, position: int, timeout_ms: int) -> None:
+        self.timeout_ms = timeout_ms  # 0: none
         self.replicas = replicas  # how many replicas must have acknowledged `position`
         self.position = position  # offset after the last write before the command
         # For WAITAOF: the replicas must have synced `position` to their append-only files.
@@ -77,6 +78,8 @@ class Acknowledgements(Component):
         self._conditions: dict[Wait, WaitCondition] = {}
         # Called after each acknowledgement of a replica.
         self.ack_listeners: list[Callable[[], None]] = []
+        # Called when a replica or the append-only file may have caught up further.
+        self.on_progress: list[Callable[[], None]] = []
         # The offset right after the last GETACK. No further GETACK is needed until the offset
         # changes.
         self._getack_offset = -1
@@ -142,6 +145,8 @@ class Acknowledgements(Component):
 
     def check(self) -> None:
         """Unblock the clients whose condition is met."""
+        for notify in self.on_progress:
+            notify()
         if not self._conditions:
             return
         aof = self._aof
@@ -152,7 +157,7 @@ class Acknowledgements(Component):
                 blocking.finish_counted(wait, Error(NO_LOG))
                 continue
             wait.timeout_reply = self._describe(condition)
-            if self._is_reached(condition):
+            if self.is_reached(condition):
                 blocking.finish_counted(wait, wait.timeout_reply)
 
     def _count(self, condition: WaitCondition) -> int:
@@ -170,15 +175,25 @@ class Acknowledgements(Component):
         aof = self._aof
         return aof.state == ON and aof.writer.durable >= condition.logged
 
-    def _is_reached(self, condition: WaitCondition) -> bool:
+    def is_reachable(self, condition: WaitCondition) -> bool:
+        """Return whether this server still has the role and the file that a condition needs."""
+        return not self._role.is_replica and not (condition.local and self._aof.state == OFF)
+
+    def is_reached(self, condition: WaitCondition) -> bool:
+        """Return whether a condition is met."""
         return self._count(condition) >= condition.replicas and (
             not condition.local or self._is_fsynced_locally(condition)
         )
 
     def _describe(self, condition: WaitCondition) -> Reply:
         """Return the reply that the WAIT or WAITAOF would get if it ended now."""
-        count = self._count(condition)
-        return [int(self._is_fsynced_locally(condition)), count] if condition.needs_fsync else count
+        counts = self.list_counts(condition)
+        return [*counts] if condition.needs_fsync else counts[0]
+
+    def list_counts(self, condition: WaitCondition) -> list[int]:
+        """Return the one number of WAIT's reply, or the two numbers of WAITAOF's."""
+        local = [int(self._is_fsynced_locally(condition))] if condition.needs_fsync else []
+        return [*local, self._count(condition)]
 
     @GROUP.command(
         "wait",
@@ -193,11 +208,7 @@ class Acknowledgements(Component):
     )
     def wait(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return how many replicas have acknowledged the writes when the client is unblocked."""
-        if self._role.is_replica:
-            raise ReplyError(NOT_ON_REPLICAS)
-        wanted = integer(argv[1])
-        timeout = _parse_timeout(argv[2], ctx.now)
-        return self._wait_for(ctx, argv, timeout, WaitCondition(wanted, self._feed.written))
+        return self._wait_for(ctx, argv)
 
     @GROUP.command(
         "waitaof",
@@ -212,26 +223,35 @@ class Acknowledgements(Component):
     )
     def waitaof(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return whether the local AOF is synced (1 or 0), and how many replicas have synced."""
-        local = bounded_integer(argv[1], 0, 1)
-        wanted = positive_integer(argv[2])
-        timeout = _parse_timeout(argv[3], ctx.now)
+        return self._wait_for(ctx, argv)
+
+    def parse_condition(self, words: list[bytes]) -> WaitCondition:
+        """Parse the two arguments of WAIT, or the three of WAITAOF. Raises ReplyError."""
+        now = self.engine.keyspace.now
+        if len(words) == 2:
+            if self._role.is_replica:
+                raise ReplyError(NOT_ON_REPLICAS)
+            wanted = integer(words[0])
+            return WaitCondition(wanted, self._feed.written, _parse_timeout(words[1], now))
+        local = bounded_integer(words[0], 0, 1)
+        wanted = positive_integer(words[1])
+        timeout_ms = _parse_timeout(words[2], now)
         if self._role.is_replica:
             raise ReplyError(NO_LOG_ON_REPLICAS)
         aof = self._aof
         if local and aof.state == OFF:
             raise ReplyError(NO_LOG)
-        condition = WaitCondition(wanted, self._feed.written)
+        condition = WaitCondition(wanted, self._feed.written, timeout_ms)
         condition.needs_fsync = True
         condition.local = bool(local)
         condition.logged = aof.writer.logged
-        return self._wait_for(ctx, argv, timeout, condition)
+        return condition
 
-    def _wait_for(
-        self, ctx: Session, argv: list[bytes], timeout: int, condition: WaitCondition
-    ) -> Reply:
-        if self._is_reached(condition) or ctx.deny_blocking:
+    def _wait_for(self, ctx: Session, argv: list[bytes]) -> Reply:
+        condition = self.parse_condition(argv[1:])
+        if self.is_reached(condition) or ctx.deny_blocking:
             return self._describe(condition)
-        wait = self.engine.blocking.wait(ctx, argv, timeout, self._describe(condition))
+        wait = self.engine.blocking.wait(ctx, argv, condition.timeout_ms, self._describe(condition))
         wait.on_end = self._forget
         self._conditions[wait] = condition
         self.request_acks()

@@ -94,7 +94,8 @@ NEW: Final = frozenset(
         *(b"delifeq", b"cluster|flushslot", b"clusterscan"),  # of Valkey 9
         b"cluster|slot-stats",  # of Redis 8.2 and Valkey 8
         *(b"cluster|completions", b"cluster|coverage", b"cluster|resubscribed"),  # our own
-        *(b"cluster|bootstrap", b"cluster|catalog", b"cluster|slot-table", b"cluster|wait_rank"),
+        *(b"cluster|bootstrap", b"cluster|catalog", b"cluster|slot-table"),
+        *(b"cluster|await_acks", b"cluster|await_keys"),
         *(b"cluster|transaction", b"cluster|transaction_ro"),
         *(b"cluster|transaction_forget", b"cluster|transaction_status", b"cluster|slot_memory"),
         *(b"cluster|impersonate", b"cluster|sessions"),

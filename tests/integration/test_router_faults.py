@@ -191,7 +191,6 @@ def test_a_wait_goes_on_at_the_successor_of_a_killed_master() -> None:
 
 
 def test_client_unblock_also_ends_wait_on_the_masters(router: RouterProcess) -> None:
-    """Or else the client's next blocking command would be queued behind it."""
     with Client(router) as client, Client(router) as other:
         number = client("CLIENT", "ID")
         assert isinstance(number, int)

@@ -42,7 +42,7 @@ def test_listeners_follow_a_failover(cluster: Cluster, is_planned: bool) -> None
         assert reader("GET", "a") == NULL
         assert follower("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "a") == OK
         worker.send("BLPOP", "{b}jobs", "{a}jobs", 0)
-        cluster.wait_until(lambda: "cmdstat_llen" in old.info("commandstats"))
+        cluster.wait_until(lambda: router.info()["blocked_clients"] == "1")
         if not is_planned:
             old.kill()
         call(new, "CLUSTER", "FAILOVER", *([] if is_planned else ["TAKEOVER"]))
@@ -62,7 +62,6 @@ def test_listeners_follow_a_failover(cluster: Cluster, is_planned: bool) -> None
 
 
 def test_listeners_follow_slots_that_move(cluster: Cluster) -> None:
-    """No node reports that a key which does not exist has moved."""
     with (
         RouterProcess(cluster.nodes) as router,
         Client(router) as client,
@@ -75,7 +74,7 @@ def test_listeners_follow_slots_that_move(cluster: Cluster) -> None:
         (target,) = (node for node in masters if node is not source)
         key = next(key for key in ("a", "b") if cluster.owner_of(key_slot(key.encode())) is source)
         worker.send("BLPOP", "b", "a", 0)
-        cluster.wait_until(lambda: "cmdstat_llen" in cluster[1].info("commandstats"))
+        cluster.wait_until(lambda: router.info()["blocked_clients"] == "1")
         # The source keeps one slot, and so its connections.
         slots = "0-8190" if source is cluster[0] else "8193-16383"
         outcome = run_tool(

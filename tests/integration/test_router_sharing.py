@@ -227,9 +227,7 @@ def test_disconnected_blocked_client_consumes_no_element(
             pusher.send_raw(b"MULTI\r\nRPUSH b job\r\nSET a 1\r\nEXEC\r\n")
             cluster.wait_until(partial(count_blocked, cluster[1]), "the paused write")
             leaving.send(*words, 0)
-            wait_until(
-                lambda: "flags=b" in repr(client("CLIENT", "LIST", "ID", number)), "its wait"
-            )
+            wait_until(lambda: "cmd=b" in repr(client("CLIENT", "LIST", "ID", number)), "its wait")
             leaving.socket.shutdown(socket.SHUT_WR)
             assert leaving.read_rest() == b"*-1\r\n"
         finally:
@@ -241,7 +239,6 @@ def test_disconnected_blocked_client_consumes_no_element(
 
 
 def test_blocked_clients_cost_nothing_for_each_slot_that_moves() -> None:
-    """Each of them has a connection to the old owner, on which a request waits."""
     with (
         make_managed_cluster(2) as cluster,
         RouterProcess(cluster.form(2).nodes) as router,
@@ -447,13 +444,12 @@ def test_xreadgroup_accepts_a_group_named_streams(
 def test_cross_slot_blpop_needs_only_list_permissions(
     cluster: Cluster, router: int, client: Client
 ) -> None:
-    """The router tracks the keys with its own login."""
+    """The router registers the wait with its own login."""
     assert client("ACL", "SETUSER", "worker", "on", ">pw", "~*", "+@list") == OK
     with Client(router) as worker:
         assert worker("AUTH", "worker", "pw") == OK
-        call(cluster[0], "CONFIG", "RESETSTAT")
         worker.send("BLPOP", "a", "b", 0)
-        cluster.wait_until(lambda: "cmdstat_llen" in cluster[0].info("commandstats"))
+        cluster.wait_until(partial(count_blocked, cluster[0]), "the blocked worker")
         assert client("RPUSH", "a", "job") == 1
         assert worker.read() == [b"a", b"job"]
 

@@ -235,15 +235,10 @@ def test_a_blocked_command_ignores_a_key_of_another_type(
         run_pipeline(writer, *(each.split() for each in f"SET a text; {write}".split(";")))
         expected = blocked.read()
 
-    def is_waiting() -> bool:
-        is_tracked = cluster[1].info()["tracking_total_keys"] != "0"
-        return is_tracked and cluster.router.info()["router_transactions"] == "0"
-
     with Client(cluster.router) as blocked:
         blocked.send(*blocking.split())
-        wait_until(is_waiting, "the wait")
+        wait_until(lambda: cluster.router.info()["blocked_clients"] == "1", "the wait")
         assert client("SET", "a", "text") == OK
-        wait_until(is_waiting, "the next wait")
         for request in write.split(";"):
             client(*request.split())
         assert blocked.read() == expected

@@ -13,7 +13,7 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.router.sessions.blocking.queues import MAX_DEFERRAL_NS, MAX_SPANNING_AGE_NS
+from sentrio.cluster.managed.wait_queues import MAX_RESERVATION_NS
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
@@ -25,11 +25,15 @@ from tests.workload.platform import Process
 POP: Final = "BRPOP {a}urgent {b}jobs {a}low 0"
 PUSH: Final = "LPUSH {b}jobs job"
 READ_GROUP: Final = "XREADGROUP GROUP g me COUNT 1 BLOCK 0 STREAMS {a}urgent {b}jobs > >"
-SETTLE_SECONDS: Final = 0.2  # for all messages to arrive, and less than the age of a reading
+SETTLE_SECONDS: Final = 0.2  # for all messages to arrive, and less than a reservation lasts
 
 
 async def read_counter(client: AsyncConnection, name: str = "router_distributed_requests") -> int:
     return int(parse_info(await client.call("INFO", "router"))[name])
+
+
+async def count_blocked(client: AsyncConnection) -> int:
+    return int(parse_info(await client.call("INFO", "clients"))["blocked_clients"])
 
 
 class Workers:
@@ -125,17 +129,81 @@ def test_a_command_for_one_node_keeps_its_place_among_others(spanning: str, loca
     play_with_workers(scenario)
 
 
-def test_blocking_returns_to_the_node_after_cross_shard_waits_stop() -> None:
+@pytest.mark.parametrize(
+    "request_",
+    ["BLPOP {b}%d 0", "XREAD BLOCK 0 STREAMS {a}room {b}%d $ $", "WAIT 1%d 0"],
+)
+def test_more_blocked_clients_need_no_more_connections(request_: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
-        await workers.add(POP)
-        await workers.add("BRPOP {b}jobs 0")
-        await send(client, PUSH)
-        await trio.sleep(MAX_SPANNING_AGE_NS / 1e9)
-        await workers.add("BRPOP {b}jobs 0")
-        info = parse_info(await scene.cluster.call(scene.master, "INFO", "clients"))
-        assert info["blocked_clients"] == "1"
+        links = []
+        for number in range(4):
+            await workers.add(request_ % number)
+            assert await count_blocked(client) == number + 1
+            links.append(await read_counter(client, "router_links"))
+        assert links[1] == links[-1]
+        assert await client.call("WAIT", 1, 0) >= 1
 
     play_with_workers(scenario)
+
+
+def test_a_reader_that_counts_as_blocked_misses_no_entry() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        rooms = [f"{{{tag}}}{number}" for tag in "ab" for number in range(50)]
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(workers.add, f"XREAD BLOCK 0 STREAMS {' '.join(rooms)}" + " $" * 100)
+            while not await count_blocked(client):
+                pass
+            await send(client, f"XADD {rooms[-1]} 1-1 text hello")
+        assert workers.replies == {0: [[rooms[-1].encode(), [[b"1-1", [b"text", b"hello"]]]]]}
+
+    play_with_workers(scenario)
+
+
+def test_a_blocked_client_is_served_before_the_next_request_of_the_pusher() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add("BRPOP {b}jobs 0")
+        await client.call(*PUSH.split())
+        assert await client.call("RPOP", "{b}jobs") is None
+
+    play_with_workers(scenario)
+
+
+def test_a_client_keeps_its_place_if_its_element_is_taken_away() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add("BRPOP {b}jobs 0", 2)
+        await client.pipeline([PUSH.split(), ["DEL", "{b}jobs"]])
+        await send(client, PUSH)
+        assert list(workers.replies) == [0]
+
+    play_with_workers(scenario)
+
+
+def test_unblocking_a_client_loses_no_element_that_is_on_its_way() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def unblock(client_id: int) -> None:
+            await trio.sleep(SETTLE_SECONDS)
+            await client.call("CLIENT", "UNBLOCK", client_id)
+            scene.master.freeze(False)
+
+        with scene.connect() as worker:
+            client_id, _ = await worker.pipeline([["CLIENT", "ID"], PUSH.split()])
+            scene.master.freeze(True)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(unblock, client_id)
+                assert await worker.call("BRPOP", "{b}jobs", 0) == [b"{b}jobs", b"job"]
+
+    play(scenario)
+
+
+def test_a_pop_that_times_out_during_a_failover_takes_nothing_later() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await send(client, PUSH)
+        scene.kill()
+        await trio.sleep(0.01)
+        reply = await client.call("BRPOP", "{b}jobs", "0.01")
+        assert await client.call("LLEN", "{b}jobs") == (reply is None)
+
+    play(scenario)
 
 
 def test_several_elements_go_to_the_first_clients_in_one_transaction() -> None:
@@ -160,7 +228,7 @@ def test_a_pop_sees_an_earlier_key_that_its_transaction_has_created() -> None:
     play(scenario)
 
 
-def test_idle_workers_with_a_timeout_cost_the_nodes_no_request_each() -> None:
+def test_idle_workers_with_a_timeout_cause_no_pops_and_no_transactions() -> None:
     async def work(client: AsyncConnection) -> None:
         for _ in range(3):
             assert await client.call("BRPOP", "{a}urgent", "{b}jobs", 1) is None
@@ -172,8 +240,7 @@ def test_idle_workers_with_a_timeout_cost_the_nodes_no_request_each() -> None:
                     nursery.start_soon(work, stack.enter_context(scene.connect()))
                     await trio.sleep(0.05)
         masters = (scene.master, scene.cluster.second[0])
-        calls = [count_calls(node, name) for node in masters for name in (b"llen", b"brpop")]
-        assert sum(calls) <= 20  # for 60 commands
+        assert sum(count_calls(node, b"brpop") for node in masters) == 1  # for 60 commands
         assert await read_counter(client) == 0
         await trio.sleep(SETTLE_SECONDS)
         assert await read_counter(client, "router_awaited_keys") == 0
@@ -251,7 +318,7 @@ def test_a_consumer_claims_an_entry_that_becomes_idle() -> None:
         await workers.add(READ_GROUP.replace("me", "other CLAIM 2000"))
         assert not workers.replies
         await scene.cluster.wait_until(lambda: bool(workers.replies))
-        assert await read_counter(client) < 12  # about one attempt per second and stream
+        assert await read_counter(client) <= 4  # the router does not poll
         assert workers.replies[0][0][1][0][0] == b"1-1"
 
     play_with_workers(scenario)
@@ -293,7 +360,7 @@ def test_the_longest_waiting_client_of_two_routers_is_served(request_: str, writ
             await workers.add(request_, 1, router)
         for count in range(1, len(routers) + 1):
             await client.call(*write.split())
-            await trio.sleep(MAX_DEFERRAL_NS / 2e9)
+            await trio.sleep(MAX_RESERVATION_NS / 10e9)
             assert list(workers.replies) == list(range(count))
 
     play_with_workers(scenario)
@@ -310,7 +377,7 @@ def test_a_client_that_has_left_another_router_delays_no_element() -> None:
             await trio.sleep(0.01)
         for count in (3, 4):
             await client.call(*PUSH.split())
-            await trio.sleep(MAX_DEFERRAL_NS / 2e9)
+            await trio.sleep(MAX_RESERVATION_NS / 10e9)
             assert list(workers.replies) == list(range(count))
 
     play_with_workers(scenario)
@@ -319,11 +386,12 @@ def test_a_client_that_has_left_another_router_delays_no_element() -> None:
 def test_a_frozen_router_delays_an_element_only_briefly() -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         other = await start_other_router(scene)
-        await workers.add(POP, 1, other)
+        await workers.add(POP, 5, other)
         await workers.add(POP)
         other.freeze(True)
         await send(client, PUSH)
-        assert list(workers.replies) == [1]
+        await trio.sleep(MAX_RESERVATION_NS / 1e9)
+        assert list(workers.replies) == [5]
 
     play_with_workers(scenario)
 
@@ -354,7 +422,7 @@ def test_clients_keep_their_places_through_a_failover() -> None:
 
 @pytest.mark.parametrize("key_by_key", [False, long(True)])
 def test_clients_follow_a_slot_that_moves_unnoticed(key_by_key: bool) -> None:
-    """The second client is blocked at the first shard, until its keys are on two shards."""
+    """The second client's keys are on one shard before the move, and on two afterwards."""
 
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         await workers.add(POP)

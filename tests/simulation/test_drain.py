@@ -62,11 +62,10 @@ def is_blocked(server: Process, *commands: bytes) -> bool:
 
 
 async def await_blocked(cluster: TwoShards, router: Helper) -> None:
-    """Wait until a command has found nothing, and waits at its master or in the router's queues."""
+    """Wait until a command has found nothing, and is registered with the nodes."""
     assert router.server is not None
-    queues = find_component(router.server.engine.components, Router).blocking.table.queues
-    master = cluster.first[0]
-    await cluster.wait_until(lambda: bool(queues) or is_blocked(master, b"BLPOP", b"XREAD"))
+    awaited = find_component(router.server.engine.components, Router).blocking.registry.awaited
+    await cluster.wait_until(lambda: bool(awaited))
 
 
 async def read_counter(cluster: TwoShards, router: Helper) -> int:
@@ -186,10 +185,14 @@ def test_an_element_that_a_node_has_just_popped_is_delivered() -> None:
         master, replica = cluster.first
         await link.send([["BLPOP", "{b}jobs", "0"]])
         await await_blocked(cluster, router)
+        assert isinstance(master, Node)
+        assert master.server is not None
+        pop = master.server.engine.table.lookup[b"blpop"]
+        calls = pop.calls
         replica.freeze(True)  # the master holds its replies until the replica has the pop
         async with trio.open_nursery() as nursery:
             nursery.start_soon(cluster.call, master, "RPUSH", "{b}jobs", "job")
-            await cluster.wait_until(lambda: not is_blocked(master, b"BLPOP"))
+            await cluster.wait_until(lambda: pop.calls > calls)
             router.terminate()
             await trio.sleep(0.1)
             replica.freeze(False)
@@ -205,7 +208,7 @@ def test_an_element_that_a_node_has_just_popped_is_delivered() -> None:
         ("BLPOP", "{a}empty", "{b}empty", "0"),
         ("XREAD", "BLOCK", "0", "STREAMS", "{b}empty", "$"),
     ],
-    ids=["at a node", "in the router", "XREAD"],
+    ids=["one shard", "two shards", "XREAD"],
 )
 def test_a_command_that_blocks_behind_a_served_one_times_out(last: Sequence[str]) -> None:
     async def scenario(cluster: TwoShards) -> None:

@@ -144,15 +144,15 @@ def test_a_blocked_pop_gets_its_element(timeout: float) -> None:
     """With a timeout, the router's own ends before the failover."""
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        async def push() -> None:
-            await trio.sleep(0.1)
-            scene.lose_replies()
-            await scene.cluster.call(scene.master, "RPUSH", QUEUE, "first", "second")
-            await trio.sleep(0.1 + 10 * timeout)
+        async def kill() -> None:
+            await trio.sleep(0.2 + 10 * timeout)
             scene.kill()
 
+        # After a pop that did not have to wait, the router sends the next one at once.
+        await client.pipeline([("RPUSH", QUEUE, "early", "first", "second"), ("BLPOP", QUEUE, "0")])
+        scene.lose_replies()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(push)
+            nursery.start_soon(kill)
             assert await client.call("BLPOP", QUEUE, str(timeout)) == [QUEUE, b"first"]
         assert await client.call("LRANGE", QUEUE, 0, -1) == [b"second"]
 

@@ -16,6 +16,7 @@ from sentrio.cluster.router.sessions.blocking.routing import BlockingRouter
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_share
 from sentrio.cluster.router.sessions.logins import Logins
+from sentrio.cluster.router.sessions.module_commands import ModuleCommands
 from sentrio.cluster.router.sessions.rights import Rights
 from sentrio.cluster.router.sessions.transactions import TransactionRouter
 from sentrio.cluster.router.upstream.request import SCRIPTS
@@ -92,6 +93,7 @@ class RouterGuard:
         cross_slot: CrossSlotRequests,
         broadcasting: Broadcasting,
         blocking: BlockingRouter,
+        module_commands: ModuleCommands,
     ) -> None:
         self.is_fully_ordered = True  # whether `router-order` is `full`
         self._handlers = handlers
@@ -101,6 +103,7 @@ class RouterGuard:
         self._cross_slot = cross_slot
         self._broadcasting = broadcasting
         self._blocking = blocking
+        self._module_commands = module_commands
         self._routes: dict[Command, _Route] = {}
 
     def admit(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
@@ -212,7 +215,7 @@ class RouterGuard:
             if self._broadcasting.broadcasts.is_broadcast(call.command):
                 return self._broadcasting.broadcast(client, call)
             if call.command.flags & MODULE:
-                return self._blocking.forward_alone(client, call)
+                return self._module_commands.route(client, call)
         request = client.make_request(call.command, call.argv, call.slot)
         request.may_share = (
             call.command.name == b"publish" if call.slot == NO_SLOT else may_share(call.command)

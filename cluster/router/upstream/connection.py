@@ -14,7 +14,6 @@ A master records the replies to writes (`docs/internals/exactly-once.md`). The c
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
-import contextlib
 import socket
 import traceback
 from collections.abc import Callable
@@ -471,12 +470,6 @@ class PipelinedConnection:
             or (receiver is not None and not receiver.admit(splitter.size))
         ):
             splitter.discard(DISCARDED)
-
-    def end_requests(self) -> None:
-        """Close the sending side. The node then ends a blocked command as if it had timed out."""
-        if self.sock is not None:
-            with contextlib.suppress(OSError):  # the poller will report the broken connection
-                self.sock.shutdown(socket.SHUT_WR)
 
     def close(self) -> None:
         """Close the connection, and forget its requests."""

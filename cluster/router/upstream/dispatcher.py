@@ -272,11 +272,11 @@ class Dispatcher(PoolDriver):
     def drop(self, request: Request) -> bool:
         """Drop an unsent request that must not be sent. Return whether it was dropped.
 
-        A request is dropped if its client has disconnected during an outage, or if the request has
-        already hung a master.
+        A request is dropped if its client has disconnected during an outage, if it was cancelled,
+        or if it has already hung a master.
         """
-        if request.is_runaway:
-            request.answer(RUNAWAY)
+        if request.is_runaway or request.is_cancelled:
+            request.answer(RUNAWAY if request.is_runaway else DROPPED)
             return True
         sender = request.sender
         if sender is None:

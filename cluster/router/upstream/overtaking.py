@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.cluster.router.upstream.request import Request, Sender
-from sentrio.node.engine.command import ADMIN, BLOCKING, MAY_REPLICATE, READONLY, Command
+from sentrio.node.engine.command import ADMIN, MAY_REPLICATE, READONLY, Command
 from sentrio.node.engine.command_table import CommandTable
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 
@@ -48,19 +48,15 @@ def find_overtaken(
 
 
 def may_write(table: CommandTable, request: Request) -> bool:
-    """Return whether a request may change data or publish, so that a node records its reply.
-
-    This includes blocking pops. Their ``is_retryable`` flag is meant only for nodes that record no
-    replies (:mod:`.recovery`), so it is ignored here.
-    """
+    """Return whether a request may change data or publish, so that a node records its reply."""
+    if request.is_retryable:
+        return False
     for argv in [request.argv] if request.group is None else request.group.requests:
         command = table.find(argv)
         if type(command) is not Command:
-            if not request.is_retryable:
-                return True
-        elif command.access & ACCESS_WRITE or command.flags & MAY_REPLICATE:
-            if not request.is_retryable or command.flags & BLOCKING:
-                return True
+            return True
+        if command.access & ACCESS_WRITE or command.flags & MAY_REPLICATE:
+            return True
     return False
 
 

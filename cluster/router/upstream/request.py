@@ -195,6 +195,7 @@ class Request:
     - ``is_stalled``: it has waited for a shard without a master.
     - ``is_runaway``: it is a script that has made its node reply BUSY to other requests. Sentinels
       replace such a master, and the script is not resent to the successor.
+    - ``is_cancelled``: it is dropped instead of being sent or retried (:meth:`cancel`).
     - ``is_kept``: the node has been asked to record its reply, although it may be a read.
     - ``failed_ns``: the time of the last failed attempt, in monotonic nanoseconds.
     - ``connection_losses``: connections that broke while carrying it, since the first failure.
@@ -223,6 +224,7 @@ class Request:
         "call",
         "is_stalled",
         "is_runaway",
+        "is_cancelled",
         "is_kept",
         "failed_ns",
         "connection_losses",
@@ -255,6 +257,7 @@ class Request:
         self.call: ForwardedCall | None = None
         self.is_stalled = False
         self.is_runaway = False
+        self.is_cancelled = False
         self.is_kept = False
         self.failed_ns = 0
         self.connection_losses = 0
@@ -295,6 +298,11 @@ class Request:
     def encode(self) -> bytes:
         """Return the RESP encoding of the request, or of its group."""
         return encode_request(self.argv) if self.group is None else self.group.encode()
+
+    def cancel(self) -> bool:
+        """Stop retrying an unanswered request. Return True if it is certain to have no effect."""
+        self.is_cancelled = True
+        return self.connection is None
 
     def is_repeatable(self, wire: bytes) -> bool:
         """Return whether the request can be resent after ``wire``, an error in NOT_EXECUTED.

@@ -51,7 +51,9 @@ INSPECTING_COMMANDS: Final = frozenset(
     )
 )
 # Commands that vouch for all acknowledged writes, without looking at keys.
-SYNCING_COMMANDS: Final = frozenset((b"wait", b"waitaof", b"save", b"bgsave"))
+SYNCING_COMMANDS: Final = frozenset(
+    (b"wait", b"waitaof", b"cluster|await_acks", b"save", b"bgsave")
+)
 # Commands that promise a snapshot of the shard.
 LISTING_COMMANDS: Final = frozenset((b"keys", b"dbsize"))
 # What a request may wait for, other than a lock.

@@ -161,7 +161,7 @@ def describe_flags(session: Session) -> bytes:
         flags += b"P"
     if session.transaction is not None:
         flags += b"x"
-    if session.blocked is not None:
+    if session.blocked is not None and session.blocked not in session.engine.blocking.hidden:
         flags += b"b"
     tracker = session.tracker
     if tracker is not None and tracker.mode != TRACK_NOTHING:

@@ -251,7 +251,7 @@ class CoreStats:
             ("maxclients", self._hub.limits.max_clients),
             ("client_recent_max_input_buffer", client_stats.max_input_bytes),
             ("client_recent_max_output_buffer", client_stats.max_output_bytes),
-            ("blocked_clients", len(engine.blocking.waits) + len(engine.blocking.postponed)),
+            ("blocked_clients", engine.blocking.blocked_count),
             ("clients_in_timeout_table", engine.blocking.deadline_count),
             ("total_blocking_keys", engine.keyspace.blocking_keys),
             ("total_blocking_keys_on_nokey", 0),
@@ -259,9 +259,7 @@ class CoreStats:
 
     def watch_clients(self) -> object:
         engine = self._engine
-        blocking = engine.blocking
-        waits = len(blocking.waits), len(blocking.postponed)
-        return len(engine.sessions), waits, self._config.snapshot
+        return len(engine.sessions), engine.blocking.blocked_count, self._config.snapshot
 
     def collect_counts(self) -> Fields:
         """Return the Stats counters that must not be cached, since a client may expect a change."""

@@ -159,13 +159,11 @@ class Information(Component):
         Examples are a client that connects, blocks or is refused.
         """
         engine = self.engine
-        blocking = engine.blocking
         return (
             engine.statistics,  # CONFIG RESETSTAT replaces this object
             engine.statistics.errors,
             len(engine.sessions),
-            len(blocking.waits),
-            len(blocking.postponed),
+            engine.blocking.blocked_count,
             self._hub.statistics.refused,
         )
 

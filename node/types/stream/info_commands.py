@@ -117,16 +117,19 @@ def _describe_entry(found: list[StreamEntry]) -> Reply:
 def _describe_progress(group: ConsumerGroup, value: Stream) -> list[Reply]:
     """Return a group's ``entries-read`` and ``lag`` fields. Unknown values are None."""
     read = group.entries_read
+    return [b"entries-read", None if read == UNKNOWN else read, b"lag", find_lag(group, value)]
+
+
+def find_lag(group: ConsumerGroup, value: Stream) -> int | None:
+    """Return how many entries a group has yet to deliver, or None if deletions hide that."""
     if not value.entries_added or not value.length:
-        lag: Reply = 0
-    elif max(group.last_id, value.max_deleted_id) < value.first_id:
-        lag = value.length  # trimming may have deleted entries that the group had not read
-    elif read != UNKNOWN and not value.has_tombstones(group.last_id):
-        lag = value.entries_added - read
-    else:
-        passed = value.estimate_entries_read(group.last_id)
-        lag = None if passed == UNKNOWN else value.entries_added - passed
-    return [b"entries-read", None if read == UNKNOWN else read, b"lag", lag]
+        return 0
+    if max(group.last_id, value.max_deleted_id) < value.first_id:
+        return value.length  # trimming may have deleted entries that the group had not read
+    if group.entries_read != UNKNOWN and not value.has_tombstones(group.last_id):
+        return value.entries_added - group.entries_read
+    passed = value.estimate_entries_read(group.last_id)
+    return None if passed == UNKNOWN else value.entries_added - passed
 
 
 def _describe_group_full(name: bytes, group: ConsumerGroup, value: Stream, count: int) -> Reply:

@@ -1,9 +1,11 @@
 """The blocking commands of the router's clients (`docs/reference/router.md`).
 
+A blocked client waits in the router, and occupies no connection to a node. The router registers the
+wait with the nodes, which report when it can end.
+
 - :mod:`.routing`: the handlers.
-- :mod:`.waiter`: one blocked command, from its first attempt to its reply.
-- :mod:`.queues`: the order of the clients that wait for keys on several shards.
-- :mod:`.arguments`: what a blocking command waits for.
+- :mod:`.registry`: keeps the waits registered, through failovers and slot moves.
+- :mod:`.waiter`: a command that waits for keys.
+- :mod:`.arguments`: what such a command waits for.
 - :mod:`.replicas`: WAIT and WAITAOF.
-- :mod:`.private_pools`: the connections on which a command may block at a node.
 """

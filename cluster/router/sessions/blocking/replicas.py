@@ -1,136 +1,107 @@
-"""WAIT and WAITAOF, which concern the replicas of all masters."""
+"""WAIT and WAITAOF, which concern the replicas of all masters.
 
+A Sentrio node's WAIT covers all its writes so far, whichever connection made them. So it can be
+registered on the router's own connections. It also outlasts a failover, since a new master has all
+acknowledged writes.
+"""
+
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
-
-import trio
-
+from sentrio.cluster.router.call import Call
 from sentrio.cluster.router.client import Client
-from sentrio.cluster.router.encoded import read_items, read_number
-from sentrio.cluster.router.planning.merging import merge_min
-from sentrio.cluster.router.sessions.blocking.arguments import GRACE_MS
-from sentrio.cluster.router.sessions.blocking.private_pools import PrivatePools
-from sentrio.cluster.router.upstream.errors import SKIPPED
-from sentrio.cluster.router.upstream.request import Callback, Request
+from sentrio.cluster.router.sessions.blocking.registry import GRACE_MS, Registration, Registry
+from sentrio.node.engine.blocking import Wait
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.protocol.resp import (
-    Encoded,
-    encode,
-)
-
-if TYPE_CHECKING:
-    from sentrio.node.engine.blocking import Wait
-
-REPLICA_POLL_INTERVAL_SECONDS: Final = 0.01
-IS_REPLICA: Final = b"cannot be used with replica instances"  # a part of a replica's error reply
+from sentrio.node.protocol.resp import Encoded, Reply
+from sentrio.node.protocol.retries import CLUSTER_FAULTS
 
 
-class ReplicaPoll:
-    """Polls the masters until enough replicas have acknowledged all writes.
+class AckRegistration(Registration):
+    """The wait for the acknowledgements in one shard."""
 
-    A Sentrio node's WAIT covers all its writes so far, whichever connection made them. So the poll
-    can use any private connection. It also outlasts a failover, since a new master has all
-    acknowledged writes.
-    """
+    def __init__(self, registry: Registry, waiter: ReplicaWaiter, slot: int) -> None:
+        super().__init__(registry, 0, slot)
+        self.counts = [0] * len(waiter.wanted)  # the numbers in this shard's reply to the command
+        self.has_reported = False
+        self._waiter = waiter
 
-    def __init__(self, pools: PrivatePools, client: Client, wait: Wait) -> None:
-        dispatcher = self._dispatcher = client.dispatcher
-        self._pools = pools
-        self._client = client
-        self._wait = wait
-        self._pool = pools.borrow(client)
-        self._slots = [slot for slot, _ in dispatcher.slots.masters()]
-        self._scope = trio.CancelScope()
+    def make_argv(self, is_removal: bool) -> list[bytes]:
+        head = [b"CLUSTER", b"AWAIT_ACKS", b"%d" % self.id]
+        return head if is_removal else head + self._waiter.wait.argv[1:]
 
-    async def run(self) -> None:
-        """Poll until the client has its reply, or does not wait any more."""
-        with self._scope:
-            await self._execute()
+    def take_reply(self, wire: bytes) -> None:
+        if wire.startswith(CLUSTER_FAULTS):
+            self.send_later()
+        elif wire[0] == ERROR:
+            self._waiter.finish(Encoded(wire))
 
-    def cancel(self, wait: Wait) -> None:
-        """Stop, because the client does not wait any more."""
-        self._scope.cancel()
-        self._abandon_questions()
+    def take_report(self, numbers: list[int]) -> None:
+        self.has_reported = True
+        # A registration that was sent again also waits for later writes, so it may count less.
+        self.counts = [max(count, numbers[at]) for at, count in enumerate(self.counts)]
+        if self._waiter.is_enough(numbers):
+            self.end(False)
+        self._waiter.advance()
 
-    def _finish(self, reply: bytes) -> None:
-        self._abandon_questions()
-        session = self._client.session
-        if session.blocked is self._wait:
-            self._wait.on_end = None
-            session.engine.blocking.end(self._wait, Encoded(reply))
 
-    async def _await(self, request: Request) -> bytes:
-        await trio.lowlevel.checkpoint_if_cancelled()
-        answered = trio.Event()
-        replies: list[bytes] = []
+class ReplicaWaiter:
+    """Blocks a client until all masters report enough acknowledgements, or until its timeout."""
 
-        def take(wire: bytes) -> None:
-            replies.append(wire)
-            answered.set()
+    def __init__(self, registry: Registry, client: Client, call: Call) -> None:
+        self.wanted = [int(word) for word in call.argv[1:-1]]
+        self.wait = client.block(call, 0, _make_reply([0] * len(self.wanted)))
+        self._registry = registry
+        self._blocking = client.session.engine.blocking
+        self._registrations: list[AckRegistration] = []
+        self._is_expired = False  # the timeout has passed, but a master has yet to answer
 
-        request.receiver = Callback(take)
-        self._dispatcher.send(self._pool, request)
-        self._dispatcher.flush()
-        await answered.wait()
-        return replies[0]
+    def start(self) -> None:
+        """Begin to wait."""
+        wait, registry = self.wait, self._registry
+        wait.on_end = self._clean_up
+        self._blocking.hidden.discard(wait)
+        # A command that asks for nothing must not wait for a silent master without a limit.
+        if timeout_ms := int(wait.argv[-1]) if any(self.wanted) else 1:
+            wait.on_alarm = self._expire
+            self._blocking.resume_after(wait, timeout_ms)
+        masters = registry.dispatcher.slots.masters()
+        self._registrations = [AckRegistration(registry, self, slot) for slot, _ in masters]
+        for registration in self._registrations:
+            registration.send()
 
-    def _abandon_questions(self) -> None:
-        """Close the connections with unanswered WAITs, which would delay the next command."""
-        pool = self._client.blocking_pool
-        if pool is not None and pool.is_busy:
-            self._pools.release(self._client)
+    def is_enough(self, counts: list[int]) -> bool:
+        """Return whether the numbers of a reply satisfy the command."""
+        return all(counts[at] >= wanted for at, wanted in enumerate(self.wanted))
 
-    async def _collect(self, seconds: float) -> list[bytes]:
-        """Return the masters' replies. Stop early after an error."""
-        replies: list[bytes] = []
-
-        async def ask(slot: int) -> None:
-            await self._ask(slot, seconds, replies)
-            if replies and replies[-1][0] == ERROR:
-                scope.cancel()
-
-        with trio.move_on_after(max(seconds, 0) + GRACE_MS / 1000) as scope:
-            async with trio.open_nursery() as nursery:
-                for slot in self._slots:
-                    nursery.start_soon(ask, slot)
-        return replies
-
-    async def _ask(self, slot: int, seconds: float, replies: list[bytes]) -> None:
-        """Send the WAIT to the owner of ``slot``, and append its encoded reply to ``replies``.
-
-        Nothing is appended if that master has failed or has become a replica.
-        """
-        words = [*self._wait.argv[:-1], b"%d" % max(1, seconds * 1000)]
-        request = self._dispatcher.make(words, slot, True)
-        request.is_optional = True
-        wire = await self._await(request)
-        if IS_REPLICA in wire:
-            self._dispatcher.slots.refresh_soon()  # the next round then asks the new master
-        elif wire != SKIPPED:
-            replies.append(wire)
-
-    async def _execute(self) -> None:
-        """Poll until every master reports enough replicas, or the timeout expires."""
-        argv = self._wait.argv
-        deadline = trio.current_time() + min(int(argv[-1]) / 1000 or 1e9, 1e9)
-        counts = [0] * (len(argv) - 2)
-        while True:
-            replies = await self._collect(deadline - trio.current_time())
-            if len(replies) < len(self._slots):
-                # A master that does not answer counts as having no up-to-date replicas.
-                replies.append(encode(self._wait.timeout_reply, 2))
-            errors = [reply for reply in replies if reply[0] == ERROR]
-            if errors:
-                self._finish(errors[0])
+    def advance(self) -> None:
+        """Reply if nothing is left to wait for. A master that has failed counts as 0."""
+        shards, owners = self._registrations, self._registry.dispatcher.slots.owners
+        for each in shards:
+            owner = owners[each.slot]
+            if not (each.has_reported or owner is None or owner.is_failed):
                 return
-            least = merge_min(replies)
-            found = map(read_number, [least] if len(argv) == 3 else read_items(least))
-            # Keep the highest count. A later round also waits for later writes, so it may count
-            # fewer replicas.
-            counts = [max(pair) for pair in zip(counts, found, strict=True)]
-            enough = all(count >= int(word) for count, word in zip(counts, argv[1:-1], strict=True))
-            if enough or trio.current_time() > deadline:
-                self._finish(encode(counts[0] if len(argv) == 3 else counts, 2))
-                return
-            await trio.sleep(REPLICA_POLL_INTERVAL_SECONDS)
+        least = [min([each.counts[at] for each in shards]) for at in range(len(self.wanted))]
+        self.wait.timeout_reply = _make_reply(least)
+        if self._is_expired or self.is_enough(least):
+            self.finish(self.wait.timeout_reply)
+
+    def finish(self, reply: Reply) -> None:
+        """Reply to the client."""
+        self._blocking.end(self.wait, reply)
+
+    def _expire(self) -> None:
+        if self._is_expired:
+            self.finish(self.wait.timeout_reply)
+        else:
+            self._is_expired = True
+            self._blocking.resume_after(self.wait, GRACE_MS)
+            self.advance()
+
+    def _clean_up(self, wait: Wait) -> None:
+        while self._registrations:
+            self._registrations.pop().end()
+
+
+def _make_reply(counts: list[int]) -> Reply:
+    return counts[0] if len(counts) == 1 else [counts[0], counts[1]]

@@ -1,4 +1,4 @@
-"""CLUSTER WAIT_RANK: the order of the routers that wait for a key, and when entries end."""
+"""CLUSTER AWAIT_KEYS: which of the routers' blocked clients a node wakes, and when."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.managed.commands.waiters import MAX_ENTRY_AGE_NS
-from tests.support.clients.wire import NULL_BULK, Reply
-from tests.support.engine.inprocess import LocalClient
+from sentrio.cluster.managed.wait_queues import MAX_RESERVATION_NS
+from sentrio.node.protocol.slots import key_slot
+from tests.support.clients.wire import Push, Reply
+from tests.support.engine.inprocess import LocalClient, read_all
 from tests.unit.cluster.member.test_routing import MINE, LocalNode
 
 MINUTE_US = 60_000_000
@@ -22,31 +23,57 @@ def node(tmp_path: Path) -> Iterator[LocalNode]:
     local.close()
 
 
-def rank(router: LocalClient, minutes: int, group: str = "") -> Reply:
-    return router("CLUSTER", "WAIT_RANK", MINE, group, minutes * MINUTE_US)
+def register(router: LocalClient, wait_id: int, minutes: int = 0, kind: str = "list") -> None:
+    condition = (kind, "group", -1, 1, 1)
+    router.send("CLUSTER", "AWAIT_KEYS", wait_id, 1, MINE, minutes * MINUTE_US, 1, *condition)
 
 
-def test_a_single_router_gets_no_rank(node: LocalNode) -> None:
-    router = node.connect()
-    assert [rank(router, 2), rank(router, 1)] == [NULL_BULK, NULL_BULK]
+def read_reports(router: LocalClient) -> list[list[Reply]]:
+    return [each.items[1:] for each in read_all(router) if isinstance(each, Push)]
 
 
-def test_routers_are_ranked_by_their_waits_within_each_group(node: LocalNode) -> None:
-    first, second, third = (node.connect() for _ in range(3))
-    rank(second, 2)
-    assert [rank(first, 3), rank(third, 1), rank(second, 2)] == [0, 2, 1]
-    assert rank(third, 1, "group") == 0
+def test_elements_wake_the_clients_that_have_waited_longest(node: LocalNode) -> None:
+    one, other = node.connect(), node.connect()
+    register(one, 1, minutes=1)
+    register(other, 2, minutes=2)
+    register(one, 3, minutes=3)
+    node.connect()("RPUSH", MINE, "a", "b")
+    assert [read_reports(one), read_reports(other)] == [[[3, 0]], [[2, 0]]]
+    assert node.info("clients")["blocked_clients"] == "1"
 
 
-@pytest.mark.parametrize("end", ["removed", "disconnected", "outdated"])
-def test_an_entry_stops_counting(node: LocalNode, end: str) -> None:
+@pytest.mark.parametrize("end", ["removed", "disconnected", "overdue"])
+def test_an_element_that_is_not_taken_wakes_the_next_client(node: LocalNode, end: str) -> None:
     first, second = node.connect(), node.connect()
-    rank(first, 2)
-    assert rank(second, 1) == 1
+    node.connect()("RPUSH", MINE, "a")
+    register(first, 1)
+    register(second, 2)
+    assert read_reports(second) == []
     if end == "removed":
-        rank(first, 0)
+        first.send("CLUSTER", "AWAIT_KEYS", 1, 1, MINE)
     elif end == "disconnected":
         first.close()
+        node.advance(0)
     else:
-        node.advance(MAX_ENTRY_AGE_NS / 1e9)
-    assert rank(second, 1) == 0
+        node.advance(2 * MAX_RESERVATION_NS / 1e9)
+    assert read_reports(second) == [[2, 0]]
+
+
+@pytest.mark.parametrize("loss", ["FLUSHALL", f"SET {MINE} text", f"XGROUP DESTROY {MINE} group"])
+def test_the_loss_of_a_group_wakes_all_its_consumers(node: LocalNode, loss: str) -> None:
+    router, client = node.connect(), node.connect()
+    client("XGROUP", "CREATE", MINE, "group", "$", "MKSTREAM")
+    for wait_id in (1, 2):
+        register(router, wait_id, kind="group")
+    assert read_reports(router) == []
+    client(*loss.split())
+    assert read_reports(router) == [[1, 0], [2, 0]]
+
+
+def test_a_wait_is_handed_back_when_its_slot_has_left(node: LocalNode) -> None:
+    router = node.connect()
+    register(router, 1)
+    node.state.unassign(key_slot(MINE.encode()))
+    node.advance(0)
+    assert read_reports(router) == [[1]]
+    assert node.info("clients")["total_blocking_keys"] == "0"
