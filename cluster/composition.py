@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from sentrio.cluster.managed.commands.catalog import CatalogCommands
 from sentrio.cluster.managed.commands.completions import CompletionCommands
 from sentrio.cluster.managed.commands.coverage import CoverageCommand
+from sentrio.cluster.managed.commands.feeds import FeedCommand
 from sentrio.cluster.managed.commands.modules import ModuleCommands
 from sentrio.cluster.managed.commands.routers import RouterRegistry
 from sentrio.cluster.managed.commands.sessions import SessionCommands
@@ -71,10 +72,11 @@ def _list_cluster_commands(engine: Engine, node: NodeComponents) -> list[Compone
 def _list_managed_commands(engine: Engine, node: NodeComponents) -> list[Component]:
     return [
         CatalogCommands(engine, None),
-        CompletionCommands(engine, None),
+        CompletionCommands(engine, None, None),
         SessionCommands(engine, node.tracking, None),
         CoverageCommand(engine, None),
         SettingsCommand(engine, None),
+        FeedCommand(engine, None),
         RouterRegistry(engine, None),
         TransactionCommands(engine, None),
         WaiterRegistry(engine, None, node.replication.master_side.acknowledgements),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from sentrio.cluster.managed.catalog_changes import CatalogChanges
+from sentrio.cluster.managed.feeds.component import MessageFeeds
 from sentrio.cluster.managed.held_messages import HeldMessages
 from sentrio.cluster.managed.protocol.machine import ManagedMachine
 from sentrio.cluster.managed.shard_log import ShardLog
@@ -40,6 +41,8 @@ class ManagedCluster(ClusterMode):
 
     def _create_machine(self, node: NodeComponents) -> None:
         server, random = self._server, self.engine.keyspace.random
+        node.pubsub.routed = self.feeds = MessageFeeds(self.engine, self.state)
+        node.access.on_change.append(self.feeds.check_rights)
         self.shard_log = ShardLog(server, self, node)
         self.changes = CatalogChanges(server, self)
         self.machine = ManagedMachine(
@@ -83,6 +86,7 @@ class ManagedCluster(ClusterMode):
 
     def settle(self) -> None:
         super().settle()
+        self.feeds.report_status()
         self.describe_shard()
 
     def describe_shard(self) -> None:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from sentrio.cluster.managed.commands.catalog import CatalogCommands
 from sentrio.cluster.managed.commands.completions import CompletionCommands
 from sentrio.cluster.managed.commands.coverage import CoverageCommand
+from sentrio.cluster.managed.commands.feeds import FeedCommand
 from sentrio.cluster.managed.commands.modules import ModuleCommands
 from sentrio.cluster.managed.commands.routers import RouterRegistry
 from sentrio.cluster.managed.commands.sessions import SessionCommands
@@ -51,7 +52,7 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         cluster.transactions,
         SentKeys(engine, cluster, node.migration),
         open_slots,
-        CompletionCommands(engine, completions),
+        CompletionCommands(engine, cluster, completions),
         SessionCommands(engine, node.tracking, cluster.transactions.workspace),
         CoverageCommand(engine, cluster),
         cluster.sharing,
@@ -60,6 +61,7 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         ),
         SharedLibraries(cluster.state, cluster.sharing, node.functions),
         SettingsCommand(engine, cluster),
+        FeedCommand(engine, cluster),
         RouterRegistry(engine, cluster),
         TransactionCommands(engine, cluster, open_slots),
         WaiterRegistry(engine, cluster, node.replication.master_side.acknowledgements),

@@ -135,7 +135,6 @@ class ClusterMode(Component, ClusterDriver):
             self.engine,
             state,
             has_locks=self._has_locks,
-            is_wanted_elsewhere=self._is_wanted_elsewhere,
             is_granted=self._is_granted,
         )
         self.bus = Bus(server.tls.to_nodes, server.tls.admit_node, self._log, self.now, self.settle)
@@ -184,9 +183,6 @@ class ClusterMode(Component, ClusterDriver):
         return []
 
     # Queries.
-
-    def _is_wanted_elsewhere(self, channel: bytes) -> bool:
-        return self.machine.forwarder.is_wanted(channel)
 
     def _is_granted(self, slot: int) -> bool:
         return bool(self.machine.slot_moves.withheld >> slot & 1)

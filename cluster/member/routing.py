@@ -75,7 +75,6 @@ class Redirector:
         "on_split",
         "exports",
         "_has_locks",
-        "_is_wanted_elsewhere",
         "leaving",
         "_is_granted",
         "_engine",
@@ -91,7 +90,6 @@ class Redirector:
         state: State,
         *,
         has_locks: Callable[[], bool],
-        is_wanted_elsewhere: Callable[[bytes], bool],
         is_granted: Callable[[int], bool],
     ) -> None:
         self.state = state
@@ -106,8 +104,6 @@ class Redirector:
         self.on_split: list[Callable[[int], None]] = []
         self.exports: list[int] = []  # a bit mask of slots for each outgoing atomic migration
         self._has_locks = has_locks  # whether any transaction holds a lock here
-        # Whether another node has asked for the messages of a channel.
-        self._is_wanted_elsewhere = is_wanted_elsewhere
         # The bit mask of the slots whose atomic migration is about to end. While it is 0, requests
         # skip the call of `_is_granted`, which is slow because it is not compiled.
         self.leaving = 0
@@ -150,8 +146,6 @@ class Redirector:
         if kind == NO_KEYS:
             if self.state.awaits_replicas and command.flags & (READONLY | WRITE):
                 return None if session.from_master else DOWN
-            if self._engine.tentative.is_open and self._may_be_overtaken(command, argv):
-                return DISTRIBUTED
             if session.is_proxy and command.flags & MODULE and command.flags & READONLY:
                 return self._refer_to_master(session)
             return None
@@ -247,16 +241,6 @@ class Redirector:
                 return self.serves_all_keys()
         return True
 
-    def _may_be_overtaken(self, command: Command, argv: list[bytes]) -> bool:
-        """Return whether this is a PUBLISH that could be delivered after a router's later ones.
-
-        Routers send PUBLISH to the owner of slot 0. A message published at any other node travels
-        over the cluster bus first, so a later message could reach subscribers before it.
-        """
-        if command.name != b"publish" or self.state.owners[0] is self.state.myself:
-            return False
-        return self._is_wanted_elsewhere(argv[1])
-
     def _is_queue_settled(self, session: Session, queue: list[QueuedCommand]) -> bool:
         """Return whether this node can run all queued commands without further routing checks."""
         first = -1
@@ -295,8 +279,6 @@ class Redirector:
                 if self._find_kind(queued.command) == PATTERNS:
                     if not self._has_patterns(queued.argv):
                         return self.refuse(session, command, DISTRIBUTED)
-                elif self._may_be_overtaken(queued.command, queued.argv):
-                    return self.refuse(session, command, DISTRIBUTED)
         if self._is_queue_settled(session, transaction.queue):
             return None
         requests = [(queued.command, queued.argv) for queued in transaction.queue]

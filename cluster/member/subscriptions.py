@@ -9,11 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.protocol.interest.updates import CHANNEL, PATTERN, REMOVED, Topic
+from sentrio.cluster.protocol.interest.updates import CHANNEL, PATTERN, REMOVED
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.promises import SUPPRESSED, Promises
-from sentrio.node.engine.proxies import serves_router
-from sentrio.node.protocol.channels import is_for_events
+from sentrio.node.services import routed_subscribers as kinds
 
 if TYPE_CHECKING:
     from sentrio.cluster.member.component import ClusterMode
@@ -33,10 +32,6 @@ class AnnouncedSubscriptions(Component):
         super().__init__(cluster.engine)
         self._now = cluster.now
         self._announcer = cluster.machine.announcer
-        # The routers' subscriptions to keyspace events, which are left out of the announced counts.
-        # A router subscribes to these events at every master, so the master that counts a message's
-        # receivers already has the same subscription itself.
-        self._repeated: dict[Topic, set[Session]] = {}
         self._links = cluster.machine.peers
         # Callbacks that send the replies to SUBSCRIBE that were held back. The replies wait until
         # the other nodes have opened cluster bus links to this one.
@@ -45,29 +40,17 @@ class AnnouncedSubscriptions(Component):
         pubsub.on_change.append(self._note)
         pubsub.on_subscribed.append(self._hold_replies)
 
-    def _note(self, session: Session, name: bytes, is_pattern: bool, current: Subscribers) -> None:
-        topic = (PATTERN if is_pattern else CHANNEL, name)
-        repeated = self._repeated.pop(topic, set())
-        if session not in current:
-            repeated.discard(session)
-        elif serves_router(session) and is_for_events(name, is_pattern):
-            repeated.add(session)
-        if repeated:
-            self._repeated[topic] = repeated
-        self._announcer.note(topic, len(current) - len(repeated) if current else REMOVED)
-        self._changed.set()
+    def _note(self, session: Session, kind: int, name: bytes, current: Subscribers) -> None:
+        if kind != kinds.SHARD_CHANNEL:
+            topic = (PATTERN if kind == kinds.PATTERN else CHANNEL, name)
+            self._announcer.note(topic, len(current) or REMOVED)
+            self._changed.set()
 
     def _hold_replies(self, session: Session) -> None:
         """Hold the client's output until the other nodes know of its subscriptions.
 
         Unlike blocking the client, this also works inside MULTI.
         """
-        if serves_router(session):
-            # A router forwards a client's subscriptions one at a time, so holding each reply would
-            # build up a backlog. Clients that do not wait for the reply, such as Celery, would miss
-            # the messages published meanwhile. So ask the other nodes to forward all messages for a
-            # while, and confirm the next subscriptions at once.
-            self._announcer.expect_more(self._now())
         if self._announcer.has_subscribers:
             self._links.link_to_all(self._now())
         is_linking = self._links.is_linking(self._now())

@@ -99,7 +99,6 @@ class SlotMove:
         self.probed_at = 0
         self.paused_at = 0  # when the source began to postpone writes; 0: it has not
         self.final_state = FAILED  # what follows CLEANING: FAILED or CANCELLED
-        self.subscribers = 0  # for an import: how many subscriptions routers had at the source
         # The remaining fields are used only in a managed cluster.
         self.source_shard = ""
         self.grant_epoch = 0  # the source's catalog epoch when it sent FAILOVER-GRANTED

@@ -9,7 +9,6 @@ from typing import Final
 from sentrio.cluster.router.call import NO_SLOT, Call
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.identity import ANONYMOUS, Identity
-from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Pool
 from sentrio.cluster.router.upstream.request import Request, Sender
 from sentrio.node.acl.user import User
@@ -20,6 +19,7 @@ from sentrio.node.engine.session import GATE_NO_TOUCH, GATE_READS
 from sentrio.node.engine.tracker import TRACK_NOTHING
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 from sentrio.node.protocol.retries import CLUSTER_FAULTS
+from sentrio.node.protocol.slots import key_slot
 from sentrio.node.server.connection import Connection
 
 # A client's *window* is the number of its requests that may be unanswered. Reply sizes are unknown
@@ -53,9 +53,7 @@ class Client(Sender):
       effect, or None.
     - ``pop_depth``: the 1-based position of the key that served its last blocking command at once.
       It is 0 if that command had to wait, and the next one is then expected to wait, too.
-    - ``home_slot``: the slot whose owner executes its keyless requests.
-    - ``pubsub_pool``: the connections that carry its subscriptions, or None.
-    - ``pubsub_node``: the node that serves its channel and pattern subscriptions.
+    - ``home_slot``: the slot whose owner executes its keyless requests. It differs between clients.
     - ``is_new_login``: its user's ACL rules have not been fetched since it logged in.
     - ``confirmed_user``: the last cached ACL rules that were confirmed to belong to its login.
     - ``is_fenced``: its next request waits for all pending replies (:meth:`try_fence`).
@@ -74,8 +72,6 @@ class Client(Sender):
         "withdraw",
         "pop_depth",
         "home_slot",
-        "pubsub_pool",
-        "pubsub_node",
         "is_new_login",
         "confirmed_user",
         "is_fenced",
@@ -93,12 +89,7 @@ class Client(Sender):
         self.login = ANONYMOUS
         self.withdraw: Callable[[], None] | None = None
         self.pop_depth = 1
-        # The owner of this slot executes keyless requests. All clients of all routers use the same
-        # slot, so that publishers and subscribers meet at one node. A message then needs no hop on
-        # the cluster bus, and PUBLISH counts its receivers exactly.
-        self.home_slot = 0
-        self.pubsub_pool: Pool | None = None
-        self.pubsub_node: UpstreamNode | None = None
+        self.home_slot = key_slot(b"%d" % self.session.id)
         self.is_new_login = False
         self.confirmed_user: User | None = None
         self.is_fenced = False

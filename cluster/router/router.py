@@ -29,9 +29,9 @@ from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests
 from sentrio.cluster.router.sessions.guard import RouterGuard
 from sentrio.cluster.router.sessions.logins import Logins
 from sentrio.cluster.router.sessions.module_commands import ModuleCommands
+from sentrio.cluster.router.sessions.pubsub.subscriptions import Subscriptions
 from sentrio.cluster.router.sessions.rights import Rights
 from sentrio.cluster.router.sessions.scans import Scans
-from sentrio.cluster.router.sessions.subscriptions import Subscriptions
 from sentrio.cluster.router.sessions.transactions import TransactionRouter
 from sentrio.cluster.router.sessions.unsupported import make_refusing_handlers
 from sentrio.cluster.router.upstream.connector import PoolConnector
@@ -86,7 +86,6 @@ class Router(Component):
         connector = PoolConnector(dispatcher, self.discovery, network)
         self.supervisor = ConnectionSupervisor(dispatcher, connector, self._start)
         dispatcher.events = self.supervisor
-        dispatcher.slots.on_new_masters.append(self._on_new_masters)
         self._watchdog = Watchdog(dispatcher, self.discovery, self._start)
         self._isolation = IsolationDetector(self.discovery, server.network, server.log, self._start)
 
@@ -109,7 +108,7 @@ class Router(Component):
         self._watches = transactions.watches
         self.blocking = BlockingRouter(handlers, cross_slot)
         self._module_commands = ModuleCommands(dispatcher)
-        self._subscriptions = Subscriptions(handlers, dispatcher)
+        self._subscriptions = Subscriptions(server, handlers, dispatcher)
         self._caching = Caching(handlers, dispatcher, tracking, siblings, self._start)
         Scans(handlers, dispatcher)
         self.guard = RouterGuard(
@@ -210,6 +209,7 @@ class Router(Component):
         self.blocking.registry.tick(now_ns)
         self._module_commands.tick()
         self.supervisor.claims.tick()
+        self._subscriptions.tick(now_ns)
         self.rights.tick(now_ns)
         self.coordination.tick(now_ns)
         self._colocation.tick()
@@ -219,8 +219,8 @@ class Router(Component):
         for link in links:
             link.acknowledge_if_idle(now_ns)
         self.dispatcher.flush()
-        self._links = len(links)
-        self._link_memory = sum(link.memory for link in links)
+        self._links = len(links) + len(self._subscriptions.feeds)
+        self._link_memory = sum(link.memory for link in links) + self._subscriptions.order.size
 
     def idle_time(self) -> float:
         dispatcher = self.dispatcher
@@ -230,6 +230,7 @@ class Router(Component):
             or self.supervisor.claims.running
             or self._watches.ended
             or dispatcher.shared.awaits_pushes
+            or self._subscriptions.is_active
             or not self.rights.is_settled
             or any(pool.is_busy or pool.on_push is not None for pool in dispatcher.pools)
             or any(
@@ -238,14 +239,6 @@ class Router(Component):
             )
         )
         return 0.0 if is_busy or self.coordination.count_jobs() else MAX_IDLE_SECONDS
-
-    def _list_clients(self) -> list[Client]:
-        found = [session.promises for session in self.engine.sessions.values()]
-        return [client for client in found if isinstance(client, Client)]
-
-    def _on_new_masters(self) -> None:
-        for client in self._list_clients():
-            self._subscriptions.on_new_masters(client)
 
     def session_closed(self, session: Session) -> None:
         self.session_reset(session)
@@ -256,7 +249,7 @@ class Router(Component):
         """End the client's subscriptions and MONITOR, and release its private node connections."""
         client = session.promises
         if isinstance(client, Client):
-            self._subscriptions.forget(client)
+            self._subscriptions.forget(session)
             self._monitoring.forget(session)
             self._watches.end(client)
 

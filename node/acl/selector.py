@@ -25,10 +25,9 @@ BOTH: Final = READ | WRITE
 MAX_DATABASE: Final = 2**31 - 1
 
 # Some of Sentrio's own commands are implied by other permissions (`Selector._implies`), because ACL
-# rules that were written for Redis do not name them. A router sends the following two commands
+# rules that were written for Redis do not name them. A router sends the following command
 # under its client's login.
 COVERAGE: Final = b"cluster|coverage"
-RESUBSCRIBED: Final = b"cluster|resubscribed"
 # A node sends this command as its replication user, to learn the outcome of a cross-shard
 # transaction. If the command were denied, the transaction's slots would stay locked.
 TRANSACTION_STATUS: Final = b"cluster|transaction_status"
@@ -348,8 +347,6 @@ class Selector:
             return self.allows(b"psync") or self.allows(b"cluster|syncslots")
         if name == COVERAGE:
             return any(self.allows(each) or each in self.first_arguments for each in KEY_REPORTS)
-        if name == RESUBSCRIBED:
-            return self.allows(b"ssubscribe") or b"ssubscribe" in self.first_arguments
         return False
 
     def allows_key(self, key: bytes, access: int) -> bool:

@@ -226,7 +226,7 @@ class Session:
         self.subscriptions = ClientSubscriptions()
 
         # What kind of client it is.
-        self.client_class = CLASS_NORMAL  # CLASS_REPLICA for replicas; never CLASS_PUBSUB
+        self.client_class = CLASS_NORMAL  # CLASS_REPLICA for replicas; CLASS_PUBSUB only for feeds
         self.from_master = False  # the session executes the stream of this server's master
         self.monitor = False  # the client has sent MONITOR
         # GATE_RESTRICTED is set if the client's requests must be checked against the user's rights.

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.propagation import Propagation
     from sentrio.node.engine.session import Session
     from sentrio.node.keyspace.keyspace import Keyspace
+    from sentrio.node.keyspace.observer import KeyspaceEvent
     from sentrio.node.protocol.resp import Reply
 
 
@@ -31,7 +32,7 @@ class Tentative:
     - ``is_open``: a run is in progress, and can still be rolled back.
     - ``has_failed``: the run has needed a key that is not available on this node.
     - ``messages``: the PUBLISH and SPUBLISH requests that are held back while an undo log is
-      active, whether it is this run's or another.
+      active, whether it is this run's or another. Each comes with the keyspace events before it.
     - ``count_subscribers``: returns the reply that such a request would get. The pub/sub component
       sets it.
     - ``serves_all_keys``: returns whether this node owns all slots, and none of them is locked or
@@ -53,16 +54,18 @@ class Tentative:
         "count_subscribers",
         "serves_all_keys",
         "_propagation",
+        "_keyspace",
         "_undo",
     )
 
     def __init__(self, keyspace: Keyspace, propagation: Propagation) -> None:
         self.is_open = False
         self.has_failed = False
-        self.messages: list[tuple[Command, list[bytes]]] = []
+        self.messages: list[tuple[list[KeyspaceEvent], Command, list[bytes]]] = []
         self.count_subscribers: Callable[[list[bytes]], int] = len
         self.serves_all_keys: Callable[[], bool] | None = None
         self._propagation = propagation
+        self._keyspace = keyspace
         self._undo = UndoLog(keyspace)
 
     def begin(self, session: Session, has_digests: bool = False) -> None:
@@ -96,9 +99,19 @@ class Tentative:
             self._undo.roll_back()
             note_refusal(session, DISTRIBUTED)
             return DISTRIBUTED
-        self._undo.commit()
         if self.messages:
-            messages, self.messages = self.messages, []
-            for command, argv in messages:
-                command.handler(session, argv)
+            self._commit_with_messages(session)
+        else:
+            self._undo.commit()
         return reply
+
+    def _commit_with_messages(self, session: Session) -> None:
+        messages, self.messages = self.messages, []
+        later = self._undo.take_events()
+        self._undo.commit()
+        for earlier, command, argv in messages:
+            for event in earlier:
+                self._keyspace.deliver(event)
+            command.handler(session, argv)
+        for event in later:
+            self._keyspace.deliver(event)

@@ -8,14 +8,14 @@ first byte. Behaviour follows Redis's pubsub.c and notify.c.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.arguments import subcommand_error
 from sentrio.node.engine.command import Group, KeySpec
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.engine.proxies import HELLO_CHANNEL, ROUTER_NAME, check_hello
+from sentrio.node.engine.proxies import HELLO_CHANNEL, ROUTER_NAME, check_hello, serves_router
 from sentrio.node.engine.session import GATE_REPLY, GATE_SUBSCRIBED, Session
 from sentrio.node.keyspace.database import (
     EVENT_EVICTED,
@@ -43,6 +43,12 @@ from sentrio.node.keyspace.database import (
 from sentrio.node.keyspace.observer import KeyspaceEvent, KeyspaceObserver
 from sentrio.node.protocol import pattern as glob
 from sentrio.node.protocol.resp import NO_REPLY, Encoded, Reply, Status, encode
+from sentrio.node.services.routed_subscribers import (
+    CHANNEL,
+    PATTERN,
+    SHARD_CHANNEL,
+    RoutedSubscribers,
+)
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -129,31 +135,39 @@ class EventPublisher(KeyspaceObserver):
 
     def event_emitted(self, event: KeyspaceEvent) -> None:
         pubsub = self._pubsub
-        if not pubsub.channels and not pubsub.patterns:
-            return
-        db, key = event.db, event.key
-        if db.is_hidden(key):
+        if event.db.is_hidden(event.key):
             return  # the key's slot is still being imported, so the source shard reports changes
-        if self.event_classes & EVENT_KEYSPACE:
-            pubsub.publish(b"__keyspace@%d__:%b" % (db.index, key), event.name)
-        if self.event_classes & EVENT_KEYEVENT:
-            pubsub.publish(b"__keyevent@%d__:%b" % (db.index, event.name), key)
-        if event.subkeys:
-            self._publish_subkeys(db.index, key, event.name, event.subkeys)
+        is_routed = pubsub.routed.note_event()
+        if is_routed or pubsub.channels or pubsub.patterns:
+            for channel, message in self.list_messages(event):
+                pubsub.publish(channel, message)
+                if is_routed:
+                    pubsub.routed.publish(CHANNEL, channel, message)
 
-    def _publish_subkeys(self, db: int, key: bytes, name: bytes, subkeys: list[bytes]) -> None:
-        publish = self._pubsub.publish
+    def list_messages(self, event: KeyspaceEvent) -> list[tuple[bytes, bytes]]:
+        """Return the channel and the text of each message that reports an event."""
+        db, key, name, subkeys = event.db.index, event.key, event.name, event.subkeys
+        found: list[tuple[bytes, bytes]] = []
+        if self.event_classes & EVENT_KEYSPACE:
+            found.append((b"__keyspace@%d__:%b" % (db, key), name))
+        if self.event_classes & EVENT_KEYEVENT:
+            found.append((b"__keyevent@%d__:%b" % (db, name), key))
+        if not subkeys:
+            return found
         listing = b",".join([b"%d:%b" % (len(subkey), subkey) for subkey in subkeys])
         if self.event_classes & EVENT_SUBKEYSPACE:
-            publish(b"__subkeyspace@%d__:%b" % (db, key), b"%b|%b" % (name, listing))
+            found.append((b"__subkeyspace@%d__:%b" % (db, key), b"%b|%b" % (name, listing)))
         if self.event_classes & EVENT_SUBKEYEVENT:
-            publish(b"__subkeyevent@%d__:%b" % (db, name), b"%d:%b|%b" % (len(key), key, listing))
+            found.append(
+                (b"__subkeyevent@%d__:%b" % (db, name), b"%d:%b|%b" % (len(key), key, listing))
+            )
         # A newline in the key would make the channel's name ambiguous.
         if self.event_classes & EVENT_SUBKEYSPACE_ITEM and b"\n" not in key:
-            for subkey in subkeys:
-                publish(b"__subkeyspaceitem@%d__:%b\n%b" % (db, key, subkey), name)
+            prefix = b"__subkeyspaceitem@%d__:%b\n" % (db, key)
+            found += [(prefix + subkey, name) for subkey in subkeys]
         if self.event_classes & EVENT_SUBKEYSPACE_EVENT:
-            publish(b"__subkeyspaceevent@%d__:%b|%b" % (db, name, key), listing)
+            found.append((b"__subkeyspaceevent@%d__:%b|%b" % (db, name, key), listing))
+        return found
 
 
 class PubSub(Component):
@@ -165,15 +179,16 @@ class PubSub(Component):
         self.channels: dict[bytes, Subscribers] = {}
         self.patterns: dict[bytes, ChannelPattern] = {}
         self.shard_channels: dict[bytes, Subscribers] = {}
+        self.routed = RoutedSubscribers()  # a node of a managed cluster installs its own
         self._config = server.config
         # Callbacks that receive a shard channel, a message and the number of its recipients.
         self.on_shard_message: list[Callable[[bytes, bytes, int], None]] = []
-        # Callbacks for each subscribe and unsubscribe, except for shard channels. They receive the
-        # client, the channel or pattern, whether it is a pattern, and its current subscribers.
-        self.on_change: list[Callable[[Session, bytes, bool, Subscribers], None]] = []
+        # Callbacks for each subscribe and unsubscribe. They receive the client, the subscription's
+        # kind and name, and its current subscribers.
+        self.on_change: list[Callable[[Session, int, bytes, Subscribers], None]] = []
         # Callbacks that receive a client before its SUBSCRIBE or PSUBSCRIBE is confirmed.
         self.on_subscribed: list[Callable[[Session], None]] = []
-        self._events: EventPublisher | None = None  # set while keyspace events are enabled
+        self.events: EventPublisher | None = None  # set while keyspace events are enabled
         self.engine.tentative.count_subscribers = self._count_receivers
         self._config.on_change("notify-keyspace-events", self._configure)
         self._configure()
@@ -186,20 +201,20 @@ class PubSub(Component):
 
     def _collect(self) -> Fields:
         return [
-            ("pubsub_channels", len(self.channels)),
-            ("pubsub_patterns", len(self.patterns)),
-            ("pubsubshard_channels", len(self.shard_channels)),
+            ("pubsub_channels", self._count_names(CHANNEL)),
+            ("pubsub_patterns", self._count_names(PATTERN)),
+            ("pubsubshard_channels", self._count_names(SHARD_CHANNEL)),
         ]
 
     def _configure(self) -> None:
         letters = self._config.text("notify-keyspace-events")
         keyspace = self.engine.keyspace
-        if self._events is not None:
-            keyspace.unobserve(self._events)
-            self._events = None
+        if self.events is not None:
+            keyspace.unobserve(self.events)
+            self.events = None
         if classes := parse_event_classes(letters):
-            self._events = EventPublisher(self, classes)
-            keyspace.observe(self._events)
+            self.events = EventPublisher(self, classes)
+            keyspace.observe(self.events)
 
     # Messages.
 
@@ -253,15 +268,20 @@ class PubSub(Component):
         Returns the number of receivers, which is the command's reply.
         """
         assert ctx.running is not None
-        self.engine.tentative.messages.append((ctx.running, argv))
+        undo_log = self.engine.keyspace.undo_log
+        assert undo_log is not None
+        self.engine.tentative.messages.append((undo_log.take_events(), ctx.running, argv))
         return self._count_receivers(argv)
 
     def _count_receivers(self, argv: list[bytes]) -> int:
         """Return the reply to PUBLISH or SPUBLISH, without sending the message."""
         channel = argv[1]
-        if argv[0].lower() == b"spublish":
-            return len(self.shard_channels.get(channel, ()))
-        count = len(self.channels.get(channel, ()))
+        kind = find_kind(argv[0])
+        count = len(self.find_subscribers(kind, channel)) + self.routed.count_receivers(
+            kind, channel
+        )
+        if kind == SHARD_CHANNEL:
+            return count
         for pattern in self.patterns.values():
             if pattern.matches(channel):
                 count += len(pattern.subscribers)
@@ -270,7 +290,7 @@ class PubSub(Component):
     def _propagate(self, ctx: Session, argv: list[bytes], count: int) -> None:
         """Forward a published message to the replicas, or in a cluster to the other nodes.
 
-        ``count`` is the number of local clients that received the message.
+        ``count`` is the number of clients, here or at routers, that received the message.
         """
         if self.engine.cluster is None:
             self.engine.propagation.log_message(argv)
@@ -280,6 +300,55 @@ class PubSub(Component):
 
     # Subscriptions.
 
+    def find_subscribers(self, kind: int, name: bytes) -> Subscribers:
+        """Return this server's clients that have a subscription."""
+        if kind == PATTERN:
+            return self.patterns[name].subscribers if name in self.patterns else {}
+        return (self.channels if kind == CHANNEL else self.shard_channels).get(name, {})
+
+    def _get_own_names(self, kind: int) -> Collection[bytes]:
+        if kind == PATTERN:
+            return self.patterns
+        return self.channels if kind == CHANNEL else self.shard_channels
+
+    def _list_names(self, kind: int) -> list[bytes]:
+        return list(dict.fromkeys([*self._get_own_names(kind), *self.routed.get_names(kind)]))
+
+    def _count_names(self, kind: int) -> int:
+        few, many = self._get_own_names(kind), self.routed.get_names(kind)
+        if len(few) > len(many):
+            few, many = many, few
+        return len(many) + len([name for name in few if name not in many])
+
+    def _list(self, kind: int, argv: list[bytes]) -> Reply:
+        if len(argv) > 3:
+            raise subcommand_error(argv)
+        matches = glob.compile(argv[2]) if len(argv) == 3 else None
+        return [name for name in self._list_names(kind) if matches is None or matches(name)]
+
+    def _count(self, ctx: Session, kind: int, argv: list[bytes]) -> Reply:
+        """Return each channel's name, followed by its number of subscribers.
+
+        All nodes know the routers' subscribers. Cluster clients add up the nodes' replies, so only
+        the owner of the channel's slot counts these. A router gets both numbers from every node.
+        """
+        cluster = self.engine.cluster
+        counts: list[Reply] = []
+        for channel in argv[2:]:
+            own = len(self.find_subscribers(kind, channel))
+            routed = self.routed.count_subscribers(kind, channel)
+            if ctx.info.name == ROUTER_NAME:
+                counts += (channel, own, routed)
+            elif (
+                cluster is None
+                or serves_router(ctx)
+                or cluster.owns_slot(cluster.find_slot(channel))
+            ):
+                counts += (channel, own + routed)
+            else:
+                counts += (channel, own)
+        return counts
+
     def subscribe(self, session: Session, channel: bytes) -> None:
         """Subscribe a client to a channel."""
         if channel not in session.subscriptions.channels:
@@ -287,7 +356,7 @@ class PubSub(Component):
             self.channels.setdefault(channel, {})[session] = None
             begin_subscription(session, channel)
             for notify in self.on_change:
-                notify(session, channel, False, self.channels[channel])
+                notify(session, CHANNEL, channel, self.channels[channel])
 
     def unsubscribe(self, session: Session, channel: bytes) -> None:
         """Unsubscribe a client from a channel."""
@@ -296,7 +365,7 @@ class PubSub(Component):
             _remove(self.channels, channel, session)
             end_subscription(session, channel)
             for notify in self.on_change:
-                notify(session, channel, False, self.channels.get(channel, {}))
+                notify(session, CHANNEL, channel, self.channels.get(channel, {}))
 
     def subscribe_pattern(self, session: Session, text: bytes) -> None:
         """Subscribe a client to all channels that match a pattern."""
@@ -308,7 +377,7 @@ class PubSub(Component):
             pattern.subscribers[session] = None
             begin_subscription(session, text)
             for notify in self.on_change:
-                notify(session, text, True, pattern.subscribers)
+                notify(session, PATTERN, text, pattern.subscribers)
 
     def unsubscribe_pattern(self, session: Session, text: bytes) -> None:
         """Unsubscribe a client from a pattern."""
@@ -320,7 +389,7 @@ class PubSub(Component):
                 del self.patterns[text]
             end_subscription(session, text)
             for notify in self.on_change:
-                notify(session, text, True, pattern.subscribers)
+                notify(session, PATTERN, text, pattern.subscribers)
 
     def subscribe_shard(self, session: Session, channel: bytes) -> None:
         """Subscribe a client to a shard channel."""
@@ -328,6 +397,8 @@ class PubSub(Component):
             session.subscriptions.shard_channels[channel] = None
             self.shard_channels.setdefault(channel, {})[session] = None
             begin_subscription(session, channel)
+            for notify in self.on_change:
+                notify(session, SHARD_CHANNEL, channel, self.shard_channels.get(channel, {}))
 
     def unsubscribe_shard(self, session: Session, channel: bytes) -> None:
         """Unsubscribe a client from a shard channel."""
@@ -335,6 +406,8 @@ class PubSub(Component):
             del session.subscriptions.shard_channels[channel]
             _remove(self.shard_channels, channel, session)
             end_subscription(session, channel)
+            for notify in self.on_change:
+                notify(session, SHARD_CHANNEL, channel, self.shard_channels.get(channel, {}))
 
     def end_shard_channel(self, channel: bytes) -> None:
         """Unsubscribe all clients from a shard channel, and notify them."""
@@ -495,13 +568,13 @@ class PubSub(Component):
         syntax="channel message",
     )
     def publish_command(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the number of receivers on this server, or on all servers if a router asks."""
+        """Return the number of receivers here and at routers, or everywhere if a router asks."""
         if argv[1] == HELLO_CHANNEL:
             check_hello(ctx)
         if self.engine.keyspace.undo_log is not None:
             count = self._hold_back(ctx, argv)
         else:
-            count = self.publish(argv[1], argv[2])
+            count = self.publish(argv[1], argv[2]) + self.routed.publish(CHANNEL, argv[1], argv[2])
             self._propagate(ctx, argv, count)
         cluster = self.engine.cluster
         return count if cluster is None else count + cluster.count_receivers(ctx, argv[1])
@@ -519,10 +592,11 @@ class PubSub(Component):
         syntax="shardchannel message",
     )
     def spublish_command(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return how many clients of this server the message was sent to."""
+        """Return how many clients of this server or of routers the message was sent to."""
         if self.engine.keyspace.undo_log is not None:
             return self._hold_back(ctx, argv)
         count = self.publish_shard(argv[1], argv[2])
+        count += self.routed.publish(SHARD_CHANNEL, argv[1], argv[2])
         self._propagate(ctx, argv, count)
         return count
 
@@ -540,7 +614,7 @@ class PubSub(Component):
     )
     def list_channels(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the names of the channels with subscribers."""
-        return _list(self.channels, argv)
+        return self._list(CHANNEL, argv)
 
     @GROUP.command(
         "pubsub|numsub",
@@ -553,7 +627,7 @@ class PubSub(Component):
     )
     def count_subscribers(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a flat list of each channel's name followed by its number of subscribers."""
-        return _count(self.channels, argv)
+        return self._count(ctx, CHANNEL, argv)
 
     @GROUP.command(
         "pubsub|numpat",
@@ -570,8 +644,8 @@ class PubSub(Component):
         if several masters have it.
         """
         if ctx.info.name == ROUTER_NAME:
-            return [hashlib.sha1(pattern).digest() for pattern in self.patterns]
-        return len(self.patterns)
+            return [hashlib.sha1(pattern).digest() for pattern in self._list_names(PATTERN)]
+        return self._count_names(PATTERN)
 
     @GROUP.command(
         "pubsub|shardchannels",
@@ -587,7 +661,7 @@ class PubSub(Component):
     )
     def list_shard_channels(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the names of the shard channels with subscribers."""
-        return _list(self.shard_channels, argv)
+        return self._list(SHARD_CHANNEL, argv)
 
     @GROUP.command(
         "pubsub|shardnumsub",
@@ -602,7 +676,7 @@ class PubSub(Component):
     )
     def count_shard_subscribers(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a flat list of each shard channel's name followed by its subscriber count."""
-        return _count(self.shard_channels, argv)
+        return self._count(ctx, SHARD_CHANNEL, argv)
 
     @GROUP.command(
         "pubsub|help",
@@ -670,17 +744,6 @@ def _remove(channels: dict[bytes, Subscribers], channel: bytes, session: Session
         del channels[channel]
 
 
-def _list(channels: dict[bytes, Subscribers], argv: list[bytes]) -> Reply:
-    if len(argv) > 3:
-        raise subcommand_error(argv)
-    if len(argv) == 2:
-        return list(channels)
-    matches = glob.compile(argv[2])
-    return [channel for channel in channels if matches(channel)]
-
-
-def _count(channels: dict[bytes, Subscribers], argv: list[bytes]) -> Reply:
-    counts: list[Reply] = []
-    for channel in argv[2:]:
-        counts += (channel, len(channels.get(channel, ())))
-    return counts
+def find_kind(command_name: bytes) -> int:
+    """Return the kind of channel that PUBLISH or SPUBLISH sends to."""
+    return SHARD_CHANNEL if command_name.lower() == b"spublish" else CHANNEL

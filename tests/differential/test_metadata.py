@@ -93,7 +93,7 @@ NEW: Final = frozenset(
         *(b"lmovem", b"blmovem", b"sunioncard", b"sdiffcard"),  # of Redis 8.10
         *(b"delifeq", b"cluster|flushslot", b"clusterscan"),  # of Valkey 9
         b"cluster|slot-stats",  # of Redis 8.2 and Valkey 8
-        *(b"cluster|completions", b"cluster|coverage", b"cluster|resubscribed"),  # our own
+        *(b"cluster|completions", b"cluster|coverage", b"cluster|feed"),  # our own
         *(b"cluster|bootstrap", b"cluster|catalog", b"cluster|slot-table"),
         *(b"cluster|await_acks", b"cluster|await_keys"),
         *(b"cluster|transaction", b"cluster|transaction_ro"),

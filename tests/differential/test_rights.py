@@ -217,7 +217,7 @@ def test_a_category_covers_internal_and_module_commands(at_node: Client, categor
     ]
     members = {name for name in names if category in COMMANDS[name].spec.categories}
     # These come with the rights to other commands, which `test_implied_rights` covers.
-    implied = {b"cluster|completions", b"cluster|coverage", b"cluster|resubscribed"}
+    implied = {b"cluster|completions", b"cluster|coverage"}
     assert set(find_denied(at_node, f"-@{category}", names)) ^ members <= implied
 
 
@@ -228,10 +228,9 @@ def test_a_category_covers_internal_and_module_commands(at_node: Client, categor
         ("-@all +get", [b"cluster|completions"]),
         ("-@all +publish", [b"cluster|completions"]),
         ("-@all +info", [b"cluster|coverage"]),
-        ("-@all +ssubscribe -cluster|completions", [b"cluster|resubscribed"]),
         (
             "-cluster -@admin",
-            [b"cluster|completions", b"cluster|coverage", b"cluster|resubscribed"],
+            [b"cluster|completions", b"cluster|coverage"],
         ),
         ("-@all +get -cluster|completions", []),
         ("-@all +psync", [b"cluster|transaction_status"]),

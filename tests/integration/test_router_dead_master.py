@@ -14,7 +14,7 @@ from tests.support.deployments.clusters import NODE_TIMEOUT, make_managed_cluste
 
 
 class Scene(NamedTuple):
-    """The dead master is the one to which the router sends its first clients' keyless requests."""
+    """A cluster whose first master is dead."""
 
     cluster: Cluster
     router: RouterProcess
@@ -49,14 +49,11 @@ def client(scene: Scene) -> Iterator[Client]:
         yield connected
 
 
-def test_subscriptions_move_to_one_live_node(scene: Scene, client: Client) -> None:
+def test_subscribers_are_disconnected_and_can_return(scene: Scene, client: Client) -> None:
+    assert scene.subscriber.read_rest() == b""
     assert client("SUBSCRIBE", "news") == Push([b"subscribe", b"news", 1])
-    scene.cluster.wait_until(
-        lambda: call(scene.cluster[1], "PUBSUB", "NUMSUB", "news") == [b"news", 2]
-    )
-    assert call(scene.cluster[2], "PUBSUB", "NUMSUB", "news") == [b"news", 0]
-    assert call(scene.cluster[1], "PUBLISH", "news", "hello") == 2
-    assert client.read() == scene.subscriber.read() == Push([b"message", b"news", b"hello"])
+    assert call(scene.cluster[1], "PUBLISH", "news", "hello") == 1
+    assert client.read() == Push([b"message", b"news", b"hello"])
 
 
 def test_keyless_transaction_avoids_the_dead_master(client: Client) -> None:

@@ -51,11 +51,11 @@ def test_listeners_follow_a_failover(cluster: Cluster, is_planned: bool) -> None
         assert client("RPUSH", "{a}jobs", "job") == 1
         assert worker.read() == [b"{a}jobs", b"job"]
         assert reader.read() == EVERYTHING
-        cluster.wait_until(
-            lambda: call(new, "PUBSUB", "SHARDNUMSUB", "a") == [b"a", 1], "the subscriber"
-        )
-        assert client("SPUBLISH", "a", "news") == 1
-        assert subscriber.read() == Push([b"smessage", b"a", b"news"])
+        if is_planned:
+            assert client("SPUBLISH", "a", "news") == 1
+            assert subscriber.read() == Push([b"smessage", b"a", b"news"])
+        else:
+            assert subscriber.read_rest() == b""
         cluster.wait_until(lambda: new.info("stats")["tracking_total_prefixes"] == "1")
         assert client("SET", "a", "1") == OK
         await_invalidation(follower, b"a")
@@ -69,14 +69,12 @@ def test_listeners_follow_slots_that_move(cluster: Cluster) -> None:
         Client(router) as worker,
     ):
         assert subscriber("SUBSCRIBE", "__keys") == Push([b"subscribe", b"__keys", 1])
-        masters = cluster.nodes[:2]
-        (source,) = (node for node in masters if call(node, "PUBSUB", "CHANNELS", "__keys"))
-        (target,) = (node for node in masters if node is not source)
+        source, target = cluster.nodes[:2]
         key = next(key for key in ("a", "b") if cluster.owner_of(key_slot(key.encode())) is source)
         worker.send("BLPOP", "b", "a", 0)
         cluster.wait_until(lambda: router.info()["blocked_clients"] == "1")
         # The source keeps one slot, and so its connections.
-        slots = "0-8190" if source is cluster[0] else "8193-16383"
+        slots = "0-8190"
         outcome = run_tool(
             *("reshard", f"127.0.0.1:{source.port}", "--from", source.id),
             *("--to", target.id, "--slots", slots, "--yes"),
@@ -89,7 +87,7 @@ def test_listeners_follow_slots_that_move(cluster: Cluster) -> None:
         assert client("PUBSUB", "NUMSUB", "__keys") == [b"__keys", 1]
 
 
-def test_a_subscriber_that_a_node_refuses_is_disconnected() -> None:
+def test_a_subscriber_is_disconnected_when_a_master_closes_the_feed() -> None:
     """Otherwise it would wait for messages that never come."""
     with (
         make_managed_cluster(1) as cluster,
@@ -98,7 +96,6 @@ def test_a_subscriber_that_a_node_refuses_is_disconnected() -> None:
         Client(cluster[0]) as admin,
     ):
         assert subscriber("SUBSCRIBE", "news") == Push([b"subscribe", b"news", 1])
-        assert admin("CONFIG", "SET", "maxclients", 1) == OK
         admin("CLIENT", "KILL", "TYPE", "pubsub")
         assert subscriber.read_rest() == b""
 

@@ -14,16 +14,11 @@ import pytest
 import trio
 
 from sentrio.cluster.member.component import ClusterMode
-from sentrio.cluster.member.migration.subscribers import MAX_SILENCE_NS
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
-from sentrio.node.engine.command import Command
 from sentrio.node.engine.component import find_component
-from sentrio.node.engine.guards import STAGE_ROUTE
-from sentrio.node.engine.session import Session
-from sentrio.node.protocol.resp import Error
 from sentrio.node.protocol.slots import SLOTS, key_slot
 from tests.plugins.suites import long
 from tests.simulation.everything import Node
@@ -207,73 +202,8 @@ def test_a_subscriber_gets_all_messages_while_the_slot_moves(way: str) -> None:
                 await subscriber.call("SSUBSCRIBE", CHANNEL)
             scene.simulation.set_latency(0.005)
             await repeat_during_moves(scene, 2, publish)
-            with trio.fail_after(MAX_SILENCE_NS / 2e9):  # the target knows that all have returned
-                await publish()
             await trio.sleep(0.2)
             assert await read_messages(one) == await read_messages(other) == published
-
-    play(scenario)
-
-
-@pytest.mark.parametrize("way", PUBLICATIONS)
-def test_a_message_waits_for_a_late_subscriber_although_a_new_one_has_come(way: str) -> None:
-    def hold_back(session: Session, command: Command, argv: list[bytes]) -> Error | None:
-        is_renewal = session.is_proxy and command.name == b"ssubscribe"
-        return Error(b"TRYAGAIN Later") if is_renewal else None
-
-    async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        target = scene.cluster.second[0]
-        assert isinstance(target, Node)
-        await client.call("SSUBSCRIBE", CHANNEL)
-        target.engine.guards.add(STAGE_ROUTE, hold_back)
-        await move(scene.cluster)
-        with scene.connect(target) as newcomer, scene.connect() as publisher:
-            await newcomer.call("CLIENT", "SETNAME", "sentrio-router")
-            await newcomer.call("CLUSTER", "RESUBSCRIBED", CHANNEL)  # which is not true
-            await newcomer.call("SSUBSCRIBE", CHANNEL)
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(publisher.pipeline, PUBLICATIONS[way](1))
-                await trio.sleep(0.2)
-                target.engine.guards.remove(hold_back)
-        await trio.sleep(0.1)
-        assert await read_messages(client) == [1]
-
-    play(scenario)
-
-
-def test_a_channel_that_moves_before_its_subscription_is_confirmed_is_renewed() -> None:
-    """The router confirms all channels together, and the second one's master is slow."""
-
-    async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        cluster, target = scene.cluster, scene.cluster.second[0]
-        assert isinstance(target, Node)
-
-        def hold_back(session: Session, command: Command, argv: list[bytes]) -> Error | None:
-            return Error(b"TRYAGAIN Later") if argv[-1] == b"{a}slow" else None
-
-        target.engine.guards.add(STAGE_ROUTE, hold_back)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(client.call, "SSUBSCRIBE", CHANNEL, "{a}slow")
-            await trio.sleep(0.1)
-            await move(cluster)
-            await trio.sleep(0.1)
-            target.engine.guards.remove(hold_back)
-        await trio.sleep(0.1)
-        assert await cluster.call(target, "SPUBLISH", CHANNEL, 1) == 1
-
-    play(scenario)
-
-
-def test_a_subscriber_that_never_returns_delays_writes_only_briefly() -> None:
-    async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        cluster, target = scene.cluster, scene.cluster.second[0]
-        await client.call("SSUBSCRIBE", CHANNEL)
-        crash = partial(scene.router.crash, power=False)
-        taken = cluster.when(target, partial(owns_slot, target), crash)
-        await begin_move(cluster)
-        await taken.wait()
-        with trio.fail_after(2 * MAX_SILENCE_NS / 1e9):
-            assert await cluster.call(target, "SPUBLISH", CHANNEL, 1) == 0
 
     play(scenario)
 

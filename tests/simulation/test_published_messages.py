@@ -216,7 +216,7 @@ def test_publish_through_a_router_counts_the_subscribers_of_all_nodes(play: Play
             await scene.subscribe(one, "SUBSCRIBE", "news"),
             await scene.subscribe(other, "SUBSCRIBE", "news"),
             await scene.subscribe(other, "PSUBSCRIBE", "n*"),
-            await scene.subscribe(other, "PSUBSCRIBE", "*"),  # at every master, for their events
+            await scene.subscribe(other, "PSUBSCRIBE", "*"),
             await scene.subscribe(scene.other_replica, "SUBSCRIBE", "news"),
         ]
         publisher = scene.connect(one)
@@ -233,29 +233,6 @@ def test_publish_through_a_router_counts_the_subscribers_of_all_nodes(play: Play
                 *_, channel, text = await subscriber.read()
                 texts += [text] * (channel != HELLO_CHANNEL)
             assert texts == [b"plain", b"{a}", b"{a}", b"{b}", b"{b}"]
-
-    play(scenario)
-
-
-def test_a_client_s_messages_keep_their_order_whichever_shard_runs_them(play: Play) -> None:
-    script = "redis.call('PUBLISH', 'news', 1)"
-    requests: list[list[list[Word]]] = [
-        [["EVAL", script, 1, "{a}"]],
-        [["EVAL", script, 2, "{a}", "{b}"]],
-        [["MULTI"], ["DEL", "{a}"], ["PUBLISH", "news", 1], ["EXEC"]],
-        [["WATCH", "{a}"], ["MULTI"], ["PUBLISH", "news", 1], ["EXEC"]],
-    ]
-
-    async def scenario(scene: Scene) -> None:
-        router = await scene.start_router("router")
-        await trio.sleep(4)  # a link that a MEET has opened is identified by its next ping
-        subscriber = await scene.subscribe(router, "SUBSCRIBE", "news")
-        publisher = scene.connect(router)
-        for first in requests:
-            scene.cluster.platform.cut([scene.other_master.host], [scene.master.host])  # the bus
-            await publisher.pipeline([*first, ["PUBLISH", "news", 2]])
-            scene.cluster.platform.heal()
-            assert [(await subscriber.read())[-1] for _ in range(2)] == [b"1", b"2"]
 
     play(scenario)
 

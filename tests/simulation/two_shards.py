@@ -90,7 +90,7 @@ class TwoShards(Cluster):
             ],
         )
         self.sentinel = sentinel
-        common = [
+        self.node_directives = common = [
             *("cluster-enabled yes", "cluster-node-timeout 4000", "hz 10", 'save ""'),
             *("appendonly yes", "repl-diskless-sync-delay 0", "sync-replication yes"),
             *("enable-debug-command yes", f"sync-sentinels {sentinel.host}:{port}", *lines),

@@ -27,6 +27,7 @@ from tests.workload.caching import CachingClient
 from tests.workload.clients import DONE, JOURNAL, LIBRARY, QUEUE, STREAM, Client
 from tests.workload.deployment import TAGS, NotYet, Shard
 from tests.workload.faults import Fault, Round
+from tests.workload.messages import MessageClient, Messages
 from tests.workload.observations import Observations
 from tests.workload.platform import Broken, Platform
 from tests.workload.restores import RestoreClient
@@ -122,6 +123,9 @@ class SyncWorkload(Workload):
         shop = Shop(number)
         shop_clients = self._make_shop_clients(shop)
         losses = self.counts["losses reported"]
+        messages, routers = Messages(), deployment.routers
+        publishers = [MessageClient(f"pub{number}", deployment, messages, r) for r in routers[:1]]
+        listeners = [MessageClient(f"sub@{r.name}", deployment, messages, r) for r in routers]
 
         cache = CachingClient(deployment, self._ledger, self._requests, list(shop.accounts))
         is_over = trio.Event()
@@ -142,11 +146,15 @@ class SyncWorkload(Workload):
                     outer.start_soon(cache.keep_reading, is_over)
                 nursery.start_soon(read)
                 nursery.start_soon(listen)
-                await super()._run_round(round, [*clients, *shop_clients])
+                for listener in listeners:
+                    nursery.start_soon(listener.listen)
+                await super()._run_round(round, [*clients, *shop_clients, *publishers])
+                await deployment.insist(messages.check)
+                self.counts["messages"] += len(messages.acknowledged)
                 is_over.set()
                 nursery.cancel_scope.cancel()
         finally:
-            for client in (reader, subscriber, *shop_clients):
+            for client in (reader, subscriber, *shop_clients, *publishers, *listeners):
                 await client.close()
         if shop_clients:
             _, counters = await deployment.insist(partial(self._read_shop, shop))

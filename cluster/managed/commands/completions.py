@@ -5,25 +5,28 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.managed.commands.family import refuse_unmanaged
+from sentrio.cluster.managed.commands.family import ManagedFamily, refuse_unmanaged
+from sentrio.cluster.managed.feeds.frames import parse_positions
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
-from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 
 if TYPE_CHECKING:
     from sentrio.cluster.managed.completion_log import CompletionLog
+    from sentrio.cluster.managed.component import ManagedCluster
     from sentrio.node.engine.engine import Engine
 
 GROUP: Final = Group("cluster")
 
 
-class CompletionCommands(Component):
+class CompletionCommands(ManagedFamily):
     """Implements CLUSTER COMPLETIONS. ``log`` is None without cluster mode."""
 
-    def __init__(self, engine: Engine, log: CompletionLog | None) -> None:
-        super().__init__(engine)
+    def __init__(
+        self, engine: Engine, cluster: ManagedCluster | None, log: CompletionLog | None
+    ) -> None:
+        super().__init__(engine, cluster)
         self._log = log
 
     def groups(self) -> Sequence[Group]:
@@ -39,7 +42,10 @@ class CompletionCommands(Component):
         doc_flags=("syscmd",),
     )
     def completions(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Run OPEN, ``ACK count [KEEP index ...]``, ``FETCH stream index`` or ``CLAIM ticket``."""
+        """Run OPEN, ``ACK count [KEEP index ...]``, ``FETCH stream index`` or ``CLAIM ticket``.
+
+        ``AFTER positions`` names published messages that later ones must not overtake.
+        """
         log = self._log
         if log is None:
             raise refuse_unmanaged(self.engine)
@@ -51,12 +57,15 @@ class CompletionCommands(Component):
             for index in argv[5:]:
                 ctx.stream.keep(integer(index))
             return OK
+        if word == b"AFTER" and len(argv) == 4 and ctx.impersonation is not None:
+            return self._add_dependencies(argv[3])
         if word == b"OPEN" and len(argv) == 3:
             if log.is_open(ctx):
                 raise ReplyError(b"ERR This connection is a stream already. Open another one.")
             log.open(ctx)
             return NO_REPLY
         if word == b"FETCH" and len(argv) == 5:
+            self._mode.feeds.repeat_receipts(ctx)
             try:
                 return log.fetch(ctx, argv[3], integer(argv[4]))
             except ValueError:
@@ -65,3 +74,10 @@ class CompletionCommands(Component):
         if word == b"CLAIM" and len(argv) == 4 and offloader is not None:
             return offloader.claim(ctx, argv, argv[3])
         raise ReplyError(SYNTAX_ERROR)
+
+    def _add_dependencies(self, positions: bytes) -> Reply:
+        try:
+            self._mode.feeds.add_dependencies(parse_positions(positions))
+        except ValueError:
+            raise ReplyError(SYNTAX_ERROR) from None
+        return OK

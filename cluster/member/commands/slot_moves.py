@@ -10,7 +10,6 @@ from typing import Final
 
 from sentrio.cluster.member.authority import postpone
 from sentrio.cluster.member.commands.family import ClusterFamily
-from sentrio.cluster.member.migration.subscribers import SUBSCRIBERS
 from sentrio.cluster.protocol.slot_moves import (
     IN_SYNC,
     SUCCESS,
@@ -189,8 +188,6 @@ class SlotMoveCommands(ClusterFamily):
             if move is not None and not move.is_export and len(words) == 4 and words[0] == IN_SYNC:
                 move.source_shard = words[1]
                 move.grant_epoch = parse_integer(argv[5]) or 0
-            elif move is not None and len(words) == 2 and words[0] == SUBSCRIBERS:
-                move.subscribers = parse_integer(argv[4]) or 0
             return NO_REPLY
         if word == b"FINISH" and len(argv) == FINISH_LENGTH:
             raise ReplyError(b"ERR No such slot migration job")
@@ -213,25 +210,6 @@ class SlotMoveCommands(ClusterFamily):
             cluster.saver.save_before_reply()
         cluster.settle()
         return NO_REPLY
-
-    @GROUP.command(
-        "cluster|resubscribed",
-        3,
-        "noscript loading stale skip_monitor skip_slowlog no_multi allow_busy",
-        since="8.8.0",
-        complexity="O(1)",
-        summary="Tells a slot's new owner that a router has renewed a subscription there.",
-        syntax="shardchannel",
-        doc_flags=("syscmd",),
-    )
-    def resubscribed(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Count the connection's subscription as renewed after a slot migration.
-
-        The router sends this command because the node cannot tell from SSUBSCRIBE alone whether a
-        subscription is renewed or new. See :mod:`..migration.subscribers`.
-        """
-        self._mode.migration.subscribers.note_renewal(ctx, argv[2])
-        return OK
 
     def _establish(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Begin an import. The connection then carries the source's data."""

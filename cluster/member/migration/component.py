@@ -20,17 +20,11 @@ from sentrio.cluster.member.migration.import_requests import ImportRequests
 from sentrio.cluster.member.migration.slot_log import SlotLog
 from sentrio.cluster.member.migration.slot_pause import SlotPause
 from sentrio.cluster.member.migration.slot_snapshot import SlotSnapshot
-from sentrio.cluster.member.migration.subscribers import (
-    SUBSCRIBERS,
-    AwaitedSubscribers,
-    count_subscriptions,
-)
 from sentrio.cluster.member.saving import Saver
 from sentrio.cluster.member.slot_keys import HiddenSlots
 from sentrio.cluster.member.tasks import TaskComponent
 from sentrio.cluster.protocol.slot_moves import (
     FLUSHED,
-    SUCCESS,
     MigrationDriver,
     SlotMove,
     SlotMoves,
@@ -118,9 +112,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         self._redirector = cluster.redirector
         self._child = node.child
         self._migrate = node.migration
-        self._pubsub = node.pubsub
-        self._pause = SlotPause(self.engine, cluster.redirector, holds_subscriptions=True)
-        self.subscribers = AwaitedSubscribers(self.engine, cluster.redirector)
+        self._pause = SlotPause(self.engine, cluster.redirector)
         self._grants = GrantGuard(self.engine, cluster.redirector)
         self._dialer = MigrationDialer(server, cluster.state)
         self.requests = ImportRequests(self, self._dialer)
@@ -145,7 +137,6 @@ class SlotMigration(TaskComponent, MigrationDriver):
             self._indexes.clear()  # a full resync replaces the data, even an empty dataset
         self._was_loading = self._server.loading
         self.keep_alive(now_ns)
-        self.subscribers.review(now_ns)
         self._start_snapshot()
         if not self._exports:
             self._hub.barriers.remove(BARRIER_SLOT_MIGRATION)
@@ -160,7 +151,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
             )
 
     def idle_time(self) -> float:
-        return 0.0 if self._moves.any_in_progress or self.subscribers.slots else 1.0
+        return 0.0 if self._moves.any_in_progress else 1.0
 
     # Connections.
 
@@ -253,8 +244,6 @@ class SlotMigration(TaskComponent, MigrationDriver):
         export = self._exports.get(move)
         if export is not None:
             self._flush(export)
-            if words == ("PAUSED",) and (count := count_subscriptions(self._pubsub, move.slots)):
-                export.replica.push(encode_message(("CAPA", SUBSCRIBERS, str(count))))
             export.replica.push(wire)
             return
         for number, other in self._senders.items():
@@ -372,7 +361,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
     def is_caught_up(self, move: SlotMove) -> bool:
         export = self._exports[move]
         limit = self._config.integer("slot-migration-max-failover-repl-bytes")
-        if export.held or self._is_changing(move.slots) or move.slots & self.subscribers.slots:
+        if export.held or self._is_changing(move.slots):
             return False
         self._flush(export)
         return limit < 0 or export.held_size + export.replica.unsent <= limit
@@ -475,8 +464,6 @@ class SlotMigration(TaskComponent, MigrationDriver):
     def unhide_keys(self, move: SlotMove) -> None:
         self._cluster.hidden_slots.discard(move.slots)
         self._indexes.pop(move, None)
-        if move.state == SUCCESS:
-            self.subscribers.begin(move)
         if self.engine.blocking.postponed:
             self.engine.blocking.resume_postponed()  # another import of these slots may be waiting
 

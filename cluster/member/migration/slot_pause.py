@@ -8,7 +8,6 @@ from sentrio.cluster.member.routing import Redirector
 from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_PAUSE
-from sentrio.node.engine.proxies import serves_router
 from sentrio.node.engine.session import GATE_NO_KEYSPACE, Session
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 
@@ -17,16 +16,12 @@ WRITING_SCRIPTS: Final = frozenset((b"eval", b"evalsha", b"fcall"))
 
 
 class SlotPause:
-    """The guard that postpones writes to paused slots. It is installed only during a pause.
+    """The guard that postpones writes to paused slots. It is installed only during a pause."""
 
-    With ``holds_subscriptions``, it also postpones a router's SSUBSCRIBE (:mod:`.subscribers`).
-    """
+    __slots__ = ("slots", "_engine", "_redirector")
 
-    __slots__ = ("slots", "_holds_subscriptions", "_engine", "_redirector")
-
-    def __init__(self, engine: Engine, redirector: Redirector, holds_subscriptions: bool) -> None:
+    def __init__(self, engine: Engine, redirector: Redirector) -> None:
         self.slots = 0  # bit mask of the paused slots
-        self._holds_subscriptions = holds_subscriptions
         self._engine = engine
         self._redirector = redirector
 
@@ -56,8 +51,7 @@ class SlotPause:
             requests = [(queued.command, queued.argv) for queued in session.transaction.queue]
         elif session.transaction is not None:
             return None  # the command is only being queued
-        is_held = self._holds_subscriptions and command.name == b"ssubscribe"
-        if not flags & CHANGES and not (is_held and serves_router(session)):
+        if not flags & CHANGES:
             return None
         for each, words in requests:
             if self._concerns(each, words):

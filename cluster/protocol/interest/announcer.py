@@ -34,8 +34,6 @@ BATCH_INTERVAL_MS: Final = 100
 WINDOW_MS: Final = 1_000
 MAX_UPDATES_PER_WINDOW: Final = 400
 MAX_QUIET_CHANGES: Final = 10
-# For how long :meth:`Announcer.expect_more` makes this node ask for all messages.
-BURST_TIMEOUT_MS: Final = 60_000
 
 
 class _Publisher:
@@ -79,7 +77,6 @@ class Announcer:
         self._window_end = 0
         self._window_updates = 0
         self._window_changes = 0
-        self._burst_end = 0
 
     @property
     def wants_everything(self) -> bool:
@@ -148,19 +145,11 @@ class Announcer:
         else:
             self._omitted.add(topic)
 
-    def expect_more(self, now: int) -> None:
-        """Prepare for a burst of subscriptions, so that they need not wait for acknowledgements.
-
-        The next :meth:`announce` asks the other nodes to forward every published message to this
-        node, for at least ``BURST_TIMEOUT_MS``.
-        """
-        self._burst_end = now + BURST_TIMEOUT_MS
-
     def announce(self, now: int) -> bool:
         """Announce new subscriptions. Return whether SUBSCRIBE may be confirmed right away."""
         self._roll_window(now)
         if not self.wants_everything:
-            is_busy = self._window_updates >= MAX_UPDATES_PER_WINDOW or now < self._burst_end
+            is_busy = self._window_updates >= MAX_UPDATES_PER_WINDOW
             if self._omitted or is_busy:
                 self._set(EVERYTHING, 0)
             self._version += 1
@@ -202,7 +191,7 @@ class Announcer:
     def _roll_window(self, now: int) -> None:
         if now < self._window_end:
             return
-        is_quiet = self._window_changes <= MAX_QUIET_CHANGES and now >= self._burst_end
+        is_quiet = self._window_changes <= MAX_QUIET_CHANGES
         if self.wants_everything and is_quiet and not self._omitted:
             self._set(EVERYTHING, REMOVED)
         self._window_end = now + WINDOW_MS

@@ -144,10 +144,6 @@ class Forwarder:
         """Return how many subscribers for a channel the other nodes have announced."""
         return sum(self._find(channel).values())
 
-    def is_wanted(self, channel: bytes) -> bool:
-        """Return whether another node has asked for a channel's messages."""
-        return len(self._find(channel)) > 0
-
     def is_unwanted(self, channel: bytes, now: int) -> bool:
         """Return whether it is certain that no other node needs a channel's messages."""
         return now < self._all_leased_until and not self._find(channel)

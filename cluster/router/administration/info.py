@@ -62,6 +62,7 @@ MAXIMUM: Final = re.compile(
     r"|.*_time_sec|.*_consecutive_failures|current_cow_size_age|loading_eta_seconds|.*stale_perc"
     r"|latest_fork_usec|current_.*_time|instantaneous_eventloop_duration_usec|.*_max"
     r"|used_memory_peak_time|number_of_.*|hotkeys-.*|client_recent_max_.*"
+    r"|pubsub(shard)?_(channels|patterns)"
 )
 MINIMUM: Final = frozenset(("rdb_last_save_time", "aof_enabled", "loading_start_time"))
 # The fields that are recomputed after merging, each as (dividend, divisor, factor, suffix).

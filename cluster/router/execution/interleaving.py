@@ -23,6 +23,8 @@ from sentrio.cluster.transactions.protocol.turns import Turns
 # same time. Each waiting script occupies an interpreter.
 MAX_WAITING: Final = 16
 
+RANKS_PER_TURN: Final = 1 << 32  # each plan's steps rank after those of all earlier plans
+
 
 class RunningPlan:
     """A job's plan in one attempt, with the state that the attempt needs while running it."""
@@ -49,6 +51,7 @@ class RunningPlan:
         job = self.job
         attempt.context = self.context
         attempt.home_slot = self.home_slot
+        attempt.rank = self.turn * RANKS_PER_TURN + attempt.rank % RANKS_PER_TURN
         attempt.is_in_script = self.is_in_script
         attempt.is_ending = False
         attempt.is_abandoned = job.is_abandoned

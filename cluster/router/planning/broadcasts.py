@@ -23,7 +23,6 @@ from sentrio.cluster.router.planning.merging import (
     choose_any,
     concatenate,
     find_merge,
-    merge_counts,
     merge_max,
     merge_min,
     merge_patterns,
@@ -57,7 +56,7 @@ SPECIAL_MERGES: Final[dict[bytes, Merge]] = {
     b"pubsub|channels": merge_union,
     b"pubsub|shardchannels": merge_union,
     b"pubsub|numsub": merge_subscribers,
-    b"pubsub|shardnumsub": merge_counts,
+    b"pubsub|shardnumsub": merge_subscribers,
     b"pubsub|numpat": merge_patterns,
     b"acl|deluser": merge_max,
     b"script|exists": merge_max,  # one master suffices: the router copies scripts to the others

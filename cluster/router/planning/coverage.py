@@ -36,7 +36,7 @@ class Coverage:
     def add(self, request: Request) -> None:
         """Prepend CLUSTER COVERAGE to a master's request, which must not have been sent yet."""
         if self._is_needed:
-            request.group = RequestGroup([QUESTION, request.argv], False, is_lenient=True)
+            request.group = RequestGroup([QUESTION, request.argv], is_lenient=True)
             request.is_retryable = True
             self._groups.append(request.group)
 

@@ -11,13 +11,11 @@ from sentrio.cluster.router.encoded import (
     NULLS,
     read_items,
     read_number,
-    read_text,
     write_items,
     write_number,
 )
 from sentrio.cluster.router.upstream.errors import SKIPPED
 from sentrio.node.engine.command import Command
-from sentrio.node.protocol.channels import EVENT_CHANNELS
 
 # Merges the encoded replies to a request that was sent to several nodes. None of the replies is an
 # error.
@@ -78,27 +76,17 @@ def merge_union(parts: list[bytes]) -> bytes:
     return write_items(list(dict.fromkeys(item for part in parts for item in read_items(part))))
 
 
-def merge_counts(parts: list[bytes]) -> bytes:
-    """Sum the counts in replies of name and count pairs. All replies list the same names."""
-    columns = list(zip(*map(read_items, parts), strict=True))
-    return write_items(
-        [merge_sum(list(column)) if at % 2 else column[0] for at, column in enumerate(columns)],
-        parts[0],
-    )
-
-
 def merge_subscribers(parts: list[bytes]) -> bytes:
-    """Merge PUBSUB NUMSUB.
+    """Merge PUBSUB NUMSUB or SHARDNUMSUB.
 
-    A subscriber to keyspace events is subscribed at every master, but must be counted once.
+    For each channel, a node gives a router the name, its own subscribers, and those of all routers.
     """
-    items = read_items(merge_counts(parts))
-    counts = list(zip(*map(read_items, parts), strict=True))
-    for at in range(1, len(items), 2):
-        if read_text(items[at - 1]).startswith(EVENT_CHANNELS):
-            repeated = (len(parts) - 1) * min(map(read_number, counts[at]))
-            items[at] = write_number(read_number(items[at]) - repeated)
-    return write_items(items, parts[0])
+    columns = list(zip(*map(read_items, parts), strict=True))
+    items: list[bytes] = []
+    for at in range(0, len(columns), 3):
+        count = sum(map(read_number, columns[at + 1])) + max(map(read_number, columns[at + 2]))
+        items += [columns[at][0], write_number(count)]
+    return write_items(items)
 
 
 def merge_patterns(parts: list[bytes]) -> bytes:

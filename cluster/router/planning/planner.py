@@ -210,11 +210,7 @@ class Planner:
         if command.name == b"select":
             return self._select(execution, command, argv)
         is_global = command.name in FLUSHES or command.name in LISTINGS
-        if command.name == b"publish":
-            # Use the node that gets the client's other PUBLISH commands, so that they stay in
-            # order.
-            slots = [execution.home_slot]
-        elif command.name == b"spublish":
+        if command.name == b"spublish":
             slots = [key_slot(argv[1])]
         elif command.name == b"time":
             # Scripts compute deadlines from it, so another shard's wrong clock must stay out.

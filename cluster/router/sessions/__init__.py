@@ -9,6 +9,6 @@ forward or postpone the request through its :class:`..client.Client`.
 - :mod:`.broadcasting` and :mod:`.scans`: requests for all masters, at once or in turn.
 - :mod:`.blocking`: blocking commands.
 - :mod:`.module_commands`: the keyless commands of modules.
-- :mod:`.subscriptions`, :mod:`.duplicates` and :mod:`.caching`: pub/sub and client-side caching.
+- :mod:`.pubsub` and :mod:`.caching`: pub/sub and client-side caching.
 - :mod:`.unsupported`: the commands that are refused.
 """

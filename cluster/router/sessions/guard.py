@@ -17,6 +17,7 @@ from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_share
 from sentrio.cluster.router.sessions.logins import Logins
 from sentrio.cluster.router.sessions.module_commands import ModuleCommands
+from sentrio.cluster.router.sessions.pubsub.subscriptions import SUBSCRIPTION_COMMANDS
 from sentrio.cluster.router.sessions.rights import Rights
 from sentrio.cluster.router.sessions.transactions import TransactionRouter
 from sentrio.cluster.router.upstream.request import SCRIPTS
@@ -43,7 +44,7 @@ from sentrio.node.protocol.slots import key_slot
 MAX_UNREAD_BYTES: Final = 1024 * 1024
 # The commands whose handlers keep a client's requests in order, so that the router's pre-command
 # check (guard) need not wait for the client's earlier replies first.
-ORDERED: Final = frozenset((*SCRIPTS, b"exec", b"sort", b"sort_ro"))
+ORDERED: Final = frozenset((*SCRIPTS, *SUBSCRIPTION_COMMANDS, b"exec", b"sort", b"sort_ro"))
 
 # The commands that routers send to each other. Connections between routers are hidden from CLIENT
 # LIST, so they must not run any other command.
@@ -163,7 +164,7 @@ class RouterGuard:
                 return None
         if client.count >= client.window:
             return client.wait_for_window(call)
-        if client.is_fenced and client.count:
+        if client.is_fenced and client.count and command.name not in SUBSCRIPTION_COMMANDS:
             return client.wait_for_replies(call)
         client.is_fenced = False
         if session.out_size >= MAX_UNREAD_BYTES:
@@ -217,9 +218,12 @@ class RouterGuard:
             if call.command.flags & MODULE:
                 return self._module_commands.route(client, call)
         request = client.make_request(call.command, call.argv, call.slot)
-        request.may_share = (
-            call.command.name == b"publish" if call.slot == NO_SLOT else may_share(call.command)
-        )
+        if call.command.name == b"publish":
+            # Any master will do. Behind the client's previous request, the message need not wait.
+            request.slot = key_slot(call.argv[1]) if client.last is None else client.last.slot
+            request.may_share = True
+        else:
+            request.may_share = call.slot != NO_SLOT and may_share(call.command)
         client.send(request)
         return NO_REPLY
 

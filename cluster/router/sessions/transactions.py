@@ -210,7 +210,7 @@ class TransactionRouter:
                     request.may_share = False
             requests.append(argv)
         requests.append(EXEC)
-        request.group = RequestGroup(requests, False)
+        request.group = RequestGroup(requests)
         client.send(request)
 
 

@@ -21,10 +21,12 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
 
+from sentrio.cluster.managed.feeds.frames import RECEIPT
 from sentrio.cluster.managed.timings import TIMING
 from sentrio.cluster.router.upstream.errors import DISCARDED
 from sentrio.cluster.router.upstream.identity import ROUTER
 from sentrio.cluster.router.upstream.node import UNKNOWN, UpstreamNode
+from sentrio.cluster.router.upstream.receipts import Receipts
 from sentrio.cluster.router.upstream.request import DEFERRED, Request, Sender
 from sentrio.cluster.router.upstream.timings import add_timing
 from sentrio.node.engine.engine import Engine
@@ -62,7 +64,7 @@ ACK_IDLE_NS: Final = 1_000_000_000
 class Transport:
     """State that all connections share: the event loop, and the connections to be flushed."""
 
-    __slots__ = ("engine", "hub", "pipelines", "to_flush", "before_flush", "origin")
+    __slots__ = ("engine", "hub", "pipelines", "to_flush", "before_flush", "origin", "receipts")
 
     def __init__(self, engine: Engine, hub: Hub) -> None:
         self.engine = engine
@@ -73,6 +75,7 @@ class Transport:
         self.to_flush: list[PipelinedConnection] = []
         self.before_flush: Callable[[], None] | None = None  # a callback that may queue requests
         self.origin = UNKNOWN  # the server whose replies are being passed on
+        self.receipts = Receipts()
         hub.barriers.add(BARRIER_ROUTER, self.flush)
 
     def flush(self) -> None:
@@ -132,6 +135,7 @@ class PipelinedConnection:
         "_acknowledged",
         "_unacknowledged_bytes",
         "_reads_end",
+        "_known_receipts",
         "_identity",
     )
 
@@ -175,6 +179,7 @@ class PipelinedConnection:
         # The position after the last sent request that may be a read, counted over all requests of
         # this connection. Reads may be in flight until this many requests have been answered.
         self._reads_end = 0
+        self._known_receipts = 0  # how many of the router's receipts the node has had
         self._identity = ROUTER.wire  # as whom the node executes the next request
 
     @property
@@ -301,6 +306,24 @@ class PipelinedConnection:
             index -= request.reply_count
         return kept
 
+    # Receipts for published messages (:mod:`.receipts`).
+
+    def _sort_push(self, wire: bytes) -> None:
+        if not wire.startswith(RECEIPT):
+            self._take_push(wire)
+            return
+        receipts = self.transport.receipts
+        if self._known_receipts == receipts.count:
+            self._known_receipts += 1  # a node's own messages are in order anyway
+        receipts.add(wire)
+
+    def _pass_receipts_on(self) -> None:
+        receipts = self.transport.receipts
+        request = Request(receipts.make_request(self._known_receipts), 0, True, 0)
+        request.pinned = True
+        self._known_receipts = receipts.count
+        self._prepend(request)
+
     # Sending and receiving.
 
     def post(self, request: Request) -> None:
@@ -332,6 +355,8 @@ class PipelinedConnection:
         if self._answered == len(self._sent):
             self.last_read_ns = self.transport.engine.ended_ns
         if self.stream:
+            if self._known_receipts != self.transport.receipts.count:
+                self._pass_receipts_on()
             self._prepare_stream()
         data = self._encode_queue()
         self._sent.extend(self.queue)
@@ -410,7 +435,7 @@ class PipelinedConnection:
             kind = wire[0]
             if kind == PUSH:
                 if not wire.startswith(TIMING):
-                    self._take_push(wire)
+                    self._sort_push(wire)
                 elif at < len(sent):
                     add_timing(sent[at].list_calls(), wire)
                 continue

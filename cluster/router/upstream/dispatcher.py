@@ -390,7 +390,7 @@ class Dispatcher(PoolDriver):
                 if not upstream.is_busy and pool.on_loss is None:
                     upstream.close()
                 elif not upstream.is_busy:
-                    upstream.fail()  # report the loss of subscriptions, watches and tracking
+                    upstream.fail()  # report the loss of watches and tracking
                 elif upstream.sock is not None and now - upstream.last_read_ns > DRAIN_TIMEOUT_NS:
                     upstream.fail()
         self.flush()

@@ -104,19 +104,6 @@ class Callback(Receiver):
         self._call(wire)
 
 
-class RequestCallback(Receiver):
-    """Calls a function with the request and its encoded reply.
-
-    Passing the request avoids the reference cycle that a closure over the request would form.
-    """
-
-    def __init__(self, call: Callable[[Request, bytes], None]) -> None:
-        self._call = call
-
-    def take(self, request: Request, wire: bytes) -> None:
-        self._call(request, wire)
-
-
 class ChunkCallback(Callback):
     """A Callback with a second function, which gets long replies as a list of chunks."""
 
@@ -133,18 +120,14 @@ class ChunkCallback(Callback):
 class RequestGroup:
     """Requests that are sent together and yield one reply, such as a transaction.
 
-    With ``has_terminator``, requests may be answered by push messages instead of replies. The last
-    request must then be one that never fails, and its reply ends the group. With ``is_lenient``,
-    the group's reply is always the last request's reply, even if earlier requests have failed.
+    With ``is_lenient``, the group's reply is always the last request's reply, even if earlier
+    requests have failed.
     """
 
-    __slots__ = ("requests", "has_terminator", "is_lenient", "replies")
+    __slots__ = ("requests", "is_lenient", "replies")
 
-    def __init__(
-        self, requests: list[list[bytes]], has_terminator: bool, is_lenient: bool = False
-    ) -> None:
+    def __init__(self, requests: list[list[bytes]], is_lenient: bool = False) -> None:
         self.requests = requests
-        self.has_terminator = has_terminator
         self.is_lenient = is_lenient
         self.replies: list[bytes] = []
 
@@ -161,12 +144,9 @@ class RequestGroup:
         """
         replies = self.replies
         replies.append(wire)
-        if self.has_terminator:
-            if wire[0] == ERROR:
-                return b""
-        elif len(replies) < len(self.requests):
+        if len(replies) < len(self.requests):
             return b""
-        elif wire[0] != ERROR or self.is_lenient:
+        if wire[0] != ERROR or self.is_lenient:
             return wire
         errors = [each for each in replies if each[0] == ERROR]
         for error in errors:
@@ -293,7 +273,7 @@ class Request:
         group = self.group
         if group is None:
             return True
-        return not group.has_terminator and len(group.replies) + 1 == len(group.requests)
+        return len(group.replies) + 1 == len(group.requests)
 
     def encode(self) -> bytes:
         """Return the RESP encoding of the request, or of its group."""

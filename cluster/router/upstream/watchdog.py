@@ -57,7 +57,7 @@ class Watchdog:
             self._due_ns = now_ns + PROBE_INTERVAL_NS
             for pool in dispatcher.pools:
                 for target, upstream in pool.upstreams.items():
-                    # A subscriber's connection waits for messages, without a request.
+                    # A connection may wait for pushes, without a request.
                     is_waiting = upstream.is_busy or pool.awaits_pushes or pool.on_push is not None
                     if is_waiting and now_ns - upstream.last_read_ns > PROBE_INTERVAL_NS:
                         suspects.add(target)

@@ -61,6 +61,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     PREPARE,
     PREPARE_IF_CHANGED,
     QUICK,
+    RANKS,
     READ,
     REFUSED,
     RELEASE,
@@ -80,6 +81,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     WRITE,
     StepRefused,
     add_step,
+    format_numbers,
     make_request,
     split_response,
 )
@@ -556,6 +558,8 @@ class Coordinator(Execution):
             add_step(argv, DURABLE, [])
         if WHOLE_SHARD in shard.missing:
             add_step(argv, SLOT_COUNT, [b"%d" % self._driver.count_slots(shard.node)])
+        if shard.steps and shard.is_changed and ending != COMMIT:
+            add_step(argv, RANKS, [format_numbers([step.rank for step in shard.steps])])
         self._add_steps(argv, shard)
         shard.missing = {}
         shard.is_open = True

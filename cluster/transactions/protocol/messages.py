@@ -57,6 +57,9 @@ CONTEXT: Final = b"AS"
 # script that has already written.
 OOM_CONTEXT: Final = b"AS_OOM"
 SLOT_COUNT: Final = b"SLOTS"  # how many slots the coordinator thinks the shard has
+# One word with a number for each following step, except for the contexts. These ranks order the
+# messages and keyspace events of all shards.
+RANKS: Final = b"RANKS"
 GIVE: Final = b"GIVE"  # another shard's key and its value, as input for the next command
 USE: Final = b"USE"  # keys of this shard that the next command uses without naming them
 # Steps that have a reply.

@@ -109,6 +109,9 @@ class ParticipantDriver(Protocol):
         Return False if the coordinator's slot map is out of date, or another attempt is needed.
         """
 
+    def prepare(self, part: TransactionPart) -> None:
+        """Note that a part is about to be prepared. This may set its ``needs_commit``."""
+
     def commit(
         self, part: TransactionPart, make_entry: Callable[[list[bytes]], bytes]
     ) -> list[bytes]:
@@ -357,6 +360,7 @@ class Participant(ParticipantState):
         assert part.is_started
         assert not part.slots
         part.since = now
+        self._driver.prepare(part)
         self._mark_prepared(part, request.slots)
         locks = self.locks.held[part.txid]
         shared, exclusive = request.lock_texts if locks == request.locks else format_locks(locks)

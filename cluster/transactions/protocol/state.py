@@ -18,6 +18,7 @@ class TransactionPart:
     heard     when the last request for the part arrived
     time      the current time for the part's commands, in Unix milliseconds
     changes   what the commit executes. Only the driver interprets them
+    ranks     the rank of each step, by the index of its first change; empty without subscribers
     size      the bytes of memory that the changes take
     slots     a slot of each participant, this shard's first. Empty until the part is prepared
     unknown   those of ``slots`` whose shards have not said that they are prepared
@@ -26,7 +27,7 @@ class TransactionPart:
 
     __slots__ = (
         *("txid", "link", "since", "heard", "is_started", "is_released"),
-        *("needs_commit", "time", "changes", "size", "slots", "unknown", "serial"),
+        *("needs_commit", "time", "changes", "ranks", "size", "slots", "unknown", "serial"),
         *("script", "script_since", "lease_ms", "is_killed"),
     )
 
@@ -44,6 +45,7 @@ class TransactionPart:
         self.is_killed = False
         self.time = 0
         self.changes: list[list[bytes]] = []
+        self.ranks: dict[int, int] = {}
         self.size = 0
         self.slots: list[int] = []
         self.unknown: list[int] = []

@@ -116,6 +116,7 @@ class Step:
     is_request   the step is a whole request, so it need not be atomic with any other
     is_awaited   a script needs the reply before it can continue
     may_offload  a node may run the step in a child process. Its reply is the client's reply
+    rank         the step's place in the order in which the clients have asked for the steps
     reply        the encoded reply; empty until it has arrived
     origin       the run ID of the process that has replied
     """
@@ -133,6 +134,7 @@ class Step:
         "is_request",
         "is_awaited",
         "may_offload",
+        "rank",
         "reply",
         "origin",
     )
@@ -150,6 +152,7 @@ class Step:
         self.is_request = False
         self.is_awaited = True
         self.may_offload = False
+        self.rank = 0
         self.reply = b""
         self.origin = ""
 
@@ -217,6 +220,7 @@ class Execution(ABC):
     The generator methods raise the exceptions of :mod:`.coordinator`.
 
     home_slot      where steps without keys go, if no other step has chosen a shard
+    rank           the rank of the current plan's last step
     used_keys      unless it is None, plans add all keys that the client uses
     is_private     the plan reads data that are not meant for the client's reply
     is_in_script   the current command was called by a script
@@ -239,6 +243,7 @@ class Execution(ABC):
     def __init__(self, context: StepContext) -> None:
         self.context = context  # the database, RESP version and user for new steps
         self.home_slot = 0
+        self.rank = 0
         self.used_keys: list[bytes] | None = None
         self.is_private = False
         self.is_in_script = False
@@ -314,6 +319,8 @@ class Execution(ABC):
         Raises ShortcutFailed if several requests are interleaved, and this step would make the
         result differ from running them one after the other.
         """
+        self.rank += 1
+        step.rank = self.rank
         if step.is_write:
             self.passed_pops = []
         if step.is_write and self.lookaheads:

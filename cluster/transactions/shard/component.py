@@ -38,6 +38,7 @@ from sentrio.cluster.transactions.shard.expirations import Expirations
 from sentrio.cluster.transactions.shard.guard import LockGuard
 from sentrio.cluster.transactions.shard.long_scripts import LongScripts
 from sentrio.cluster.transactions.shard.ownership import owns_all
+from sentrio.cluster.transactions.shard.publications import list_publications
 from sentrio.cluster.transactions.shard.workspace import LOG_NAME, Workspace
 from sentrio.node.composition import DATA_GROUPS, NodeComponents
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
@@ -87,7 +88,10 @@ class ShardTransactions(TaskComponent):
         self._cluster = cluster
         self._migration = migration
         self._node = node
-        self.workspace = Workspace(engine, DATA_GROUPS, node.tracking, self._check_script)
+        self._routed = node.pubsub.routed
+        self.workspace = Workspace(
+            engine, DATA_GROUPS, node.tracking, self._check_script, self._routed
+        )
         self._expirations = Expirations(engine.keyspace)
         runner, in_place = node.scripts.runner, self.workspace.in_place
         self._delegated = DelegatedScripts(runner, in_place, self._try_to_lock)
@@ -159,6 +163,8 @@ class ShardTransactions(TaskComponent):
         if link.is_proxy and self._may_reply_early(link, request):
             link.marks.next = 0
             self._cluster.sync.replies.renew_leases()  # in time for the part's last reply
+        if request.txid in self.participant.outcomes:
+            self._routed.repeat_receipts(link)  # the part has committed without its coordinator
         self.workspace.use_link(link)
         self._delegated.begin_request()
         replies: list[bytes] = []
@@ -278,9 +284,6 @@ class ShardTransactions(TaskComponent):
         state = cluster.state
         moves = cluster.machine.slot_moves
         leaving = moves.leaving if moves.all else 0
-        # Newly imported slots cannot be locked either while routers renew their subscriptions,
-        # because a transaction may publish a message that those subscribers would miss.
-        leaving |= self._migration.subscribers.slots
         shrinking = self._migration.list_shrinking_slots()
         return state.up and owns_all(state, locks, leaving, shrinking)
 
@@ -306,13 +309,21 @@ class ShardTransactions(TaskComponent):
             return False
         return True
 
+    def prepare(self, part: TransactionPart) -> None:
+        if self._routed.prepare(part.txid, list_publications(part, self._node.pubsub)):
+            part.needs_commit = True
+
     def commit(
         self, part: TransactionPart, make_entry: Callable[[list[bytes]], bytes]
     ) -> list[bytes]:
         self._guard.is_due = True
+        if part.slots:
+            self._routed.finish(part.txid, True)
         return self.workspace.commit(part, make_entry)
 
     def discard(self, part: TransactionPart) -> None:
+        if part.slots:
+            self._routed.finish(part.txid, False if self.participant.is_active else None)
         self.workspace.in_place.undo(part.txid)
         self.workspace.transfers.discard(part)
         self._guard.is_due = True

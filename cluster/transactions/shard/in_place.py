@@ -135,12 +135,14 @@ class InPlaceWrites:
         for db, effect in effects:
             if db != MESSAGE:
                 add_change(part, EFFECT, db & ~(REPLICAS_ONLY | FILE_ONLY), 2, effect)
-        for held in applied.undo.take_events():
-            add_event(part, held)
         if engine.tentative.messages:
-            for _, message in engine.tentative.messages:
+            for earlier, _, message in engine.tentative.messages:
+                for held in earlier:
+                    add_event(part, held)
                 add_change(part, PUBLICATION, 0, 2, message)
             engine.tentative.messages = []
+        for held in applied.undo.take_events():
+            add_event(part, held)
         applied.count = len(part.changes)
 
     def try_write(self, session: Session, command: Command, argv: list[bytes]) -> Reply:

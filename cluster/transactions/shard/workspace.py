@@ -33,6 +33,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     OOM_CONTEXT,
     PERMIT,
     QUICK,
+    RANKS,
     READ,
     RECEIVE,
     RECEIVED,
@@ -54,6 +55,7 @@ from sentrio.cluster.transactions.shard.in_place import (
     EFFECT,
     EVENT,
     METADATA,
+    PUBLICATION,
     InPlaceWrites,
     add_change,
 )
@@ -76,6 +78,7 @@ from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError, encode, encode_error
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.scripting.runner import OOM
+from sentrio.node.services.routed_subscribers import RoutedSubscribers
 from sentrio.node.services.tracking.commands import Tracking
 
 StepHandler = Callable[[TransactionPart, Session, list[bytes]], Reply]
@@ -101,6 +104,7 @@ class Workspace:
         data_groups: Sequence[Group],
         tracking: Tracking,
         check_script: Callable[[Command, list[bytes]], Reply],
+        routed: RoutedSubscribers,
     ) -> None:
         self.handlers: dict[bytes, StepHandler] = {}
         self.in_place = InPlaceWrites(engine)
@@ -109,6 +113,7 @@ class Workspace:
         # The limit for the changes that scripts make while memory is full, or 0 for no limit.
         self.max_script_bytes = 0
         self._engine = engine
+        self._routed = routed
         self._check_script = check_script
         self._session = make_session(engine)
         self._link: Session | None = None
@@ -146,8 +151,14 @@ class Workspace:
         keyspace.now = part.time
         gathered = self.gathered
         has_deferred = False
+        ranks: list[bytes] = []  # of the remaining steps, in reverse
+        if steps and steps[0][0] == RANKS:
+            text = steps.pop(0)[1][0]
+            ranks = text.split()[::-1] if self._routed.has_subscribers() else []
         try:
             for kind, words in steps:
+                if ranks and kind not in (CONTEXT, OOM_CONTEXT):
+                    part.ranks[len(part.changes)] = int(ranks.pop())
                 if kind in (READ, WRITE, DEFER):
                     command = self._admit(part, words)
                     if kind == DEFER:
@@ -509,13 +520,19 @@ class Workspace:
                     db = 0 if change[1] == b"0" else int(change[1])
                     engine.propagation.add_to_unit(db, change[3:])
                 else:
+                    self._routed.is_muted = len(part.slots) > 0 and change[0] in (
+                        EVENT,
+                        PUBLICATION,
+                    )
                     self._execute_change(change, replies)
+                    self._routed.is_muted = False
             entry = make_entry(replies)
             if entry:
                 engine.propagation.log_entry(LOG_NAME, entry)
             if keyspace.pending:
                 engine.propagation.settle_background()
         finally:
+            self._routed.is_muted = False
             keyspace.now = now
             engine.propagation.end_unit()
         return replies

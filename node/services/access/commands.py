@@ -9,7 +9,7 @@ of a user with restricted permissions. Behaviour and texts follow ``aclCommand``
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.control import is_reserved
@@ -98,6 +98,7 @@ class AccessControl(Component):
         super().__init__(server.engine)
         self.users = server.engine.users
         self.log = AclLog(server)
+        self.on_change: list[Callable[[], None]] = []  # called after users have changed
         self._config = server.config
         self._connections = connections
         connections.on_wrong_password.append(self.log.note_wrong_password)
@@ -220,6 +221,8 @@ class AccessControl(Component):
                 and _has_forbidden_subscription(session)
             ):
                 self._disconnect(session)
+        for notify in self.on_change:
+            notify()
 
     def remove(self, user: User) -> None:
         """Delete a user and disconnect the clients that are authenticated as that user."""
@@ -230,6 +233,8 @@ class AccessControl(Component):
                 session.authenticated = False
                 self._disconnect(session)
         self._connections.update_all_gates()
+        for notify in self.on_change:
+            notify()
 
     def _disconnect(self, session: Session) -> None:
         if session.running is not None:

@@ -15,7 +15,11 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.client_stats import CLIENT
 from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.engine.session import CLASS_REPLICA, GATE_NO_KEYSPACE, GATE_SUBSCRIBED, Session
+from sentrio.node.engine.session import (
+    CLASS_NORMAL,
+    GATE_NO_KEYSPACE,
+    Session,
+)
 from sentrio.node.server.barriers import BARRIER_CLIENT_MEMORY
 from sentrio.node.server.connection import Connection
 from sentrio.node.services.clients.description import client_class_of, describe
@@ -156,8 +160,8 @@ def can_time_out(session: Session) -> bool:
     return (
         session.blocked is None
         and (session.no_pending_replies or session.is_routed)
-        and not session.gate & (GATE_SUBSCRIBED | GATE_NO_KEYSPACE)
-        and client_class_of(session) != CLASS_REPLICA
+        and not session.gate & GATE_NO_KEYSPACE
+        and client_class_of(session) == CLASS_NORMAL
         and not session.from_master
     )
 

@@ -153,6 +153,9 @@ class Shard:
                 part.changes.append([kind, *words])
         return True
 
+    def prepare(self, part: TransactionPart) -> None:
+        """Do nothing, because this shard publishes no messages."""
+
     def commit(
         self, part: TransactionPart, make_entry: Callable[[list[bytes]], bytes]
     ) -> list[bytes]:

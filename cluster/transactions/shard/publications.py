@@ -1,0 +1,28 @@
+"""Finds the messages and keyspace events among the changes of a transaction's part."""
+
+# Compiled by mypyc with -O2.
+from __future__ import annotations
+
+from sentrio.cluster.transactions.protocol.state import TransactionPart
+from sentrio.cluster.transactions.shard.events import decode_events
+from sentrio.cluster.transactions.shard.in_place import EVENT, PUBLICATION
+from sentrio.node.services.pubsub import PubSub, find_kind
+from sentrio.node.services.routed_subscribers import CHANNEL
+
+
+def list_publications(part: TransactionPart, pubsub: PubSub) -> list[tuple[int, int, bytes, bytes]]:
+    """Return the rank, kind, channel and text of each message that the commit will publish."""
+    found: list[tuple[int, int, bytes, bytes]] = []
+    events = pubsub.events
+    rank = 0
+    for at, change in enumerate(part.changes):
+        rank = part.ranks.get(at, rank)
+        if change[0] == PUBLICATION:
+            found.append((rank, find_kind(change[3]), change[4], change[5]))
+        elif change[0] == EVENT and events is not None and pubsub.routed.note_event():
+            db = pubsub.engine.keyspace.databases[int(change[1])]
+            for event in decode_events(db, change[3], change[4:]):
+                if event.event_class & events.event_classes:
+                    for channel, text in events.list_messages(event):
+                        found.append((rank, CHANNEL, channel, text))
+    return found
