@@ -65,8 +65,8 @@ def test_a_read_does_not_overtake_a_transaction(
     def count_retries() -> int:
         return int(cluster.router.info()["router_transaction_retries"])
 
-    # The transaction waits at the node that comes first, and has no lock at the other.
-    (first, locked), (_, key) = sorted(zip(cluster.nodes, "ba", strict=True), key=lambda n: n[0].id)
+    # The transaction waits for one node, and has no lock at the other.
+    first, locked, key = cluster.nodes[0], "b", "a"
     write: list[list[Any]] = [["MULTI"], ["SET", key, 1], ["SPUBLISH", locked, "news"], ["EXEC"]]
     read: list[Any] = ["GET", key]
     if is_script:

@@ -11,7 +11,7 @@ from sentrio.cluster.managed.commands.routers import ANNOUNCE_INTERVAL_SECONDS
 from sentrio.cluster.operator.observer.health import assess
 from sentrio.cluster.operator.observer.observer import DeploymentObserver, observe_once
 from sentrio.cluster.transactions.protocol.locks import key_lock
-from sentrio.cluster.transactions.protocol.messages import KEEP, TRY, WAIT, make_request
+from sentrio.cluster.transactions.protocol.messages import KEEP, TICKET, TRY, WAIT, make_request
 from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
@@ -117,10 +117,11 @@ def test_a_router_that_is_ahead_commits_although_every_attempt_waits_for_locks()
         table = get_participant(scene.master).locks
         while True:
             with scene.connect(scene.master) as rival:
-                await rival.call(*make_request(txid, WAIT, locks, KEEP, [], False))
-                await scene.cluster.wait_until(lambda: txid in table.held)
+                request = make_request(txid, WAIT, locks, KEEP, [], False)
+                await rival.call(*request, TICKET, 1, table.last_ticket + 1)
+                await scene.cluster.wait_until(lambda: table.waiting[txid].is_granted)
                 await trio.sleep(0.25)
-            await scene.cluster.wait_until(lambda: txid not in table.held)
+            await scene.cluster.wait_until(lambda: txid not in table.waiting)
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         step_clock(scene.router, 0.4)

@@ -29,7 +29,14 @@ from sentrio.cluster.operator.backup.attempts import Unavailable, gather
 from sentrio.cluster.operator.backup.servers import ShardMaster
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD
-from sentrio.cluster.transactions.protocol.messages import KEEP, MORE, RELEASE, WAIT, make_request
+from sentrio.cluster.transactions.protocol.messages import (
+    KEEP,
+    MORE,
+    RELEASE,
+    TRY,
+    WAIT,
+    make_request,
+)
 from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.node.client.codec import Request, raise_if_error
 from sentrio.node.client.connection import AsyncConnection
@@ -124,9 +131,10 @@ async def _hold(pauses: Sequence[_ShardLock | _ClientPause], work: Callable[[], 
 def _rank(master: ShardMaster) -> tuple[bool, str]:
     """Return the sort key for the order in which masters are paused.
 
-    Managed nodes are locked in the order of their IDs, as routers lock them, so there is no
-    deadlock. In a plain cluster, the target of a slot move comes last, because MIGRATE
-    blocks the source until the target replies, and a paused target does not reply.
+    Managed nodes are locked in the order of their IDs, so that two tools cannot deadlock. Routers
+    cannot either, since a tool has no ticket and goes to the front of each queue. In a plain
+    cluster, the target of a slot move comes last, because MIGRATE blocks the source until the
+    target replies, and a paused target does not reply.
     """
     return not master.is_managed and bool(master.importing), master.node_id
 
@@ -147,12 +155,12 @@ class _ShardLock:
         self._txid = os.urandom(16).hex().encode()
 
     async def begin(self) -> None:
-        request = make_request(self._txid, WAIT, {WHOLE_SHARD: False}, KEEP, [], is_logged=False)
-        status = await self._send(request)
-        while status == b"QUEUED":
+        status = await self._lock(TRY)
+        while status == b"LOCKED":
             # Poll, because a silent connection would lose its place in the lock queue.
-            await trio.sleep(POLL_INTERVAL_SECONDS)
-            status = await self._send(request)
+            if await self._lock(WAIT) == b"QUEUED":
+                await trio.sleep(POLL_INTERVAL_SECONDS)
+            status = await self._lock(TRY)
         if status != b"DONE":
             raise Unavailable(
                 f"{self.connection.address} is handing over slots, or its cluster is down"
@@ -169,6 +177,10 @@ class _ShardLock:
 
     async def abandon(self) -> None:
         self.connection.close()
+
+    async def _lock(self, mode: bytes) -> bytes:
+        locks = {WHOLE_SHARD: False}
+        return await self._send(make_request(self._txid, mode, locks, KEEP, [], is_logged=False))
 
     async def _send(self, request: Request) -> bytes:
         """Send a lock request, and return the status from the node's reply."""

@@ -3,6 +3,7 @@
 - :mod:`.coordination`: groups the requests that need a transaction (:mod:`.job`) into batches.
 - :mod:`.batch`: executes a batch's plans atomically, and retries until an attempt has an outcome.
 - :mod:`.interleaving`: lets the plans of a batch share their round trips.
+- :mod:`.contention`: takes turns with other routers that need the same locks.
 - :mod:`.masters`: the connections to the masters that transactions use.
 - :mod:`.outcomes`: lets the shards forget committed transactions.
 - :mod:`.key_patterns`: finds the keys that need transactions most often.

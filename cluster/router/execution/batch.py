@@ -41,7 +41,14 @@ from sentrio.cluster.transactions.protocol.coordinator import (
     OutcomeUnknown,
 )
 from sentrio.cluster.transactions.protocol.locks import Locks
-from sentrio.cluster.transactions.protocol.messages import QUEUED, WAIT, StepRefused
+from sentrio.cluster.transactions.protocol.messages import (
+    FIRST_REPLY,
+    QUEUED,
+    READY,
+    WAIT,
+    StepRefused,
+    split_response,
+)
 from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.cluster.transactions.protocol.shortcuts import (
     ALL_SHORTCUTS,
@@ -67,8 +74,8 @@ from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.slots import key_slot
 
 COORDINATOR_TIMEOUT_NS: Final = COORDINATOR_TIMEOUT_MS * 1_000_000
-# How long an attempt waits for a lock before it releases the locks that it holds. This outlasts the
-# locks of a router that has died.
+# How long an attempt waits for a lock before it leaves the queues. This outlasts the locks of a
+# router that has died.
 MAX_LOCK_WAIT_NS: Final = 2 * COORDINATOR_TIMEOUT_NS
 # The lock timeout for a batch of several jobs (requests that run as one transaction), as a multiple
 # of the measured round-trip time. It amounts to at least 200 ms.
@@ -112,6 +119,10 @@ class BatchDriver:
         """Record that interleaving these jobs could give a different result than a serial run."""
         raise NotImplementedError
 
+    def fill(self, batch: TransactionBatch) -> None:
+        """Add the jobs that have arrived while a batch was waiting for its locks."""
+        raise NotImplementedError
+
     def end(self, batch: TransactionBatch, unexecuted: list[Job]) -> None:
         """Note that a batch has ended. ``unexecuted`` lists its requests that have no reply."""
         raise NotImplementedError
@@ -122,7 +133,6 @@ class TransactionBatch:
 
     def __init__(self, driver: BatchDriver, jobs: list[Job]) -> None:
         self.jobs = jobs
-        self.is_shared = len(jobs) > 1 or len(jobs[0].followers) > 0
         self.masters = driver.masters
         self.created_ns = driver.masters.dispatcher.engine.ended_ns
         self.attempt: Coordinator | None = None
@@ -140,12 +150,17 @@ class TransactionBatch:
         # so does not measure the round-trip time.
         self._sent_ns = 0
         self._commits: list[Request] = []  # messages of the attempt that may have changed something
-        self._shortcuts = ALL_SHORTCUTS if self.is_shared else ALL_SHORTCUTS & ~INTERLEAVING
+        self._shortcuts = ALL_SHORTCUTS
         self._known = KnownLocks()
         self._conflicts = 0
         self._planned = 0  # the number of jobs whose plans this attempt has started
         self._replies: list[bytes] = []  # the replies so far, in the order of `jobs`
         self._rounds = self._run()
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether the batch has more than one request."""
+        return len(self.jobs) > 1 or len(self.jobs[0].followers) > 0
 
     def advance(self) -> None:
         """Run the batch until it has to wait for replies, or has ended."""
@@ -211,13 +226,23 @@ class TransactionBatch:
     # Running and retrying attempts.
 
     def _run(self) -> Rounds:
+        queues_first = self.masters.contention.is_high and not self.jobs[0].is_read
         while True:
             attempt = self._begin_attempt()
-            has_locks = False
+            has_turn = False
             try:
-                if self._conflicts:
+                if queues_first:
+                    queues_first = False
+                    self._lock_remaining()
                     yield from attempt.wait_for_locks()
-                has_locks = True
+                    if self.has_conflicted:
+                        self._driver.fill(self)
+                elif self._conflicts:
+                    yield from attempt.wait_for_locks()
+                has_turn = True
+                self._configure(attempt)
+                if self._known.was_stale:
+                    yield from attempt.lock_and_choose_time()
                 yield from self._execute(attempt)
                 return
             except (ShortcutFailed, AttemptFailed, StepRefused, OutcomeUnknown) as error:
@@ -233,7 +258,7 @@ class TransactionBatch:
                 self._refuse(failure.wire)
                 return
             elif isinstance(failure, AttemptFailed):
-                if not (yield from self._prepare_retry(failure, has_locks)):
+                if not (yield from self._prepare_retry(failure, has_turn)):
                     return
 
     def _drop_shortcut(self, shortcut: int) -> None:
@@ -250,12 +275,13 @@ class TransactionBatch:
             self._replies = [wire] * max(self._planned, 1)
 
     def _prepare_retry(
-        self, failure: AttemptFailed, had_locks: bool
+        self, failure: AttemptFailed, had_turn: bool
     ) -> Generator[Round, None, bool]:
-        """Return whether to retry. ``had_locks`` is False if the wait for the locks has failed."""
+        """Return whether to retry. ``had_turn`` is False if the wait for the locks has failed."""
         self._driver.retries += 1
         self._conflicts += failure.is_conflict
-        is_brief = failure.is_conflict and had_locks
+        self.has_conflicted |= failure.is_conflict
+        is_brief = failure.is_conflict and had_turn
         if self.is_shared:
             if self._known.has_read_only_shard:
                 # That shard is released first, and a node's script could take more locks
@@ -279,20 +305,20 @@ class TransactionBatch:
         masters, first = self.masters, self.jobs[0]
         self._began_ns = self._kept_alive_ns = self._dispatcher.engine.ended_ns
         self._planned = 0
-        attempt = Coordinator(first.context, masters, masters.make_id(), self._known)
+        self.attempt = Coordinator(first.context, masters, masters.make_id(), self._known)
+        return self.attempt
+
+    def _configure(self, attempt: Coordinator) -> None:
         attempt.is_shared = self.is_shared
-        attempt.shortcuts = self._shortcuts
+        attempt.shortcuts = self._shortcuts if self.is_shared else self._shortcuts & ~INTERLEAVING
         attempt.may_offload = all(job.is_read for job in self.jobs)
         if self.is_shared:
             attempt.before_first_round = self._lock_remaining
-        self.attempt = attempt
-        return attempt
 
     def _lock_remaining(self) -> None:
         """Add the locks of the jobs that have not started yet to the attempt's first lock request.
 
-        Only an attempt's first lock request may wait for a lock. A later request fails at once if
-        the lock is taken.
+        A conflict is then found early, and the next attempt queues for all of them.
         """
         assert self.attempt is not None
         for job in self.jobs[self._planned :]:
@@ -304,7 +330,7 @@ class TransactionBatch:
         began_ns = engine.ended_ns
         plans: list[RunningPlan] = []
         samples: list[tuple[RunningPlan, int]] = []  # the sampled plans and their weights
-        interleaving = Interleaving(attempt) if self._shortcuts & INTERLEAVING else None
+        interleaving = Interleaving(attempt) if attempt.shortcuts & INTERLEAVING else None
         try:
             for job in self.jobs:
                 while interleaving is not None and interleaving.must_wait(job):
@@ -380,7 +406,6 @@ class TransactionBatch:
     def _send(self, message: Message) -> None:
         delivery = _Delivery(self, message)
         if message.delivery == PINNED:
-            self.has_conflicted = self.has_conflicted or message.argv[3] == WAIT
             self.masters.post(message.node, message.argv, delivery)
         elif message.delivery == YIELD:
             self._driver.start(partial(_continue_later, delivery))
@@ -430,13 +455,23 @@ class _Delivery(Receiver):
         if wire == DISCARDED:
             batch.jobs[0].is_cancelled = True
             wire = UNBOUND
-        if message.delivery == PINNED and message.argv[3] == WAIT and wire.startswith(QUEUED, 4):
-            shared_ns = MAX_SHARED_LOCK_WAIT_ROUND_TRIPS * batch.masters.round_trip_ns
-            timeout_ns = min(shared_ns, MAX_LOCK_WAIT_NS) if batch.is_shared else MAX_LOCK_WAIT_NS
-            request.receiver = None
-            batch.masters.wait_for_locks(message.node, request, self, timeout_ns)
+        if message.delivery == PINNED and wire.startswith((READY, QUEUED), 4):
+            self._wait_for_turn(wire)
+        else:
+            self.finish(wire)
+
+    def _wait_for_turn(self, wire: bytes) -> None:
+        batch, masters = self.batch, self.batch.masters
+        items = split_response(wire)
+        now_ns = masters.dispatcher.engine.clock.monotonic_ns()
+        masters.contention.note_ticket(int(items[FIRST_REPLY][1:-2]), now_ns)
+        if items[0] == READY:
+            self.finish(wire)
             return
-        self.finish(wire)
+        batch.has_conflicted = True
+        shared_ns = MAX_SHARED_LOCK_WAIT_ROUND_TRIPS * masters.round_trip_ns
+        timeout_ns = min(shared_ns, MAX_LOCK_WAIT_NS) if batch.is_shared else MAX_LOCK_WAIT_NS
+        masters.wait_for_grant(self.message, wire, self.finish, timeout_ns)
 
     def take_chunks(self, request: Request, chunks: list[bytes]) -> None:
         if self.message.delivery == CLAIM:

@@ -181,7 +181,8 @@ class Coordination(BatchDriver):
                     return
             if self._linger.must_wait(len(self._queue), now_ns):
                 return
-            jobs = self._take_jobs()
+            jobs: list[Job] = []
+            self._take_jobs(jobs)
             if len(jobs) == 1 and not (jobs[0].request.is_distributed or jobs[0].followers):
                 # No other request has joined this one in the batch, so sending it straight to its
                 # node is faster than a transaction.
@@ -191,23 +192,29 @@ class Coordination(BatchDriver):
                 self._current = TransactionBatch(self, jobs)
                 self._start(self._current)
 
-    def _take_jobs(self) -> list[Job]:
-        """Dequeue the jobs of the next batch, along with the requests pipelined behind them.
+    def fill(self, batch: TransactionBatch) -> None:
+        if batch.jobs[0].request.may_share:
+            self._release(batch)
+            del self.batches[batch]  # so that it does not hold the same jobs back again
+            self._take_jobs(batch.jobs)
+            self.batches[batch] = None
+
+    def _take_jobs(self, jobs: list[Job]) -> None:
+        """Move queued jobs to a batch's ``jobs``, along with the requests pipelined behind them.
 
         A read that may be slow shares a batch only with other reads, because a node can keep such a
         read off its event loop only in a batch without writes. Other reads share a batch with
         writes only if they are pipelined behind a write.
         """
         queue = self._queue
-        jobs: list[Job] = []
         skipped: list[Job] = []
-        size = 0
+        size = sum([job.size for job in jobs])
         while queue and size < MAX_BATCH_BYTES:
             job = queue.popleft()
             if job.is_cancelled:
                 job.finish(DROPPED)
                 continue
-            added = self._add_followers(job, MAX_BATCH_BYTES - size)
+            self._add_followers(job, MAX_BATCH_BYTES - size)
             if jobs and job.is_read != jobs[0].is_read:
                 skipped.append(job)
                 continue
@@ -215,21 +222,20 @@ class Coordination(BatchDriver):
                 continue
             while True:
                 jobs.append(job)
-                size += added
+                size += job.size
                 last = job.followers[-1].request if job.followers else job.request
                 if last.later is None or not last.later.may_share or size >= MAX_BATCH_BYTES:
                     break
                 job = self._make_job(last.later)
-                added = self._add_followers(job, MAX_BATCH_BYTES - size)
+                self._add_followers(job, MAX_BATCH_BYTES - size)
                 is_unfit = not job.is_read if jobs[0].is_read else job.may_be_slow
                 if is_unfit or self._find_conflict(job) is not None:
                     break
                 last.later = None
         queue.extendleft(reversed(skipped))
-        return jobs
 
-    def _add_followers(self, job: Job, room: int) -> int:
-        """Give a job the simple requests behind it, up to ``room`` bytes. Return the job's size."""
+    def _add_followers(self, job: Job, room: int) -> None:
+        """Give a job the simple requests behind it, up to ``room`` bytes, and set its size."""
         table = self.dispatcher.engine.table
         size = job.measure() + REQUEST_BYTES
         followers: list[PipelinedRequest] = []
@@ -250,7 +256,7 @@ class Coordination(BatchDriver):
                 size += len(word)
             request = request.later
         job.set_followers(followers)
-        return size
+        job.size = size
 
     def _may_hold_back(self, batch: TransactionBatch) -> bool:
         age_ns = self.dispatcher.engine.ended_ns - batch.created_ns
@@ -312,6 +318,8 @@ class Coordination(BatchDriver):
     def end(self, batch: TransactionBatch, unexecuted: list[Job]) -> None:
         del self.batches[batch]
         now_ns = self.dispatcher.engine.ended_ns
+        if not batch.jobs[0].is_read:
+            self.masters.contention.note_transaction(batch.has_conflicted)
         if batch.has_conflicted:
             self.masters.send_commits()  # another router may be waiting for the same locks
             if any(job.request.name in SCRIPTS for job in batch.jobs):

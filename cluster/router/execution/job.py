@@ -66,6 +66,7 @@ class Job:
     - ``regroupings``: how often the job has joined another batch after its own batch failed.
     - ``holds``: how often the job has waited for the locks of a running batch.
     - ``followers``: simple requests that are pipelined behind the request, and share its job.
+    - ``size``: the bytes that it counts towards the limit of a batch, with its followers.
     - ``commits``: the messages of its transaction that may have changed something.
     """
 
@@ -80,6 +81,7 @@ class Job:
         "is_cancelled",
         "regroupings",
         "holds",
+        "size",
         "followers",
         "_replies",
         "commits",
@@ -97,7 +99,7 @@ class Job:
         self.may_be_slow = False
         self.is_optimistic = False
         self.is_cancelled = False
-        self.regroupings = self.holds = 0
+        self.regroupings = self.holds = self.size = 0
         self.followers: list[PipelinedRequest] = []
         self._replies: list[Step] = []  # the steps of the followers, once they are committed
         self.commits: list[Request] | None = None

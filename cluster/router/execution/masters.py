@@ -8,8 +8,10 @@ the request that releases the lock.
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
+from sentrio.cluster.router.execution.contention import Contention
 from sentrio.cluster.router.execution.outcomes import FORGET, OutcomeCleanup
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import UNBOUND
@@ -26,16 +28,16 @@ MAX_SILENT_ROUND_TRIPS: Final = 40
 
 
 class _LockWait:
-    """A request that waits for locks at a node. It is resent when the node grants them."""
+    """A QUEUED ``reply``, which is passed to ``on_end`` when its node has granted the turn."""
 
-    __slots__ = ("node", "request", "receiver", "deadline_ns")
+    __slots__ = ("node", "reply", "on_end", "deadline_ns")
 
     def __init__(
-        self, node: object, request: Request, receiver: Receiver, deadline_ns: int
+        self, node: object, reply: bytes, on_end: Callable[[bytes], None], deadline_ns: int
     ) -> None:
         self.node = node
-        self.request = request
-        self.receiver = receiver
+        self.reply = reply
+        self.on_end = on_end
         self.deadline_ns = deadline_ns
 
 
@@ -51,7 +53,8 @@ class Masters(CoordinatorDriver):
         self.dispatcher = dispatcher
         self.pool = dispatcher.open_pool(on_loss=self._fail_waits)
         self.round_trip_ns = MIN_ROUND_TRIP_NS
-        self._waits: dict[bytes, _LockWait] = {}  # by the ID of the transaction's attempt
+        self.contention = Contention()
+        self._waits: dict[tuple[bytes, str], _LockWait] = {}  # by attempt ID and the node's run ID
         self.commits: Round = []
         self._heartbeats: dict[object, None] = {}
         self._cleanup = OutcomeCleanup(dispatcher)
@@ -75,9 +78,8 @@ class Masters(CoordinatorDriver):
             raise AttemptFailed(False)
         return node
 
-    def rank(self, node: object) -> str:
-        assert isinstance(node, UpstreamNode)
-        return f"{node.node_id} {node}"
+    def draw_ticket(self) -> int:
+        return self.contention.draw_ticket(self.dispatcher.engine.clock.monotonic_ns())
 
     def count_slots(self, node: object) -> int:
         assert isinstance(node, UpstreamNode)
@@ -148,36 +150,37 @@ class Masters(CoordinatorDriver):
 
     def tick(self, now_ns: int) -> None:
         """End waits for locks that take too long, and send heartbeats."""
-        for txid, wait in list(self._waits.items()):
-            if now_ns > wait.deadline_ns and self._end_wait(txid) is not None:
-                wait.receiver.take(wait.request, encode_response(LOCKED, 0, 0, []))
+        for key, wait in list(self._waits.items()):
+            if now_ns > wait.deadline_ns:
+                self._end_wait(key, encode_response(LOCKED, 0, 0, []))
         while self._heartbeats:
             self.post(self._heartbeats.popitem()[0], FORGET, None)
         self._cleanup.tick()
 
-    def wait_for_locks(
-        self, node: object, request: Request, receiver: Receiver, timeout_ns: int
+    def wait_for_grant(
+        self, message: Message, reply: bytes, on_end: Callable[[bytes], None], timeout_ns: int
     ) -> None:
-        """Resend a request once its node has granted its locks. On a timeout, answer LOCKED."""
+        """Pass on a WAIT's reply once the turn has come. On a timeout, answer LOCKED instead."""
         deadline_ns = self.dispatcher.engine.ended_ns + timeout_ns
-        self._waits[request.argv[2]] = _LockWait(node, request, receiver, deadline_ns)
+        key = message.argv[2], message.origin
+        self._end_wait(key, UNBOUND)  # an outdated slot map may list one node as two shards
+        self._waits[key] = _LockWait(message.node, reply, on_end, deadline_ns)
         # The push handler is set only while a request waits, because the watchdog keeps probing the
         # nodes of every pool that has a push handler.
         self.pool.on_push = self._grant
 
-    def _end_wait(self, txid: bytes) -> _LockWait | None:
-        wait = self._waits.pop(txid, None)
+    def _end_wait(self, key: tuple[bytes, str], failure: bytes) -> None:
+        wait = self._waits.pop(key, None)
         if not self._waits:
             self.pool.on_push = None
-        return wait
+        if wait is not None:
+            wait.on_end(failure or wait.reply)
 
     def _grant(self, wire: bytes) -> None:
-        wait = self._end_wait(wire[len(GRANTED) : -2])
-        if wait is not None:
-            self.post(wait.node, wait.request.argv, wait.receiver)
+        self._end_wait((wire[len(GRANTED) : -2], self.dispatcher.origin.run_id), b"")
 
     def _fail_waits(self, node: UpstreamNode) -> None:
         self.tokens.pop(node, None)
-        for txid, wait in list(self._waits.items()):
-            if wait.node is node and self._end_wait(txid) is not None:
-                wait.receiver.take(wait.request, UNBOUND)
+        for key, wait in list(self._waits.items()):
+            if wait.node is node:
+                self._end_wait(key, UNBOUND)

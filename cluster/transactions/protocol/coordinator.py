@@ -1,9 +1,9 @@
 """A router's side of a transaction over several slots. It keeps no state that must outlive it.
 
 **Locks** are first tried at all shards at once. If a lock is not free, the attempt is aborted, and
-the next attempt waits for the locks, shard by shard in a fixed order. A lock that turns out to be
-needed later is only tried, never waited for, and the next attempt requests it from the start. So no
-cycle of waiting transactions can form.
+the next attempt first waits for its turn in the queues of all its shards, holding nothing. A lock
+that turns out to be needed later is only tried, and the next attempt queues for it too. The queues
+only make an attempt likely to succeed, so no guarantee depends on them.
 
 **The commit** sends each shard one request, with its remaining locks and steps, that prepares it.
 Once all shards are prepared, the transaction is committed, and its clients can be answered while
@@ -60,9 +60,11 @@ from sentrio.cluster.transactions.protocol.messages import (
     OOM_CONTEXT,
     PREPARE,
     PREPARE_IF_CHANGED,
+    QUEUED,
     QUICK,
     RANKS,
     READ,
+    READY,
     REFUSED,
     RELEASE,
     SCRIPT,
@@ -71,6 +73,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     STALE,
     STEP_CROWDED,
     STEP_TICKET,
+    TICKET,
     TIME,
     TOKEN,
     TRY,
@@ -162,6 +165,10 @@ class CoordinatorDriver:
         self.tokens: dict[object, bytes] = {}
         self.skewed: set[object] = set()
 
+    def draw_ticket(self) -> int:
+        """Return a positive number that puts a transaction behind those that are waiting."""
+        raise NotImplementedError
+
     def read_clock(self) -> int:
         """Return the time in Unix milliseconds."""
         raise NotImplementedError
@@ -172,10 +179,6 @@ class CoordinatorDriver:
 
     def find_master(self, slot: int) -> object:
         """Return the node that serves a slot. Raises AttemptFailed."""
-        raise NotImplementedError
-
-    def rank(self, node: object) -> str:
-        """Return a node's sort key for the locking order, which is the same at all routers."""
         raise NotImplementedError
 
     def count_slots(self, node: object) -> int:
@@ -195,14 +198,17 @@ class KnownLocks:
 
     ``shards`` has the locks on whole shards. Each shard is identified by any one of its slots.
     ``has_read_only_shard`` is set if a shard that is only read has refused to log its locks.
+    ``was_stale`` is set if a shard has refused an attempt's time or token. All attempts queue with
+    the same ``ticket``, so that none starves. It is 0 until one has queued.
     """
 
-    __slots__ = ("slots", "shards", "has_read_only_shard")
+    __slots__ = ("slots", "shards", "has_read_only_shard", "was_stale", "ticket")
 
     def __init__(self) -> None:
         self.slots: Locks = {}
         self.shards: Locks = {}
-        self.has_read_only_shard = False
+        self.has_read_only_shard = self.was_stale = False
+        self.ticket = 0
 
 
 class _Shard:
@@ -218,6 +224,7 @@ class _Shard:
         "deferred",
         "writes",
         "is_skewed",
+        "is_queued",
         "is_open",
         "is_started",
         "is_prepared",
@@ -233,6 +240,7 @@ class _Shard:
         self.deferred: list[Step] = []  # the steps whose replies come with the commit
         self.writes = 0  # how many steps may change the shard, not counting refused steps
         self.is_skewed = False  # the shard uses its own time
+        self.is_queued = False  # WAIT is the only request so far
         self.is_open = False  # the shard may hold state for the transaction
         self.is_started = False  # the shard has granted the transaction's first locks
         self.is_prepared = False  # PREPARE has been sent, and is not known to have failed
@@ -344,17 +352,34 @@ class Coordinator(Execution):
         return share_a_lock(self._locks, locks)
 
     def wait_for_locks(self) -> Rounds:
-        """Acquire the locks that earlier attempts asked for, waiting until they are free."""
+        """Queue for the locks of this and the earlier attempts, until it is this one's turn.
+
+        The caller holds back a reply with the status QUEUED until the shard has pushed GRANTED.
+        """
         for lock, is_exclusive in self._known.slots.items():
             self.lock(lock, is_exclusive)
         for slot, is_exclusive in list(self._known.shards.items()):
             self.lock_shard(slot, is_exclusive)
+        driver, known = self._driver, self._known
+        known.ticket = known.ticket or driver.draw_ticket()
+        self._sent_at = driver.read_clock()
+        shards = list(self.shards.values())
+        messages: Round = []
+        for shard in shards:
+            shard.is_open = shard.is_queued = True
+            argv = make_request(self.txid, WAIT, shard.missing, KEEP, [], False)
+            add_step(argv, TICKET, [b"%d" % known.ticket])
+            messages.append(Message(PINNED, shard.node, shard.slot, argv))
+        return self._exchange(shards, messages)
+
+    def lock_and_choose_time(self) -> Rounds:
+        """Take the locks so far before the attempt has a time, so that no expiry makes it stale."""
+        shards = list(self.shards.values())
+        messages = [self._make_message(shard, KEEP, [], has_time=False) for shard in shards]
+        yield from self._exchange(shards, messages)
         latest = 0
-        for node in sorted(self.shards, key=self._driver.rank):
-            shard = self.shards[node]
-            message = self._make_message(shard, KEEP, [], WAIT)
-            yield from self._exchange([shard], [message])
-            shard.is_skewed = node in self._driver.skewed
+        for shard, message in zip(shards, messages, strict=True):
+            shard.is_skewed = shard.node in self._driver.skewed
             if not shard.is_skewed:
                 latest = max(latest, int(split_response(message.reply)[2][1:-2]))
         # No locked key has been deleted by expiry after this time.
@@ -540,19 +565,19 @@ class Coordinator(Execution):
     # Messages.
 
     def _make_message(
-        self, shard: _Shard, ending: bytes, slots: list[int], first_mode: bytes = TRY
+        self, shard: _Shard, ending: bytes, slots: list[int], has_time: bool = True
     ) -> Message:
         if CHECKS_INVARIANTS:
             self._assert_may_send(shard, ending, slots)
-        mode = MORE if shard.is_open else first_mode
+        mode = MORE if shard.is_open and not shard.is_queued else TRY
         prepares = ending in (PREPARE, PREPARE_IF_CHANGED)
         is_logged = ending in LOGGED_ENDINGS or any(step.kind == STAGE for step in shard.steps)
         argv = make_request(self.txid, mode, shard.missing, ending, slots, is_logged)
         self._sent_at = self._sent_at or self._driver.read_clock()
-        if mode != WAIT and not shard.is_skewed and (shard.steps or shard.missing):
+        if has_time and not shard.is_skewed and (shard.steps or shard.missing):
             self._time = self._time or self._sent_at
             add_step(argv, TIME, [b"%d" % self._time, b"%d" % self._sent_at])
-        if prepares and not shard.is_open:
+        if prepares and mode == TRY:
             add_step(argv, TOKEN, [self._driver.tokens[shard.node]])
         if self._is_durable and (prepares or ending == RELEASE):
             add_step(argv, DURABLE, [])
@@ -562,7 +587,7 @@ class Coordinator(Execution):
             add_step(argv, RANKS, [format_numbers([step.rank for step in shard.steps])])
         self._add_steps(argv, shard)
         shard.missing = {}
-        shard.is_open = True
+        shard.is_open, shard.is_queued = True, False
         delivery = COMMITTING if ending == COMMIT else PREPARING if prepares else PINNED
         return Message(delivery, shard.node, shard.slot, argv)
 
@@ -652,7 +677,10 @@ class Coordinator(Execution):
         shard.is_prepared = shard.is_prepared and status in (DONE, NEEDS_COMMIT)
         if status == UNAVAILABLE:
             raise AttemptFailed(False, b"".join(items[FIRST_REPLY:]))
+        if status in (READY, QUEUED):
+            return
         if status not in (DONE, NEEDS_COMMIT, UNCHANGED, REFUSED):
+            self._known.was_stale |= status == STALE
             raise AttemptFailed(status in (LOCKED, STALE))
         shard.is_started = True
         self._awaits_commit = self._awaits_commit or status == NEEDS_COMMIT

@@ -7,7 +7,9 @@ slot from being flushed or moved.
 Transactions hold locks. An ordinary request holds none, since it runs in one step, but it waits
 while a lock conflicts with it. Transactions and ordinary requests do not starve each other:
 
-- Waiting transactions get their locks in the order of arrival. Each gets all its locks at once.
+- Waiting transactions are ordered by their *tickets*, which are the same at all shards. When its
+  turn comes, a transaction is *granted* the right to take its locks. Until it takes them it holds
+  nothing, so one with an earlier ticket can still go first, and no cycle of waiters can form.
 - A waiting request *reserves* its key, which keeps new transactions out until the request has run.
 """
 
@@ -110,23 +112,35 @@ class _LockCounts:
         return self.total > 0 and any(self.conflicts(lock, mode) for lock, mode in locks.items())
 
 
+class LockWaiter:
+    """A transaction's place in the queue for its ``locks``."""
+
+    __slots__ = ("locks", "ticket", "is_granted")
+
+    def __init__(self, locks: Locks, ticket: int) -> None:
+        self.locks = locks
+        self.ticket = ticket
+        self.is_granted = False
+
+
 class LockTable:
     """The locks that transactions hold or wait for. A transaction is known by its ID.
 
     >>> locks, key = LockTable(), key_lock(b"a")
     >>> locks.acquire(b"reader", {key: False}), locks.acquire(b"flush", {WHOLE_SHARD: True})
     (True, False)
-    >>> locks.enqueue(b"flush", {WHOLE_SHARD: True})
+    >>> locks.enqueue(b"flush", {WHOLE_SHARD: True}, ticket=1)
     >>> locks.release(b"reader")
-    >>> locks.grant()
-    [b'flush']
+    >>> locks.grant(), locks.acquire(b"flush", {WHOLE_SHARD: True})
+    ([b'flush'], True)
     """
 
-    __slots__ = ("held", "waiting", "_taken", "_queued", "_reserved")
+    __slots__ = ("held", "waiting", "last_ticket", "_taken", "_queued", "_reserved")
 
     def __init__(self) -> None:
         self.held: dict[bytes, Locks] = {}  # the locks held, by transaction ID
-        self.waiting: dict[bytes, Locks] = {}  # the locks awaited, by ID in order of arrival
+        self.waiting: dict[bytes, LockWaiter] = {}  # by ID, in the order of their turns
+        self.last_ticket = 0  # the highest so far
         self._taken = _LockCounts()
         self._queued = _LockCounts()
         self._reserved = _LockCounts()
@@ -160,24 +174,35 @@ class LockTable:
         A transaction that already holds locks skips the queue, because the queued transactions may
         be waiting for those locks, and queueing behind them would deadlock.
         """
-        if txid not in self.held and self._must_queue(locks, self._queued):
+        if txid in self.held:
+            return self._try_to_add(txid, locks)
+        if not self._is_free(txid, locks, self._count_earlier(txid)):
             return False
-        return self._try_to_take(txid, locks)
+        self._dequeue(txid)
+        self.restore(txid, locks.copy())
+        return True
 
     def restore(self, txid: bytes, locks: Locks) -> None:
         """Give a prepared transaction the locks that it held at the previous master."""
         self.held[txid] = locks
         self._taken.count_all(locks, 1)
 
-    def enqueue(self, txid: bytes, locks: Locks) -> None:
-        """Queue a transaction that holds no locks, until :meth:`grant` gives it ``locks``."""
-        self.waiting[txid] = locks
+    def enqueue(self, txid: bytes, locks: Locks, ticket: int) -> None:
+        """Queue a new transaction. If nothing is in its way, it is granted its turn at once."""
+        waiter = self.waiting[txid] = LockWaiter(locks, ticket)
+        if ticket > self.last_ticket:
+            self.last_ticket = ticket
+            earlier = self._queued
+        else:
+            order = sorted([(each.ticket, name) for name, each in self.waiting.items()])
+            self.waiting = {name: self.waiting[name] for _, name in order}
+            earlier = self._count_earlier(txid)
+        waiter.is_granted = self._is_free(txid, locks, earlier)
         self._queued.count_all(locks, 1)
 
     def release(self, txid: bytes) -> None:
         """Give up a transaction's locks, or its place in the queue."""
-        if txid in self.waiting:
-            self._queued.count_all(self.waiting.pop(txid), -1)
+        self._dequeue(txid)
         locks = self.held.pop(txid, {})
         if self.held:
             self._taken.count_all(locks, -1)
@@ -185,17 +210,16 @@ class LockTable:
             self._taken = _LockCounts()
 
     def grant(self) -> list[bytes]:
-        """Give waiting transactions their locks where possible, and return their IDs."""
+        """Return the IDs of the waiting transactions whose turn has come since the last call."""
         granted: list[bytes] = []
         if not self.waiting:
             return granted
         earlier = _LockCounts()
-        for txid, locks in list(self.waiting.items()):
-            if not self._must_queue(locks, earlier) and self._try_to_take(txid, locks):
-                self._queued.count_all(self.waiting.pop(txid), -1)
+        for txid, waiter in self.waiting.items():
+            if not waiter.is_granted and self._is_free(txid, waiter.locks, earlier):
+                waiter.is_granted = True
                 granted.append(txid)
-            else:
-                earlier.count_all(locks, 1)
+            earlier.count_all(waiter.locks, 1)
         return granted
 
     def reserve(self, lock: int) -> None:
@@ -213,24 +237,38 @@ class LockTable:
             assert not taken.conflicts_with_any(locks), "two transactions hold conflicting locks"
             taken.count_all(locks, 1)
         assert taken.by_lock == self._taken.by_lock, "the index of holders is outdated"
-        for txid, locks in self.waiting.items():
+        for txid, waiter in self.waiting.items():
             assert txid not in self.held, "a transaction waits while it holds locks"
-            queued.count_all(locks, 1)
+            queued.count_all(waiter.locks, 1)
         assert queued.by_lock == self._queued.by_lock, (
             "the index of waiting transactions is outdated"
         )
         assert min(self._reserved.by_lock.values(), default=1) > 0, "a reservation has ended twice"
 
-    def _must_queue(self, locks: Locks, earlier: _LockCounts) -> bool:
-        return earlier.conflicts_with_any(locks) or self._reserved.conflicts_with_any(locks)
+    def _dequeue(self, txid: bytes) -> None:
+        if txid in self.waiting:
+            self._queued.count_all(self.waiting.pop(txid).locks, -1)
 
-    def _try_to_take(self, txid: bytes, locks: Locks) -> bool:
-        if self.held and any(self.find_holder(lock, mode, txid) for lock, mode in locks.items()):
+    def _count_earlier(self, txid: bytes) -> _LockCounts:
+        if txid not in self.waiting:
+            return self._queued
+        earlier = _LockCounts()
+        for name, waiter in self.waiting.items():
+            if name == txid:
+                break
+            earlier.count_all(waiter.locks, 1)
+        return earlier
+
+    def _is_free(self, txid: bytes, locks: Locks, earlier: _LockCounts) -> bool:
+        if self._taken.conflicts_with_any(locks) or earlier.conflicts_with_any(locks):
             return False
-        held = self.held.get(txid)
-        if held is None:
-            self.restore(txid, locks.copy())
-            return True
+        is_granted = txid in self.waiting and self.waiting[txid].is_granted
+        return is_granted or not self._reserved.conflicts_with_any(locks)
+
+    def _try_to_add(self, txid: bytes, locks: Locks) -> bool:
+        if any(self.find_holder(lock, mode, txid) for lock, mode in locks.items()):
+            return False
+        held = self.held[txid]
         for lock, is_exclusive in locks.items():
             is_upgrade = lock in held
             if add_lock(held, lock, is_exclusive):

@@ -27,8 +27,10 @@ from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ReplySplitter
 
 # A request's mode, which says how its locks are acquired.
-TRY: Final = b"TRY"  # the transaction's first request to a shard; fails if a lock is not free
-WAIT: Final = b"WAIT"  # like TRY, but queues for the locks; resend it after the GRANTED push
+TRY: Final = b"TRY"  # takes the transaction's first locks at a shard; fails if one is not free
+# Only queues for the locks. After the status READY or the GRANTED push, a TRY can take them. The
+# only reply is the highest ticket that the shard has seen.
+WAIT: Final = b"WAIT"
 MORE: Final = b"MORE"  # a later request; fails if an additional lock is not free
 
 # A request's ending, which says what happens to the transaction after the request's operations
@@ -49,6 +51,7 @@ MAX_CLOCK_SKEW_MS: Final = 250
 # The transaction's time and the coordinator's clock, in Unix ms. The default is the node's clock.
 TIME: Final = b"AT"
 TOKEN: Final = b"TOKEN"  # the fencing token, which a first request needs in order to prepare
+TICKET: Final = b"TICKET"  # the place of a WAIT in the queue. The default, 0, is the front
 DURABLE: Final = b"DURABLE"  # has no words; the reply waits until the shard has fsynced its log
 # Sets the database and RESP version of the following steps. If ACLs apply to these steps, the user,
 # the proof of its login and the context for ACL LOG follow. The client's modes, if any, come last.
@@ -148,6 +151,7 @@ DONE: Final = b"+DONE\r\n"
 NEEDS_COMMIT: Final = b"+NEEDS_COMMIT\r\n"
 UNCHANGED: Final = b"+UNCHANGED\r\n"  # PREPARE_IF_CHANGED has not prepared the part
 STALE: Final = b"+STALE\r\n"  # the request's fencing token or time is out of date
+READY: Final = b"+READY\r\n"  # the transaction is queued, and its turn has come
 QUEUED: Final = b"+QUEUED\r\n"
 LOCKED: Final = b"+LOCKED\r\n"  # a lock is not free
 UNAVAILABLE: Final = b"+UNAVAILABLE\r\n"  # the node does not serve a slot, or not at the moment
@@ -160,7 +164,7 @@ IS_COMMITTED: Final = "committed"
 IS_ABSENT: Final = "absent"  # the transaction is forgotten, or will never be prepared here
 IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
 
-# The push message that grants queued locks. The transaction's ID and CRLF follow.
+# The push message that tells a QUEUED transaction that its turn has come. Its ID and CRLF follow.
 GRANTED: Final = b">2\r\n+granted\r\n+"
 
 # How a transaction's step (operation) encodes a value. The encoding is empty if the key does not
@@ -195,11 +199,11 @@ class TransferFailed(Exception):
 
 
 class TransactionRequest:
-    """A parsed request. ``steps`` has (kind, words) for each step but TIME, TOKEN and DURABLE."""
+    """A parsed request. ``steps`` has (kind, words) for each step that sets no other field."""
 
     __slots__ = (
         *("txid", "mode", "locks", "lock_texts", "ending", "slots"),
-        *("time", "clock", "token", "is_durable", "steps"),
+        *("time", "clock", "token", "ticket", "is_durable", "steps"),
     )
 
     def __init__(self, argv: list[bytes]) -> None:
@@ -210,7 +214,7 @@ class TransactionRequest:
         self.lock_texts = argv[4], argv[5]
         self.ending = argv[ENDING_INDEX]
         self.slots = parse_numbers(argv[7])
-        self.time = self.clock = 0
+        self.time = self.clock = self.ticket = 0
         self.token = -1
         self.is_durable = False
         self.steps: list[tuple[bytes, list[bytes]]] = []
@@ -237,6 +241,8 @@ class TransactionRequest:
                 raise ValueError("the time is invalid")
         elif kind == TOKEN:
             self.token = int(words[0])
+        elif kind == TICKET:
+            self.ticket = _parse_natural(words[0])
         elif kind == DURABLE:
             self.is_durable = True
         else:
@@ -256,7 +262,8 @@ class TransactionRequest:
     @property
     def only_locks(self) -> bool:
         """Whether the request only takes or releases shared locks."""
-        return not self.steps and self.ending in (KEEP, RELEASE) and not any(self.locks.values())
+        has_more = bool(self.steps or self.ticket) or any(self.locks.values())
+        return not has_more and self.ending in (KEEP, RELEASE)
 
 
 def is_overwritten(name: bytes, flags: Sequence[str]) -> bool:

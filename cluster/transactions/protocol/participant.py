@@ -47,6 +47,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     NEEDS_COMMIT,
     PREPARE_IF_CHANGED,
     QUEUED,
+    READY,
     REFUSED,
     RELEASE,
     STALE,
@@ -204,6 +205,8 @@ class Participant(ParticipantState):
             return STALE
         if request.mode != MORE or part is None:
             status = self._open(request, part, link, now)
+            if status in (READY, QUEUED):
+                replies.append(b":%d\r\n" % self.locks.last_ticket)
             if status != DONE:
                 return status
             part = self.parts[request.txid]
@@ -251,7 +254,7 @@ class Participant(ParticipantState):
             if request.time and abs(request.clock - self._driver.read_clock()) > MAX_CLOCK_SKEW_MS:
                 return True
         elif part is not None and request.time != part.time:
-            # A wait for locks can hide from the coordinator that its clock is ahead.
+            # A slow reply can hide from the coordinator that its clock is ahead.
             if request.clock - self._driver.read_clock() > MAX_CLOCK_SKEW_MS:
                 return True
         time = request.time or (0 if part is None else part.time)
@@ -266,18 +269,16 @@ class Participant(ParticipantState):
             return UNAVAILABLE  # the coordinator mistakes this node for two different shards
         if self.retained > 2 * MAX_RETAINED_BYTES or not self._driver.may_lock(request.locks):
             return UNAVAILABLE
-        if part is not None:
-            if part.txid in self.locks.waiting:
-                return QUEUED
-            return DONE if self.locks.held[part.txid] == request.locks else UNAVAILABLE
-        is_free = self.locks.acquire(request.txid, request.locks)
-        if not is_free and request.mode != WAIT:
-            return LOCKED
-        self.parts[request.txid] = TransactionPart(request.txid, link, now)
-        if is_free:
+        txid = request.txid
+        if request.mode != WAIT:
+            if not self.locks.acquire(txid, request.locks):
+                return LOCKED
+            self.parts[txid] = TransactionPart(txid, link, now)
             return DONE
-        self.locks.enqueue(request.txid, request.locks)
-        return QUEUED
+        if part is None:
+            self.parts[txid] = TransactionPart(txid, link, now)
+            self.locks.enqueue(txid, request.locks, request.ticket)
+        return READY if self.locks.waiting[txid].is_granted else QUEUED
 
     def _recall(self, request: TransactionRequest, replies: list[bytes]) -> bytes:
         """Answer a late COMMIT for a transaction that this shard has already committed.
@@ -318,15 +319,9 @@ class Participant(ParticipantState):
                 return part
         return None
 
-    def grant(self, now: int) -> list[TransactionPart]:
-        """Grant locks to waiting transactions where possible, and return those transactions.
-
-        The caller must notify their coordinators.
-        """
-        parts = [self.parts[txid] for txid in self.locks.grant()]
-        for part in parts:
-            part.since = part.heard = now
-        return parts
+    def grant(self) -> list[TransactionPart]:
+        """Return the waiting parts whose turn has come. The caller notifies their coordinators."""
+        return [self.parts[txid] for txid in self.locks.grant()]
 
     def forget(self, txid: bytes) -> None:
         """Note that all shards have fsynced their commits of a transaction."""

@@ -249,8 +249,12 @@ class ShardTransactions(TaskComponent):
         if not self._guard.is_due or self.engine.suspension.is_active:
             return
         self._guard.resume()
-        for part in self.participant.grant(self._now()):
-            self.engine.sessions[part.link].send(b"%b%b\r\n" % (GRANTED, part.txid))
+        for part in self.participant.grant():
+            # `Session.send` would wait for the replicas, although a grant promises nothing.
+            link = self.engine.sessions[part.link]
+            link.out.append(b"%b%b\r\n" % (GRANTED, part.txid))
+            if link.wake is not None:
+                link.wake()
 
     # Periodic work.
 

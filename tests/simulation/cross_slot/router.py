@@ -50,9 +50,8 @@ class Router(CoordinatorDriver):
     def find_master(self, slot: int) -> object:
         return self._owners[slot]
 
-    def rank(self, node: object) -> str:
-        assert isinstance(node, Shard)
-        return node.name
+    def draw_ticket(self) -> int:
+        return self._world.now_ms + self._world.draw.randrange(1, 200)
 
     def count_slots(self, node: object) -> int:
         return sum(owner is node for owner in self._owners)
@@ -96,6 +95,8 @@ class Router(CoordinatorDriver):
             try:
                 if has_conflicted:
                     yield from attempt.wait_for_locks()
+                if known.was_stale:
+                    yield from attempt.lock_and_choose_time()
                 yield from self._follow_plan(attempt, transaction, keys)
                 outcome = Outcome.ACKNOWLEDGED
             except AttemptFailed as failure:

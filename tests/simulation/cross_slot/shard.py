@@ -74,7 +74,7 @@ class Shard:
         self._grant()
 
     def _grant(self) -> None:
-        for part in self.participant.grant(self._world.now_ms):
+        for part in self.participant.grant():
             self._on_grant.pop(part.txid)()
 
     # The log.

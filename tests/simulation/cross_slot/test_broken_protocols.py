@@ -6,7 +6,7 @@ The machines are compiled in a real installation, so their drivers take the safe
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 import pytest
 
@@ -15,16 +15,17 @@ from sentrio.cluster.transactions.protocol.messages import (
     IS_ABSENT,
     LOST,
     RELEASE,
+    WAIT,
     TransactionRequest,
     encode_response,
 )
-from tests.simulation.cross_slot.router import Router
 from tests.simulation.cross_slot.shard import Shard
 from tests.simulation.cross_slot.world import CrossSlotWorld
 from tests.workload.platform import Broken
 
 MAX_SEEDS: Final = 300
 ANSWER: Final = Shard.answer
+RECEIVE: Final = Shard.receive
 TORN: Final = "not atomic"
 
 
@@ -55,9 +56,11 @@ def move_with_outcome(shard: Shard, slot: int) -> bool:
     return not shard.participant.locks.is_any_held(1 << slot)
 
 
-def rank_differently(router: Router, shard: Shard) -> str:
-    """Routers do not agree on the order of locking."""
-    return str(int(shard.name[-1]) ^ router.link % 2)
+def queue_by_arrival(shard: Shard, argv: list[bytes], *rest: Any) -> None:
+    """Shards do not agree on the order of the waiting transactions."""
+    if argv[3] == WAIT:
+        argv = [*argv[:-1], b"%d" % (shard.participant.locks.last_ticket + 1)]
+    RECEIVE(shard, argv, *rest)
 
 
 def reply_at_once(shard: Shard, send: Callable[[], None]) -> None:
@@ -77,7 +80,7 @@ BUGS: Final = [
     (Shard, "may_give_away", move_with_outcome, TORN, 24),
     (Shard, "hold", reply_at_once, "not atomic|is lost", 1),
     (Shard, "ask", never_ask, "is left with", 1),
-    (Router, "rank", rank_differently, "deadlock", 1),
+    (Shard, "receive", queue_by_arrival, "deadlock", 1),
 ]
 
 

@@ -11,6 +11,7 @@ from collections import Counter
 from graphlib import CycleError, TopologicalSorter
 from typing import Final, TextIO
 
+from sentrio.cluster.transactions.protocol.locks import share_a_lock
 from sentrio.cluster.transactions.protocol.participant import RETENTION_MS
 from tests.simulation.cross_slot.router import Router
 from tests.simulation.cross_slot.shard import Shard
@@ -115,8 +116,13 @@ class CrossSlotWorld:
     def _check_deadlocks(self) -> None:
         graph: TopologicalSorter[bytes] = TopologicalSorter()
         for locks in (shard.participant.locks for shard in self.shards):
-            for txid, wanted in locks.waiting.items():
-                graph.add(txid, *(locks.find_holder(*lock) for lock in wanted.items()))
+            queue = [(txid, waiter.locks) for txid, waiter in locks.waiting.items()]
+            for at, (txid, wanted) in enumerate(queue):
+                if not locks.waiting[txid].is_granted:
+                    graph.add(txid, *(locks.find_holder(*lock) for lock in wanted.items()))
+                    graph.add(
+                        txid, *(name for name, its in queue[:at] if share_a_lock(its, wanted))
+                    )
         try:
             graph.prepare()
         except CycleError as error:

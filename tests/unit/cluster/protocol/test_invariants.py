@@ -51,7 +51,7 @@ def test_no_requests_or_answers_break_a_participant(seed: int) -> None:
         ending = draw.choice([m.KEEP, m.PREPARE, m.COMMIT, m.RELEASE])
         named = draw.choices(slots, k=1 if ending == m.PREPARE else draw.randrange(3))
         request = m.TransactionRequest(m.make_request(txid, mode, locks, ending, named, True))
-        request.token = participant.token
+        request.token, request.ticket = participant.token, draw.randrange(3)
         world.commit_times.clear()  # IDs are used again
         participant.receive(request, draw.randrange(1, 3), now, [])
         match draw.randrange(12):
@@ -68,7 +68,7 @@ def test_no_requests_or_answers_break_a_participant(seed: int) -> None:
                 participant.note_release(txid)
             case 5 if draw.random() < 0.1:
                 shard.fail_over()
-        shard.participant.grant(now)
+        shard.participant.grant()
         shard.participant.tick(now)
 
 

@@ -60,9 +60,9 @@ def test_locks_are_taken_all_or_none(held: Locks, wanted: Locks, is_free: bool) 
 def test_readers_do_not_overtake_a_waiting_writer_but_a_holder_does() -> None:
     locks = LockTable()
     locks.acquire(b"holder", {1: False})
-    locks.enqueue(b"writer", {1: True})
+    locks.enqueue(b"writer", {1: True}, 1)
     assert not locks.acquire(b"reader", {1: False})
-    locks.enqueue(b"reader", {1: False})
+    locks.enqueue(b"reader", {1: False}, 2)
     assert locks.grant() == []
     assert locks.acquire(b"holder", {1: True})
     for leaver, successor in ((b"holder", b"writer"), (b"writer", b"reader")):
@@ -70,11 +70,25 @@ def test_readers_do_not_overtake_a_waiting_writer_but_a_holder_does() -> None:
         assert locks.grant() == [successor]
 
 
+def test_an_earlier_ticket_goes_first_until_the_locks_are_taken() -> None:
+    locks = LockTable()
+    for txid, ticket in ((b"late", 3), (b"early", 2)):
+        locks.enqueue(txid, {KEY: True}, ticket)
+        assert locks.waiting[txid].is_granted
+    assert not locks.has_holders()
+    assert not locks.acquire(b"late", {KEY: True})
+    assert locks.acquire(b"early", {KEY: True})
+    locks.enqueue(b"earliest", {KEY: True}, 1)
+    assert not locks.acquire(b"earliest", {KEY: True})
+    locks.release(b"early")
+    assert locks.grant() == [b"earliest"]
+
+
 def test_a_reservation_keeps_transactions_out() -> None:
     locks = LockTable()
     locks.reserve(1)
     assert not locks.acquire(b"a", {1: False})
-    locks.enqueue(b"a", {WHOLE_SHARD: False})
+    locks.enqueue(b"a", {WHOLE_SHARD: False}, 1)
     assert locks.grant() == []
     locks.unreserve(1)
     assert locks.grant() == [b"a"]
