@@ -37,6 +37,10 @@ from sentrio.node.engine.command import FAST, MAY_REPLICATE, READONLY, WRITE, Co
 # last job may exceed the limit.
 MAX_BATCH_BYTES: Final = 512 * 1024
 REQUEST_BYTES: Final = 256  # what each request counts besides its arguments
+# A batch costs each of its shards about the same, however few jobs it has. So no batch starts while
+# the running ones have this many parts, and batches grow when the shards are slow to answer.
+MAX_RUNNING_PARTS: Final = 12
+MAX_RUNNING_ROUND_TRIPS: Final = 3  # an older batch may be stuck, so its parts do not count
 # Scripts may meet at keys that they do not declare. For this long after such a conflict, each batch
 # waits for the previous one, but at most for MAX_DELAY_NS.
 SERIAL_PERIOD_NS: Final = 1_000_000_000
@@ -174,7 +178,7 @@ class Coordination(BatchDriver):
 
     def _start_next(self, now_ns: int) -> None:
         """Start the next batch, unless it is better to wait for more jobs."""
-        while self._queue:
+        while self._queue and self._has_room(now_ns):
             current = self._current
             if current is not None and now_ns - current.created_ns < MAX_DELAY_NS:
                 if now_ns < self._serial_until_ns or not self._linger.may_overlap(now_ns):
@@ -191,6 +195,14 @@ class Coordination(BatchDriver):
             elif jobs:
                 self._current = TransactionBatch(self, jobs)
                 self._start(self._current)
+
+    def _has_room(self, now_ns: int) -> bool:
+        since_ns = now_ns - MAX_RUNNING_ROUND_TRIPS * self.masters.round_trip_ns
+        parts = 0
+        for batch in self.batches:
+            if batch.created_ns > since_ns and batch.attempt is not None:
+                parts += len(batch.attempt.shards) if batch.jobs[0].request.may_share else 0
+        return parts < MAX_RUNNING_PARTS
 
     def fill(self, batch: TransactionBatch) -> None:
         if batch.jobs[0].request.may_share:
