@@ -24,6 +24,7 @@ PACKAGES: Final = {
     "redis-benchmark": "redis-tools",
     "redis-cli": "redis-tools",
     "sidekiq": "ruby-sidekiq",
+    "ss": "iproute2",
 }
 
 Commands = tuple[list[str], list[str]]

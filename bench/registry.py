@@ -49,6 +49,7 @@ MODULES: Final = PUBLISHED | {
     "scripts": "bench.scripts",
     "search": "bench.search",
     "search-text": "bench.search_text",
+    "shard-scaling": "bench.cross_shard.shards",
     "sick-replica": "bench.sick_replica",
     "stalls": "bench.stalls",
     "suggestions": "bench.suggestions",

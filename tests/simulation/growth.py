@@ -139,12 +139,14 @@ class MeteredCluster:
     The catalog lists ``shards``, of which ``running`` have servers.
     """
 
+    network_class = MeteredNetwork
+
     def __init__(
         self, shards: int, running: int, timeline: Timeline, nursery: trio.Nursery
     ) -> None:
         self._shards = shards
         self._draw = draw = random.Random(shards)
-        self._network = network = MeteredNetwork(timeline, draw)
+        self._network = network = self.network_class(timeline, draw)
         self._connector = HostNetwork(network, CLIENTS_HOST, draw)
         self.sentinels = [
             Helper(f"10.1.0.{number + 1}", timeline, network, draw, _ignore, ())

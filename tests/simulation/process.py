@@ -43,6 +43,7 @@ class VirtualClock(Clock):
     """
 
     def __init__(self, skew: float, rate: float = 1.0) -> None:
+        self.poll_seconds = POLL_SECONDS
         self._rate = rate
         self._start = EPOCH + skew
         self._seconds = 0.0
@@ -80,7 +81,7 @@ class VirtualClock(Clock):
         self._polled_at = now
         if self._polls > MAX_POLLS:
             raise Broken("a server polls again and again, while no time passes")
-        self.spend(POLL_SECONDS)
+        self.spend(self.poll_seconds)
 
 
 class TracedLog(Log):

@@ -1,56 +1,255 @@
-"""Measures in virtual time how many writes several routers carry, for a test and a benchmark."""
+"""Measures in virtual time what a cluster serves if each of its processes has a core.
+
+The routers, nodes and sentinels are the real programs, so batches, locks and retries are real too.
+Only their speed is a model (:class:`Costs`). A router stands for one worker.
+"""
 
 from __future__ import annotations
 
 import random
-from contextlib import closing
-from typing import Final
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 import trio
 
-from sentrio.node.client.address import Address
-from sentrio.node.client.connection import AsyncConnection
-from sentrio.node.client.login import Credentials
-from sentrio.node.protocol.slots import SLOTS
-from tests.simulation.everything import Simulation, simulate
-from tests.simulation.two_shards import TwoShards
+from sentrio.node.client.info import parse_info
+from sentrio.node.config import Config
+from sentrio.node.protocol.replies import ReplySplitter
+from sentrio.node.server.hub import SHORT_POLL_TIMEOUT_MS
+from sentrio.node.server.server import Server
+from sentrio.node.system.log import Log
+from tests.simulation.clockwork import run
+from tests.simulation.everything import CLIENTS_HOST, Helper
+from tests.simulation.growth import MeteredCluster, MeteredNetwork
+from tests.simulation.network import End
+from tests.simulation.process import PORT, Process
+from tests.simulation.sockets import HostNetwork
+from tests.simulation.timeline import Timeline
+from tests.workload.platform import Broken
 
-LATENCY_SECONDS: Final = 0.0005
-SEED: Final = 1
+ROUND_TRIP_SECONDS: Final = 0.0005
+FSYNC_SECONDS: Final = 0.0005
+JITTER: Final = 0.1  # the share by which a message's delay varies, so that clients fall out of step
 
 
-def measure_write_rate(routers: int, clients: int, length: int, pipelines: int) -> float:
-    """Return the SETs per second of ``clients`` clients per router, which share no keys.
+class Costs(NamedTuple):
+    """Microseconds of processor time for a turn, a message sent or received, and a byte received.
 
-    Each sends ``pipelines`` pipelines of ``length`` SETs, after one that opens the connections.
+    In a turn, a process handles all the messages that have arrived.
     """
-    draw = random.Random(SEED)
-    durations: list[float] = []
 
-    async def write(simulation: Simulation, host: str) -> None:
-        address = Address(host, simulation.port)
-        with closing(AsyncConnection(simulation.connector, address, Credentials(), 60)) as client:
-            for number in range(pipelines + 1):
-                began = trio.current_time()
-                requests = [("SET", draw.getrandbits(64), 1) for _ in range(length)]
-                assert await client.pipeline(requests) == [b"OK"] * length
-                if number:
-                    durations.append(trio.current_time() - began)
+    turn: float = 0.0
+    message: float = 0.0
+    byte: float = 0.0
 
-    async def work(simulation: Simulation) -> None:
-        simulation.set_latency(LATENCY_SECONDS)
-        cluster = TwoShards(simulation, SEED)
-        await cluster.start((), SLOTS // 2)
-        lines = [f"cluster {cluster.first[0].host}:{simulation.port}"]
-        started = [cluster.create(f"router{number}", "router", lines) for number in range(routers)]
-        for router in started:
+
+class SimulatedLoad(NamedTuple):
+    """Clients that each send the encoded requests of ``draw``, wait for all replies, and repeat.
+
+    ``rounds`` is how many operations are measured per client, after half as many to warm up.
+    ``costs`` is by role: "router", "masters" or "replicas". Without it, computing is free.
+    """
+
+    draw: Callable[[], bytes]
+    routers: int
+    clients: int
+    rounds: int
+    costs: Mapping[str, Costs] = {}
+
+
+class Throughput(NamedTuple):
+    """Operations per second, and the batches and retries per operation, including the warm-up."""
+
+    rate: float
+    batches: float
+    retries: float
+
+
+class _Core:
+    """Keeps a process busy for as long as its messages cost."""
+
+    def __init__(self, process: Process, costs: Costs) -> None:
+        self._process = process
+        self._costs = costs
+        self._due = 0.0  # microseconds for the messages that have arrived since the last turn
+        process.clock.poll_seconds = 0.0
+        process.processor.after_step = self._end_step
+
+    def note_arrival(self, size: int) -> None:
+        costs = self._costs
+        self._due = (self._due or costs.turn) + costs.message + size * costs.byte
+
+    def note_send(self) -> float:
+        """Return the time at which the message leaves."""
+        return self._spend(self._costs.message)
+
+    def _spend(self, microseconds: float) -> float:
+        self._process.clock.spend((self._due + microseconds) / 1e6)
+        self._due = 0.0
+        return self._process.clock.read()
+
+    def _end_step(self) -> None:
+        if (until := self._spend(0.0)) > self._process.timeline.now:
+            self._process.processor.occupy(until)
+
+
+class _TimedNetwork(MeteredNetwork):
+    def __init__(self, timeline: Timeline, draw: random.Random) -> None:
+        super().__init__(timeline, draw)
+        self.cores: dict[str, _Core] = {}  # by host
+
+    def carry(self, end: End, data: bytes) -> None:
+        sender = self.cores.get(end.host)
+        sent = self.timeline.now if sender is None else sender.note_send()
+        delay = ROUND_TRIP_SECONDS / 2 * self._draw.uniform(1 - JITTER, 1 + JITTER)
+        end.fly(data)
+        self.timeline.at(end.arrival(sent + delay), partial(self._land, end, len(data)))
+
+    def _land(self, end: End, size: int) -> None:
+        if receiver := self.cores.get(end.peer.host):
+            receiver.note_arrival(size)
+        end.land()
+
+
+class _WouldBlock(Exception):
+    pass
+
+
+class _LingeringRouter(Helper):
+    """A router that waits for more requests before it starts a batch, as a real one does.
+
+    The hub waits inside its poll, where no virtual time can pass. So that poll leaves the hub with
+    an exception, and the hub is entered again after the wait.
+    """
+
+    program = "router"
+
+    def _compose(self, config: Config, log: Log, network: HostNetwork, seed: int) -> Server:
+        server = super()._compose(config, log, network, seed)
+        hub, serve_clients, has_waited = server.hub, server._serve_clients, False
+
+        def poll(timeout_ms: int) -> Any:
+            nonlocal has_waited
+            ready = hub.poller.poll(timeout_ms)
+            has_waited = bool(timeout_ms and hub.is_lingering and not ready and not has_waited)
+            if has_waited:
+                raise _WouldBlock
+            return ready
+
+        async def serve() -> None:
+            while True:
+                try:
+                    await serve_clients()
+                except _WouldBlock:
+                    with trio.move_on_at(self.clock.read() + SHORT_POLL_TIMEOUT_MS / 1000):
+                        await network.wait_ready(hub.poller)
+
+        hub._poll = poll
+        vars(server)["_serve_clients"] = serve
+        return server
+
+
+class _Clients:
+    """Runs a load. ``durations`` has the seconds of each operation, in the order of their ends."""
+
+    def __init__(self, load: SimulatedLoad, links: list[End], total: int) -> None:
+        self.durations: list[float] = []
+        self.done = trio.Event()
+        self._draw = load.draw
+        self._reply_count = len(ReplySplitter().feed(load.draw()))
+        self._total = total
+        self._sent_at: dict[End, float] = {}
+        self._missing: dict[End, int] = {}
+        for link in links:
+            link.ready = partial(self._receive, link, ReplySplitter())
+            self._send(link)
+
+    def _send(self, link: End) -> None:
+        self._missing[link] = self._reply_count
+        self._sent_at[link] = trio.current_time()
+        link.send(self._draw())
+
+    def _receive(self, link: End, splitter: ReplySplitter) -> None:
+        if not link.readable:
+            return
+        for reply in splitter.feed(link.recv(1 << 20)):
+            if reply.startswith(b"-"):
+                raise Broken(f"a client has got {reply!r}")
+            self._missing[link] -= 1
+        if not self._missing[link]:
+            del self._missing[link]
+            self.durations.append(trio.current_time() - self._sent_at[link])
+            if len(self.durations) < self._total:
+                self._send(link)
+            elif not self._missing:
+                self.done.set()
+
+
+class _RoutedCluster(MeteredCluster):
+    network_class = _TimedNetwork
+
+    async def start_routers(self, count: int, nursery: trio.Nursery) -> None:
+        network = self._network
+        options = ("--cluster", f"{self.nodes[0].host}:{PORT}", "--router-colocation", "no")
+        self._routers = [
+            _LingeringRouter(host, network.timeline, network, self._draw, lambda *_: None, options)
+            for host in (f"10.3.0.{number + 1}" for number in range(count))
+        ]
+        self._processes += self._routers
+        for process in self._processes:
+            process.max_skew_seconds = 0.0
+            process.disk.sync_seconds = (FSYNC_SECONDS, FSYNC_SECONDS)
+        await self.start()
+        for router in self._routers:
+            nursery.start_soon(router.live)
             router.start()
-            await cluster.order(router, "MSET", "{a}", 1, "{b}", 1)
-        for process in simulation.processes:
-            process.processor.after_step = None  # comparing so many keys would take most of the run
-        async with trio.open_nursery() as nursery:
-            for router in started * clients:
-                nursery.start_soon(write, simulation, router.host)
+        await self._wait_until(lambda: all(router.ready for router in self._routers))
 
-    simulate(SEED, None, work)
-    return routers * clients * length * len(durations) / sum(durations)
+    async def run_load(self, load: SimulatedLoad) -> Throughput:
+        network, routers = self._network, self._routers[: load.routers]
+        assert isinstance(network, _TimedNetwork)
+        hosts = [routers[number % len(routers)].host for number in range(load.clients)]
+        links = [network.connect(CLIENTS_HOST, host, PORT) for host in hosts]
+        await self._wait_until(lambda: all(link.established for link in links))
+        before = await self._count_transactions()
+        roles: dict[str, Sequence[Process]]
+        roles = {"router": routers, "masters": self.masters, "replicas": self.replicas}
+        for role, processes in roles.items():
+            for process in processes:
+                network.cores[process.host] = _Core(process, load.costs.get(role, Costs()))
+        count = load.rounds * load.clients
+        first, last = count // 2, count // 2 + count
+        clients = _Clients(load, links, last)
+        await clients.done.wait()
+        network.cores.clear()
+        for link in links:
+            link.close()
+        self._check_faults()
+        counts, total = await self._count_transactions() - before, len(clients.durations)
+        rate = load.clients * count / sum(clients.durations[first:last])  # by Little's law
+        return Throughput(rate, counts["batches"] / total, counts["retries"] / total)
+
+    async def _count_transactions(self) -> Counter[str]:
+        counts: Counter[str] = Counter()
+        for router in self._routers:
+            fields = parse_info((await self._call(router, "INFO", "router")).decode())
+            for name in ("batches", "retries"):
+                counts[name] += int(fields[f"router_transaction_{name}"])
+        return counts
+
+
+def simulate_loads(shards: int, loads: Sequence[SimulatedLoad]) -> list[Throughput]:
+    """Run the loads one after the other, on shards of a master and a replica. Raises Broken."""
+    timeline = Timeline()
+
+    async def main() -> list[Throughput]:
+        async with trio.open_nursery() as nursery:
+            cluster = _RoutedCluster(shards, shards, timeline, nursery)
+            await cluster.start_routers(max(load.routers for load in loads), nursery)
+            results = [await cluster.run_load(load) for load in loads]
+            nursery.cancel_scope.cancel()
+        return results
+
+    return run(main, shards, timeline)
