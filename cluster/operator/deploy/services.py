@@ -169,6 +169,8 @@ def _describe_router(plan: DeploymentPlan, host: Host) -> Service:
         *(["tls-cluster yes"] if plan.tls else []),
         "",
         f"cluster {','.join(map(str, plan.nodes))}",
+        "# One worker for each shard, as far as this host's cores and the memory limit allow.",
+        "router-workers 0",
     ]
     path = f"{CONFIG_FOLDER}/router.conf"
     return Service(
