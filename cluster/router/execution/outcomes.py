@@ -15,11 +15,16 @@ from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Callback, Receiver
 from sentrio.cluster.transactions.protocol.messages import IS_COMMITTED, IS_PREPARED
+from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.cluster.transactions.protocol.steps import Round
 from sentrio.node.protocol.replies import ERROR
 
 STATUS: Final = [b"CLUSTER", b"TRANSACTION_STATUS"]
 FORGET: Final = [b"CLUSTER", b"TRANSACTION_FORGET"]
+# A question costs a shard an fsync, as a commit does. So slow shards are not asked at every tick,
+# but still well before they would ask each other.
+INTERVAL_ROUND_TRIPS: Final = 8
+MAX_INTERVAL_NS: Final = COORDINATOR_TIMEOUT_MS * 1_000_000 // 3
 
 
 class _Committed:
@@ -43,9 +48,10 @@ class OutcomeCleanup:
     def __init__(self, dispatcher: Dispatcher) -> None:
         self.pool = dispatcher.open_pool()
         self.pool.is_recorded = False
-        # What to ask each node at the next tick, with the slot that addresses its part.
+        # What to ask each node next, with the slot that addresses its part.
         self.questions: dict[object, list[tuple[int, _Committed]]] = {}
         self._dispatcher = dispatcher
+        self._asked_ns = 0
 
     def add(self, txid: bytes, commits: Round) -> None:
         """Note a transaction whose COMMITs have been sent."""
@@ -53,8 +59,11 @@ class OutcomeCleanup:
         for message in commits:
             self.questions.setdefault(message.node, []).append((message.slot, committed))
 
-    def tick(self) -> None:
-        """Ask the nodes whether their commits are durable."""
+    def tick(self, now_ns: int, round_trip_ns: int) -> None:
+        """Ask the nodes whether their commits are durable, if that is due."""
+        if now_ns - self._asked_ns < min(INTERVAL_ROUND_TRIPS * round_trip_ns, MAX_INTERVAL_NS):
+            return
+        self._asked_ns = now_ns
         questions, self.questions = self.questions, {}
         for node, asked in questions.items():
             words = [word for slot, each in asked for word in (b"%d" % slot, each.txid)]
