@@ -12,7 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -110,6 +110,44 @@ def test_a_running_host_is_replaced_and_a_dead_one_removed(site: Site) -> None:
         site.check(shards=3)
         assert_forgotten(site, "10.0.0.2")
         kill_a_master(site, writer)
+
+
+def test_the_address_spreads_clients_over_hosts_and_workers(site: Site) -> None:
+    site.follow("Deploy")
+    site.check(shards=3)
+    (holder,) = site.find_holders()
+    other = next(machine for machine in site.list_planned() if machine is not holder)
+
+    def find_routers() -> dict[str, redis.Redis]:
+        with suppress(redis.ConnectionError):
+            clients: list[Any] = [stack.enter_context(closing(site.connect())) for _ in range(6)]
+            return {each.client_info()["laddr"].partition(":")[0]: each for each in clients}
+        return {}
+
+    with ExitStack() as stack:
+        with Writer(site, "py", retries=True) as writer:
+            other.run("echo router-workers 2 >>/etc/sentrio/router.conf")
+            for machine in site.list_planned():
+                writer.await_writes()
+                assert machine.run("systemctl restart sentrio-router 2>&1") == ""
+            assert holder.run("systemctl reload sentrio-balancer 2>&1") == ""
+            writer.await_writes()
+        assert writer.errors == []
+        writer.verify()
+
+        wait_until(lambda: len(find_routers()) == 3, "all routers", LIMIT_SECONDS)
+        client: Any = find_routers()[other.host.ip]
+        assert client.info("router")["router_workers"] == 2
+        subscriber = stack.enter_context(client.pubsub())
+        subscriber.subscribe("news")
+        assert subscriber.get_message(timeout=LIMIT_SECONDS)
+        site.lose(other)
+        with pytest.raises(redis.ConnectionError):
+            subscriber.get_message(timeout=LIMIT_SECONDS)
+
+        holder.run("systemctl stop sentrio-address")
+        wait_until(site.find_holders, "the address to move", LIMIT_SECONDS)
+        wait_until(lambda: len(find_routers()) == 2, "the remaining routers", LIMIT_SECONDS)
 
 
 def load_bulk(site: Site, writer: Writer) -> None:
