@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.cluster.router.call import NO_SLOT, Call
 from sentrio.cluster.router.client import Client, Handlers
@@ -14,9 +14,6 @@ from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.resp import NO_REPLY, Encoded, Reply, Verbatim, encode
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.services.diagnostics.info import Information
-
-if TYPE_CHECKING:
-    pass
 
 # The reply to ROLE. A router presents itself as a master without replicas.
 MASTER_ROLE: Final = Encoded(encode([b"master", 0, []], 2))

@@ -71,7 +71,7 @@ class WorkerTable:
 
     def list_workers(self) -> list[int]:
         """Return the numbers of the running workers."""
-        return [number for number, base in enumerate(self.id_bases) if base and number != MAIN]
+        return [number for number, base in enumerate(self.id_bases) if base]
 
     def clear(self, number: int) -> None:
         """Record that a worker has exited."""
