@@ -9,7 +9,6 @@ from typing import Final
 from sentrio.cluster.router.call import NO_SLOT, Call
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.identity import ANONYMOUS, Identity
-from sentrio.cluster.router.upstream.pool import Pool
 from sentrio.cluster.router.upstream.request import Request, Sender
 from sentrio.node.acl.user import User
 from sentrio.node.engine.blocking import Wait
@@ -45,8 +44,7 @@ class Client(Sender):
     """The routing state of one client connection.
 
     - ``resumed``: a postponed request that is about to be routed again.
-    - ``pool``: the connections for its requests, which all clients share.
-    - ``pool_is_current``: ``identity`` matches its session. Enables the fast path.
+    - ``has_current_identity``: ``identity`` matches its session. Enables the fast path.
     - ``login``: its user. It has a proof once a node has accepted it, with or without a password.
     - ``watch``: its watched keys, or None.
     - ``withdraw``: a callback that tries to cancel its blocking command before the command takes
@@ -65,8 +63,7 @@ class Client(Sender):
     __slots__ = (
         "dispatcher",
         "resumed",
-        "pool",
-        "pool_is_current",
+        "has_current_identity",
         "watch",
         "login",
         "withdraw",
@@ -83,8 +80,7 @@ class Client(Sender):
         super().__init__(connection)
         self.dispatcher = dispatcher
         self.resumed: Call | None = None
-        self.pool: Pool = dispatcher.shared
-        self.pool_is_current = False
+        self.has_current_identity = False
         self.watch: ClientWatch | None = None
         self.login = ANONYMOUS
         self.withdraw: Callable[[], None] | None = None
@@ -107,11 +103,10 @@ class Client(Sender):
         return Identity(self.login, session.protocol, session.db.index, modes, watch, watch_count)
 
     def proceed(self, request: Request) -> None:
-        self.dispatcher.proceed(self.pool, request)
+        self.dispatcher.proceed(request)
 
     def fence(self) -> None:
         self.is_fenced = True
-        self.pool_is_current = False  # keeps the next request off the fast path
 
     def note_failure(self, command: Command, wire: bytes) -> None:
         """Disconnect the client if a command such as SELECT or AUTH failed because of an outage.
@@ -153,7 +148,7 @@ class Client(Sender):
             if not (request.is_distributed or dispatcher.slots.has_one_shard):
                 dispatcher.pipelines.append(request)
                 return
-        dispatcher.send(self.pool, request)
+        dispatcher.send(dispatcher.shared, request)
 
     # Postponing requests.
 

@@ -246,7 +246,7 @@ class Router(Component):
             session.promises.last = None  # break the reference cycle between request and client
 
     def session_reset(self, session: Session) -> None:
-        """End the client's subscriptions and MONITOR, and release its private node connections."""
+        """End the client's subscriptions, MONITOR and watch."""
         client = session.promises
         if isinstance(client, Client):
             self._subscriptions.forget(session)

@@ -211,7 +211,12 @@ class Broadcasting:
             if concerns_all_nodes(command, argv) and not self.broadcasts.is_shared(command, argv):
                 for target in dispatcher.slots.slotless_nodes:
                     take = partial(self._filter_slotless_reply, command, target, _ignore)
-                    self._post(client.pool, dispatcher.make(argv, 0, False, client), target, take)
+                    self._post(
+                        client.dispatcher.shared,
+                        dispatcher.make(argv, 0, False, client),
+                        target,
+                        take,
+                    )
         if any(self.broadcasts.is_shared(each.command, each.argv) for each in settings.values()):
             self._start(partial(self._call_when_followed, reply))
         else:

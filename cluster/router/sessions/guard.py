@@ -120,7 +120,8 @@ class RouterGuard:
             route.is_simple
             and call is None
             and not session.gate
-            and client.pool_is_current
+            and client.has_current_identity
+            and not client.is_fenced
             and client.count < client.window
             and session.out_size < MAX_UNREAD_BYTES
         ):
@@ -131,7 +132,7 @@ class RouterGuard:
                 client.send(request)
             else:
                 client.has_unordered = True
-                client.dispatcher.send(client.pool, request)
+                client.dispatcher.send(client.dispatcher.shared, request)
             _note_routed(forwarded, NO_REPLY)
             return NO_REPLY
         client.resumed = None
@@ -169,7 +170,7 @@ class RouterGuard:
         client.is_fenced = False
         if session.out_size >= MAX_UNREAD_BYTES:
             return client.wait_until_drained(call)
-        if not client.pool_is_current or gate & GATE_PUSHED:
+        if not client.has_current_identity or gate & GATE_PUSHED:
             refusal = self._update_identity(client, call)
             if refusal is not None:
                 return refusal
@@ -206,7 +207,7 @@ class RouterGuard:
             if refusal is not None:
                 return refusal
         client.identity = client.make_identity()
-        client.pool_is_current = bool(client.login.proof) and not is_peer
+        client.has_current_identity = bool(client.login.proof) and not is_peer
         return None
 
     def _route_by_keys(self, client: Client, call: Call) -> Reply:

@@ -128,7 +128,7 @@ class Logins:
         if wire[0] != ERROR:
             client.login = Login(user, read_text(wire))
             client.is_new_login = True
-            client.pool_is_current = False
+            client.has_current_identity = False
             self._auth_gate.admit(session, user)
             wire = OK.wire
         if session.blocked is not wait:
@@ -145,7 +145,7 @@ class Logins:
     def hello(self, client: Client, call: Call) -> Reply:
         """Log in first if HELLO has credentials. The engine does the rest."""
         argv = call.argv
-        client.pool_is_current = False
+        client.has_current_identity = False
         at = _find_credentials(argv)
         if not at:
             return None
@@ -154,7 +154,7 @@ class Logins:
     def select(self, client: Client, call: Call) -> Reply:
         """Switch the client to a database, once a node has confirmed that it exists (SELECT)."""
         session = client.session
-        client.pool_is_current = False
+        client.has_current_identity = False
         index = parse_integer(call.argv[1])
         if index is None or index < 0:
             return client.forward(call, NO_SLOT)  # a node reports the error
@@ -164,19 +164,19 @@ class Logins:
         identity = Identity(client.login, session.protocol, index)
         finish = partial(_finish_select, client, client.block(call), index)
         self._dispatcher.ask(
-            client.pool, call.argv, client.home_slot, finish, True, client, identity
+            self._dispatcher.shared, call.argv, client.home_slot, finish, True, client, identity
         )
         return NO_REPLY
 
     def no_touch(self, client: Client, call: Call) -> Reply:
         """Note that the client's modes change (CLIENT NO-TOUCH). The engine does the rest."""
-        client.pool_is_current = False
+        client.has_current_identity = False
         return None
 
     def reset(self, client: Client, call: Call) -> Reply:
         """Clear the client's login (RESET). The engine does the rest."""
         client.login = ANONYMOUS
-        client.pool_is_current = False
+        client.has_current_identity = False
         return None
 
 

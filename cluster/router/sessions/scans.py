@@ -70,10 +70,10 @@ class Scans:
         request = dispatcher.make(step.argv, step.slot, True, client)
         request.receiver = Callback(take)
         if step.importer is None:
-            dispatcher.send(client.pool, request)
+            dispatcher.send(dispatcher.shared, request)
         else:
             request.pinned = True
-            client.pool.open(step.importer).post(request)
+            client.dispatcher.shared.open(step.importer).post(request)
 
 
 def _find_count(argv: list[bytes]) -> int:

@@ -317,7 +317,7 @@ class _TransactionPlan:
         if wire == OK.wire:
             session = self._client.session
             session.db = session.engine.keyspace.databases[db]
-            self._client.pool_is_current = False
+            self._client.has_current_identity = False
         return wire
 
 

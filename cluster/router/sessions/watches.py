@@ -59,7 +59,7 @@ class Watches:
             request.identity = identity
             take = partial(collector.take, number)
             request.receiver = Callback(partial(self._confirm, client, watch, take))
-            self._dispatcher.send(client.pool, request)
+            self._dispatcher.send(self._dispatcher.shared, request)
         return NO_REPLY
 
     def _confirm(

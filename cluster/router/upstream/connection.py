@@ -171,8 +171,7 @@ class PipelinedConnection:
         # Set when the node refuses all further data requests on this connection, so that a new
         # connection is needed.
         self.is_outdated = False
-        # The number of replies in addition to one per request: the replies to the handshake, and
-        # those to all but the first command of each `RequestGroup`.
+        # The replies to all but the first command of each `RequestGroup`.
         self._extra_replies = 0
         self._acknowledged = 0  # the number of replies that the node may forget
         self._unacknowledged_bytes = 0
@@ -214,14 +213,6 @@ class PipelinedConnection:
         return sent
 
     # Completion records: counting and acknowledging the replies of a stream.
-
-    def open_stream(self, stream: bytes, received: int) -> None:
-        """Note the ID under which the node records this connection's replies.
-
-        ``received`` is the number of replies that have arrived after the reply with that ID.
-        """
-        self.stream = stream
-        self._extra_replies = self._acknowledged = received
 
     @property
     def received(self) -> int:

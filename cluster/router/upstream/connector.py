@@ -122,23 +122,15 @@ async def _handshake(
     HELLO is always sent, to prove that the node is alive. A proxy such as Docker's accepts
     connections for a dead node, and writes sent there could not be retried safely.
     """
-    pool = upstream.pool
-    requests, setup = [*login, HELLO, IMPERSONATE], pool.setup_requests
-    if pool.is_recorded and upstream.process is not UNKNOWN:
-        replies = await _exchange(stream, upstream, [*requests, OPEN_STREAM, *setup])
-        opened = replies.pop(len(requests))
+    requests = [*login, HELLO, IMPERSONATE]
+    if upstream.pool.is_recorded and upstream.process is not UNKNOWN:
+        *replies, opened = await _exchange(stream, upstream, [*requests, OPEN_STREAM])
         if opened in NULLS:
             upstream.is_outdated = True
         elif opened[0] != ERROR:
-            upstream.open_stream(read_text(opened), len(setup))
+            upstream.stream = read_text(opened)
     else:
-        replies = await _exchange(stream, upstream, requests + setup)
-    requests += setup
-    # With CLIENT TRACKING BCAST, push messages may follow the handshake at once. Pass on the
-    # complete messages. A partly received message stays in the splitter.
-    for wire in replies[len(requests) :]:
-        if pool.on_push is not None and not upstream.is_closed:
-            pool.on_push(wire)
+        replies = await _exchange(stream, upstream, requests)
     refusal = next((reply for reply in replies if reply[0] == ERROR), b"")
     return _explain(refusal)
 
@@ -176,7 +168,7 @@ def _is_urgent(request: Request) -> bool:
 async def _exchange(
     stream: trio.abc.Stream, upstream: Upstream, requests: list[list[bytes]]
 ) -> list[bytes]:
-    """Send requests, and return their replies, followed by any push messages that came along."""
+    """Send requests, and return their replies."""
     await stream.send_all(b"".join(map(encode_request, requests)))
     replies: list[bytes] = []
     while len(replies) < len(requests):

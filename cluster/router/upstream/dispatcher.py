@@ -90,7 +90,7 @@ class Dispatcher(PoolDriver):
         # A callback that runs a request as a distributed transaction. `Coordination` sets it.
         self.distribute: Callable[[Request], None] | None = None
         self.retry_needed = trio.Event()  # set when a request begins to wait for a retry
-        self._released: deque[tuple[Pool, Request]] = deque()  # the work queue of `proceed`
+        self._released: deque[Request] = deque()  # the work queue of `proceed`
         self._serial = 0  # the serial of the newest request
         self._delayed: list[Hold] = []  # the holds that wait for a retry time
         self._parked: list[Hold] = []  # see `park`; these holds are not in `Pool.holds`
@@ -102,10 +102,9 @@ class Dispatcher(PoolDriver):
         self,
         on_push: Callable[[bytes], None] | None = None,
         on_loss: Callable[[UpstreamNode], None] | None = None,
-        on_move: Callable[[int], None] | None = None,
     ) -> Pool:
-        """Return a new private pool. The caller must close it."""
-        pool = Pool(self, on_push, on_loss, on_move)
+        """Return a new pool, whose connections log in as the router."""
+        pool = Pool(self, on_push, on_loss)
         self.pools[pool] = None
         return pool
 
@@ -172,31 +171,30 @@ class Dispatcher(PoolDriver):
         if request.later is not None:
             request.release_later()
 
-    def proceed(self, pool: Pool, request: Request) -> None:
+    def proceed(self, request: Request) -> None:
         """Send a request that has waited for its client's previous request.
 
         The request may be run as one distributed transaction with the requests that wait behind it.
         """
         released = self._released
-        released.append((pool, request))
+        released.append(request)
         if len(released) > 1:
             return  # the outer call sends it; recursion could overflow the stack
         while released:
-            pool, request = released[0]
             try:
-                self._proceed(pool, request)
+                self._proceed(released[0])
             except Exception:
                 self.report_bug()
             released.popleft()
 
-    def _proceed(self, pool: Pool, request: Request) -> None:
+    def _proceed(self, request: Request) -> None:
         if self.drop(request):
             return
         if request.find_earlier() is None and is_worth_a_transaction(request, self.slots.owners):
             assert self.distribute is not None
             self.distribute(request)
         else:
-            self.send(pool, request)
+            self.send(self.shared, request)
 
     def ask(
         self,
@@ -365,9 +363,6 @@ class Dispatcher(PoolDriver):
             upstream = pool.upstreams.get(former)
             if upstream is None:
                 continue
-            if pool.on_move is not None:
-                for slot in slots:
-                    pool.on_move(slot)
             for slot in slots & {request.slot for request in upstream.list_unexecuted()}:
                 upstream.hold_slot(slot)
 

@@ -87,11 +87,9 @@ class Pool:
 
     - ``is_recorded``: its connections ask the nodes to record the replies to writes
       (:mod:`.recovery`). By default, this is off for pools that receive push messages.
-    - ``setup_requests``: sent on each new connection, after the login.
     - ``on_push``: called with each push message.
     - ``awaits_pushes``: its nodes are probed while they are silent, as if it had ``on_push``.
     - ``on_loss``: called with the node when a connection ends, unless the pool was closed.
-    - ``on_move``: called with each slot that moves away from a connected node.
     """
 
     __slots__ = (
@@ -99,11 +97,9 @@ class Pool:
         "upstreams",
         "holds",
         "is_recorded",
-        "setup_requests",
         "on_push",
         "awaits_pushes",
         "on_loss",
-        "on_move",
     )
 
     def __init__(
@@ -111,17 +107,14 @@ class Pool:
         driver: PoolDriver,
         on_push: Callable[[bytes], None] | None,
         on_loss: Callable[[UpstreamNode], None] | None,
-        on_move: Callable[[int], None] | None,
     ) -> None:
         self.driver = driver
         self.upstreams: dict[UpstreamNode, Upstream] = {}
         self.holds: dict[int, Hold] = {}  # by slot
         self.is_recorded = on_push is None
-        self.setup_requests: list[list[bytes]] = []
         self.on_push = on_push
         self.awaits_pushes = False
         self.on_loss = on_loss
-        self.on_move = on_move
 
     def open(self, target: UpstreamNode) -> Upstream:
         """Return the connection to a node, and start connecting if there is none yet."""
@@ -155,10 +148,9 @@ class Pool:
             for request in upstream.list_unexecuted():
                 request.connection = None  # break the reference cycle
         self.holds = {}
-        # The callbacks belong to the pool's client, and would form a reference cycle with it.
+        # The callbacks belong to the pool's owner, and would form a reference cycle with it.
         self.on_push = None
         self.on_loss = None
-        self.on_move = None
 
 
 class Upstream(PipelinedConnection):

@@ -24,7 +24,6 @@ class SlotMap:
     Other parts of the router add their listeners to these lists:
 
     - ``on_move``: called with a node and the slots that it has lost.
-    - ``on_new_masters``: called when a refresh finds masters that had no slots before.
     - ``on_stale``: called when the map should be refreshed early.
     """
 
@@ -39,7 +38,6 @@ class SlotMap:
         self.refusal = b""  # the error for all requests while the nodes refuse to send the map
         self.refresh_waiters: list[Callable[[], None]] = []  # called after the next refresh
         self.on_move: list[Callable[[UpstreamNode, set[int]], None]] = []
-        self.on_new_masters: list[Callable[[], None]] = []
         self.on_stale: list[Callable[[], None]] = []
         self._engine = engine
         self._refreshed_ns = -MAX_TOPOLOGY_AGE_NS  # the monotonic time of the last refresh
@@ -105,13 +103,8 @@ class SlotMap:
 
     def assign(self, owners: list[UpstreamNode | None]) -> None:
         """Note the owners of all slots."""
-        if owners == self.owners:
-            return
-        known = set(self.owners)
-        self._reassign(dict(enumerate(owners)))
-        if not known.issuperset(owners):
-            for notify in self.on_new_masters:
-                notify()
+        if owners != self.owners:
+            self._reassign(dict(enumerate(owners)))
 
     def _reassign(self, owners: dict[int, UpstreamNode | None]) -> None:
         self._layout = -1

@@ -195,7 +195,7 @@ class Waiter:
         request = client.dispatcher.make(argv, slot, self.arguments.kind == STREAM, client)
         request.receiver = Callback(self._take_attempt)
         self._request = request
-        client.dispatcher.send(client.pool, request)
+        client.dispatcher.send(client.dispatcher.shared, request)
 
     def _attempt_in_transaction(self) -> None:
         argv = self.arguments.make_attempt(self._depth)
