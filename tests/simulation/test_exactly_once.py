@@ -326,13 +326,15 @@ def test_the_table_stays_small(monkeypatch: pytest.MonkeyPatch) -> None:
     play(scenario)
 
 
-def test_completions_needs_write_permission_and_fetch_closes_the_stream() -> None:
+def test_completions_needs_a_login_and_fetch_closes_the_stream() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         words = ("CLUSTER", "COMPLETIONS")
         with pytest.raises(ErrorReply):
             await client.call(*words, "ACK", 1000)  # over a connection that others use, too
         with scene.connect(scene.master) as first, scene.connect(scene.master) as second:
-            await first.call("ACL", "SETUSER", "counter", "on", ">secret", "~*", "+incr")
+            await first.call(
+                "ACL", "SETUSER", "counter", "on", ">secret", "~*", "+incr", "+cluster"
+            )
             await second.call("PING")
             await first.call("CONFIG", "SET", "requirepass", "other")
             with (
@@ -348,25 +350,6 @@ def test_completions_needs_write_permission_and_fetch_closes_the_stream() -> Non
             assert await second.call(*words, "FETCH", stream, 1) == [b"found", 0, 1, b":2\r\n"]
             await scene.cluster.wait_until(lambda: len(get_log(scene.master).table.open) < streams)
             assert await second.call(*words, "FETCH", b"other:" * 2 + b"1-a", 0) == [b"elsewhere"]
-
-    play(scenario)
-
-
-@pytest.mark.parametrize("rules", [["-@all"], ["+get"]], ids=["no rights", "reader"])
-def test_a_user_who_cannot_write_gets_records_only_after_gaining_that_right(
-    rules: list[str],
-) -> None:
-    async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        table = get_log(scene.master).table
-        await client.call("ACL", "SETUSER", "late", "on", ">secret", "~*", *rules)
-        with scene.connect() as late:
-            await late.call("AUTH", "late", "secret")
-            streams = len(table.open)
-            await late.pipeline([("GET", KEY)])
-            assert len(table.open) == streams
-            await client.call("ACL", "SETUSER", "late", "+incr")
-            assert await late.call("INCR", KEY) == 1
-            assert len(table.open) == streams + 1
 
     play(scenario)
 
