@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Callable
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -75,7 +76,7 @@ class WaitQueue:
         self.waiters: list[tuple[tuple[int, int, int], RemoteWaiter]] = []  # sorted by rank
         self.reservations: dict[RemoteWaiter, int] = {}  # with their monotonic times, oldest first
         self.reserved = 0  # the total demand of `reservations`
-        self.observer: Callable[[], None] = lambda: table.serve(name, None)
+        self.observer: Callable[[], None] = partial(table.serve, name, None)
 
     def find_value(self) -> object:
         """Return the key's value or None, without deleting an expired key."""

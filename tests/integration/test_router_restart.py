@@ -91,21 +91,21 @@ def test_a_stopping_router_answers_what_it_has_forwarded(cluster: Cluster) -> No
 def test_blocked_clients_and_subscribers_do_not_delay_a_stop(cluster: Cluster) -> None:
     with (
         RouterProcess(cluster.nodes, *NO_DEADLINE) as router,
-        Client(router) as at_node,
-        Client(router) as in_router,
+        Client(router) as one_shard,
+        Client(router) as two_shards,
         Client(router) as pipelined,
         Client(router) as subscriber,
     ):
         assert subscriber("SUBSCRIBE", "news") == [b"subscribe", b"news", 1]
-        at_node.send_raw(encode(["BLPOP", "{a}1", 0]) + encode(["INCR", "{a}later"]))
-        in_router.send("BLPOP", "{a}2", "{b}2", 0)
+        one_shard.send_raw(encode(["BLPOP", "{a}1", 0]) + encode(["INCR", "{a}later"]))
+        two_shards.send("BLPOP", "{a}2", "{b}2", 0)
         pipelined.send_raw(encode(["INCR", "{a}earlier"]) + encode(["BLPOP", "{a}3", 0]))
-        wait_until(lambda: count_blocked(cluster) == 2, "the blocked commands")
+        wait_until(lambda: router.info()["blocked_clients"] == "3", "the blocked commands")
         start_drain(router)
         assert [pipelined.read(), pipelined.read()] == [1, NULL_ARRAY]
-        assert [each.read_rest() for each in (at_node, in_router, subscriber)] == [b""] * 3
+        assert [each.read_rest() for each in (one_shard, two_shards, subscriber)] == [b""] * 3
         assert router.wait_for_exit() == 0
-    assert count_blocked(cluster) == 0
+    wait_until(lambda: count_blocked(cluster) == 0, "the end of the waits")
     assert cluster.master_of("a").call("MGET", "{a}earlier", "{a}later") == ["1", None]
 
 

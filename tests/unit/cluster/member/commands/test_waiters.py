@@ -1,4 +1,4 @@
-"""CLUSTER AWAIT_KEYS: which of the routers' blocked clients a node wakes, and when."""
+"""CLUSTER AWAIT_KEYS and AWAIT_ACKS: which of the routers' clients a node wakes, and when."""
 
 from __future__ import annotations
 
@@ -77,3 +77,13 @@ def test_a_wait_is_handed_back_when_its_slot_has_left(node: LocalNode) -> None:
     node.advance(0)
     assert read_reports(router) == [[1]]
     assert node.info("clients")["total_blocking_keys"] == "0"
+
+
+def test_a_wait_for_replicas_is_kept_only_while_it_is_unmet(node: LocalNode) -> None:
+    router = node.connect()
+    for replicas in (0, 1):
+        router.send("CLUSTER", "AWAIT_ACKS", replicas, replicas, 0)
+    assert read_reports(router) == [[0, 0], [1, 0]]
+    assert node.info("clients")["blocked_clients"] == "1"
+    router.send("CLUSTER", "AWAIT_ACKS", 1)
+    assert node.info("clients")["blocked_clients"] == "0"
