@@ -23,7 +23,10 @@ REQUESTS: Final = ("SUBSCRIBE channel:%d", "WATCH cart:%d", "BLPOP queue:%d 0")
     SizeOption("--shards", 3, 1, "The number of shards."),
 )
 def run(servers: Servers, clients: int, shards: int) -> Iterator[Table]:
-    """Node connections for clients of which a third each subscribe, watch and block."""
+    """Node connections for clients of which a third each subscribe, watch and block.
+
+    Each client has its own channel or key. The operating system counts the connections.
+    """
     allow_files(clients + SPARE_FILES)
     with start_sentrio(servers.ours, shards) as cluster, ExitStack() as stack:
         few = add_clients(cluster, stack, range(FEW_CLIENTS))
