@@ -28,7 +28,7 @@ from sentrio.cluster.router.sessions.caching import Caching
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests
 from sentrio.cluster.router.sessions.guard import RouterGuard
 from sentrio.cluster.router.sessions.logins import Logins
-from sentrio.cluster.router.sessions.module_commands import ModuleCommands
+from sentrio.cluster.router.sessions.module_commands import KeylessModuleRouter
 from sentrio.cluster.router.sessions.pubsub.subscriptions import Subscriptions
 from sentrio.cluster.router.sessions.rights import Rights
 from sentrio.cluster.router.sessions.scans import Scans
@@ -107,7 +107,7 @@ class Router(Component):
         transactions = TransactionRouter(handlers, cross_slot, broadcasting)
         self._watches = transactions.watches
         self.blocking = BlockingRouter(handlers, cross_slot)
-        self._module_commands = ModuleCommands(dispatcher)
+        self._module_commands = KeylessModuleRouter(dispatcher)
         self._subscriptions = Subscriptions(server, handlers, dispatcher)
         self._caching = Caching(handlers, dispatcher, tracking, siblings, self._start)
         Scans(handlers, dispatcher)

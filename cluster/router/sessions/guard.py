@@ -16,7 +16,7 @@ from sentrio.cluster.router.sessions.blocking.routing import BlockingRouter
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_share
 from sentrio.cluster.router.sessions.logins import Logins
-from sentrio.cluster.router.sessions.module_commands import ModuleCommands
+from sentrio.cluster.router.sessions.module_commands import KeylessModuleRouter
 from sentrio.cluster.router.sessions.pubsub.subscriptions import SUBSCRIPTION_COMMANDS
 from sentrio.cluster.router.sessions.rights import Rights
 from sentrio.cluster.router.sessions.transactions import TransactionRouter
@@ -94,7 +94,7 @@ class RouterGuard:
         cross_slot: CrossSlotRequests,
         broadcasting: Broadcasting,
         blocking: BlockingRouter,
-        module_commands: ModuleCommands,
+        module_commands: KeylessModuleRouter,
     ) -> None:
         self.is_fully_ordered = True  # whether `router-order` is `full`
         self._handlers = handlers

@@ -20,7 +20,7 @@ from sentrio.node.protocol.resp import NO_REPLY, Reply
 MAX_POOLS: Final = 32  # further commands queue behind the running ones
 
 
-class ModuleCommands:
+class KeylessModuleRouter:
     """Sends each keyless module command over the least busy of a bounded number of pools."""
 
     def __init__(self, dispatcher: Dispatcher) -> None:
