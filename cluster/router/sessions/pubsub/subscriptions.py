@@ -40,7 +40,7 @@ MAX_UNUSED_NS: Final = 60_000_000_000  # how long the feeds stay open without an
 MAX_DENIED_NS: Final = 1_000_000_000  # how long SUBSCRIBE waits for a master that denies the feed
 
 
-class _Subscriber:
+class _SubscribedClient:
     """A client that has subscribed, the user that the nodes check, and its unsent confirmations."""
 
     def __init__(self, client: Client) -> None:
@@ -57,7 +57,7 @@ class _Subscriber:
 class _Confirmation:
     """The reply ``wire``, which waits until the nodes have a version of the subscriptions."""
 
-    def __init__(self, subscriber: _Subscriber, version: int, since_ns: int) -> None:
+    def __init__(self, subscriber: _SubscribedClient, version: int, since_ns: int) -> None:
         self.subscriber = subscriber
         self.version = version
         self.since_ns = since_ns
@@ -80,7 +80,7 @@ class Subscriptions:
         self._dispatcher = dispatcher
         self._router_id = server.engine.keyspace.random.randbytes(ROUTER_ID_BYTES // 2).hex()
         self._serial = 0  # of the newest feed
-        self._subscribers: dict[Session, _Subscriber] = {}
+        self._subscribers: dict[Session, _SubscribedClient] = {}
         self._counts: Counts = {}
         self._changed: Counts = {}  # the counts that the next version will have
         self._version = 0  # the last version that was sent to the nodes
@@ -106,7 +106,7 @@ class Subscriptions:
 
     def _execute(self, client: Client, call: Call) -> Reply:
         session = client.session
-        subscriber = self._subscribers.setdefault(session, _Subscriber(client))
+        subscriber = self._subscribers.setdefault(session, _SubscribedClient(client))
         if client.count > subscriber.unconfirmed:
             return client.wait_for_replies(call)
         user = client.login.user
@@ -139,7 +139,7 @@ class Subscriptions:
         else:
             self._pubsub.publish_shard(channel, text)
 
-    def _disconnect(self, subscriber: _Subscriber) -> None:
+    def _disconnect(self, subscriber: _SubscribedClient) -> None:
         client = subscriber.client
         self.forget(client.session)
         client.session.killed = True
