@@ -30,7 +30,8 @@ Request = list[bytes]
 
 PASSWORD: Final = "secret"
 KEYS: Final = (b"a:1", b"b:1")  # in different shards
-WITHOUT_LOGIN: Final = (b"auth", b"hello", b"quit", b"reset")
+# CLUSTER IMPERSONATE checks the login itself (`test_router_sessions.py`).
+WITHOUT_LOGIN: Final = (b"auth", b"cluster|impersonate", b"hello", b"quit", b"reset")
 CLUSTER_ONLY: Final = (b"cluster", b"trimslots", b"asking", b"readonly", b"readwrite")
 UNLOCKED: Final = ("--enable-debug-command", "yes", "--enable-module-command", "yes")
 # Requests whose keys or channels do not follow from the key specifications.
@@ -217,7 +218,7 @@ def test_a_category_covers_internal_and_module_commands(at_node: Client, categor
     ]
     members = {name for name in names if category in COMMANDS[name].spec.categories}
     # These come with the rights to other commands, which `test_implied_rights` covers.
-    implied = {b"cluster|completions", b"cluster|coverage"}
+    implied = {b"cluster|coverage", *WITHOUT_LOGIN}
     assert set(find_denied(at_node, f"-@{category}", names)) ^ members <= implied
 
 
@@ -225,21 +226,16 @@ def test_a_category_covers_internal_and_module_commands(at_node: Client, categor
     ("rules", "allowed"),
     [
         ("-@all +@connection +@transaction", []),
-        ("-@all +get", [b"cluster|completions"]),
-        ("-@all +publish", [b"cluster|completions"]),
+        ("-@all +get +publish", []),
         ("-@all +info", [b"cluster|coverage"]),
-        (
-            "-cluster -@admin",
-            [b"cluster|completions", b"cluster|coverage"],
-        ),
-        ("-@all +get -cluster|completions", []),
+        ("-cluster -@admin", [b"cluster|coverage"]),
         ("-@all +psync", [b"cluster|transaction_status"]),
         ("-@all +psync -cluster|transaction_status", []),
     ],
 )
 def test_implied_rights(at_node: Client, rules: str, allowed: list[bytes]) -> None:
     names = [name for name in COMMANDS if name.startswith(b"cluster|")]
-    assert sorted({*names} - {*find_denied(at_node, rules, names)}) == allowed
+    assert sorted({*names} - {*find_denied(at_node, rules, names), *WITHOUT_LOGIN}) == allowed
 
 
 def test_module_commands_for_data_follow_the_database_rule(at_node: Client) -> None:

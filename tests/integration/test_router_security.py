@@ -71,7 +71,10 @@ def test_internal_commands_need_permission_and_are_denied_to_scripts(
     )
     assert admin("ACL", "SETUSER", "limited", "on", ">pass", "+@all", "~own:*") == OK
     with Client(cluster[0]) as client:
-        for request in (*requests, ("CLUSTER", "SETTINGS"), ("CLUSTER", "ROUTERS")):
+        for request in (
+            *requests,
+            *(("CLUSTER", word) for word in ("SETTINGS", "ROUTERS", "IMPERSONATE")),
+        ):
             assert get_error(client(*request)).startswith(b"NOAUTH")
         assert client("AUTH", "limited", "pass") == OK
         for request in requests[:3]:
@@ -85,7 +88,7 @@ def test_internal_commands_need_permission_and_are_denied_to_scripts(
 def test_permission_to_list_routers_does_not_allow_announcing_one(
     cluster: Cluster, admin: Client
 ) -> None:
-    """Routers send their clients' passwords to the listed addresses."""
+    """Routers send their credentials to the listed addresses."""
     assert admin("ACL", "SETUSER", "viewer", "on", ">pass", "+cluster|routers") == OK
     with Client(cluster[0]) as viewer:
         assert viewer("AUTH", "viewer", "pass") == OK

@@ -26,7 +26,7 @@ from sentrio.node.services.tracking.commands import Tracking
 
 GROUP: Final = Group("cluster")
 FLAGS: Final = "noscript loading stale skip_monitor skip_slowlog no_multi allow_busy"
-NOT_BEGUN: Final = b"ERR This connection acts for no clients. Send CLUSTER IMPERSONATE first."
+NOT_BEGUN: Final = b"ERR This connection is not a router's. Send CLUSTER IMPERSONATE first."
 
 
 class SessionCommands(Component):
