@@ -54,12 +54,9 @@ class Shard:
         self._world.note(self.name, f"{b' '.join(argv[2:]).decode()}: {status.decode().strip()}")
         if status == messages.QUEUED:
             self._on_grant[request.txid] = on_grant
-        self.hold(partial(reply, self.encode(request, status, replies)))
+        wire = encode_response(status, self.participant.token, self.read_clock(), replies)
+        self.hold(partial(reply, wire))
         self._grant()
-
-    def encode(self, request: TransactionRequest, status: bytes, replies: list[bytes]) -> bytes:
-        """Return the reply to a request."""
-        return encode_response(status, self.participant.token, self.read_clock(), replies)
 
     def push(self, slot: int, token: bytes) -> int:
         """Execute an ordinary request, and return the former length. -1: the slot is locked."""

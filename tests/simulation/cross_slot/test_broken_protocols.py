@@ -6,6 +6,7 @@ The machines are compiled in a real installation, so their drivers take the safe
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import pytest
@@ -13,14 +14,15 @@ import pytest
 from sentrio.cluster.transactions.protocol.messages import (
     DONE,
     IS_ABSENT,
+    KEEP,
     LOST,
     RELEASE,
     WAIT,
     TransactionRequest,
-    encode_response,
 )
 from tests.simulation.cross_slot.shard import Shard
 from tests.simulation.cross_slot.world import CrossSlotWorld
+from tests.simulation.timeline import Action
 from tests.workload.platform import Broken
 
 MAX_SEEDS: Final = 300
@@ -37,12 +39,22 @@ def keep_token(shard: Shard, slot: int, txid: bytes, learn: Callable[[str], None
 
 
 def trust_readers(
-    shard: Shard, request: TransactionRequest, status: bytes, replies: list[bytes]
-) -> bytes:
+    shard: Shard, argv: list[bytes], link: int, reply: Callable[[bytes], None], on_grant: Action
+) -> None:
     """A shard that was only read need not have kept its locks."""
-    if status == LOST and request.ending == RELEASE and not request.steps:
-        status = DONE
-    return encode_response(status, shard.participant.token, shard.read_clock(), replies)
+    request = TransactionRequest(argv)
+
+    def answer(wire: bytes) -> None:
+        if request.ending == RELEASE and not request.steps:
+            reply(wire.replace(LOST, DONE))
+        elif request.ending == KEEP and request.steps:
+            # A lost part and a late reply are allowed, but would rarely come together by chance.
+            shard.participant.note_release(request.txid)
+            shard._world.timeline.after(0.5, partial(reply, wire))
+        else:
+            reply(wire)
+
+    RECEIVE(shard, argv, link, answer, on_grant)
 
 
 def abort_alone(shard: Shard, questions: list[tuple[int, bytes]]) -> None:
@@ -74,13 +86,13 @@ def never_ask(shard: Shard, questions: list[tuple[int, bytes]]) -> None:
 
 # With the first seed that has shown each bug. If the world changes, later ones are tried.
 BUGS: Final = [
-    (Shard, "answer", keep_token, "not atomic|is lost", 122),
-    (Shard, "encode", trust_readers, "not strictly serializable", 289),
+    (Shard, "answer", keep_token, "not atomic|is lost", 164),
+    (Shard, "receive", trust_readers, "not strictly serializable", 15),
     (Shard, "ask", abort_alone, TORN, 1),
-    (Shard, "may_give_away", move_with_outcome, TORN, 24),
-    (Shard, "hold", reply_at_once, "not atomic|is lost", 1),
+    (Shard, "may_give_away", move_with_outcome, TORN, 19),
+    (Shard, "hold", reply_at_once, "not atomic|is lost", 2),
     (Shard, "ask", never_ask, "is left with", 1),
-    (Shard, "receive", queue_by_arrival, "deadlock", 1),
+    (Shard, "receive", queue_by_arrival, "deadlock", 23),
 ]
 
 
