@@ -98,6 +98,10 @@ def test_commands_reach_the_clients_of_another_worker(cluster: Cluster) -> None:
         assert "__redis__:invalidate" in render(other.read())
         wait_until(lambda: one("CLIENT", "KILL", "ID", target) or other.has_input(), "the kill")
         other.read_rest()
+        one("HELLO", 3)
+        one("GET", "cached")
+        one("SET", "cached", 2)
+        assert "tracking-redir-broken" in render(one.read())
 
 
 def test_a_dead_worker_is_replaced_and_none_outlives_the_router(cluster: Cluster) -> None:

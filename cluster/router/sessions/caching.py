@@ -27,7 +27,13 @@ from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 from sentrio.node.services.tracking.commands import NO_CLIENT, Tracking, TrackingOptions
-from sentrio.node.services.tracking.invalidations import CHANGED, MATCHED, READ, deliver
+from sentrio.node.services.tracking.invalidations import (
+    CHANGED,
+    MATCHED,
+    READ,
+    break_redirect,
+    deliver,
+)
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.workers.siblings import Siblings
@@ -60,7 +66,8 @@ class Caching:
         dispatcher.slots.on_move.append(self._note_move)
         if siblings is not None:
             siblings.procedures["has_client"] = self._engine.sessions.__contains__
-            siblings.procedures["invalidate"] = self._deliver
+            siblings.procedures["invalidate"] = partial(self._deliver, siblings)
+            siblings.procedures["break_redirect"] = self._break_redirect
             self._invalidations.forward = partial(_forward, siblings)
 
     def track(self, client: Client, call: Call) -> Reply:
@@ -175,9 +182,15 @@ class Caching:
     def _note_move(self, former: UpstreamNode, slots: set[int]) -> None:
         self._invalidations.invalidate_all()
 
-    def _deliver(self, target: int, keys: bytes | None) -> None:
+    def _deliver(self, siblings: Siblings, source: int, target: int, keys: bytes | None) -> None:
         if (session := self._engine.sessions.get(target)) is not None:
             deliver(session, keys, is_redirected=True)
+        elif owner := siblings.find_owner(source):
+            siblings.post(owner, "break_redirect", source, target)
+
+    def _break_redirect(self, source: int, target: int) -> None:
+        if (session := self._engine.sessions.get(source)) is not None:
+            break_redirect(session, target)
 
 
 def _forward(siblings: Siblings, source: Session, target: int, keys: bytes | None) -> bool:
@@ -185,7 +198,7 @@ def _forward(siblings: Siblings, source: Session, target: int, keys: bytes | Non
     owner = siblings.find_owner(target)
     if not owner or owner == siblings.number:
         return False
-    if not siblings.post(owner, "invalidate", target, keys) and source.wake is not None:
+    if not siblings.post(owner, "invalidate", source.id, target, keys) and source.wake is not None:
         source.closing = True  # the client must notice that it has missed an invalidation
         source.wake()
     return True

@@ -65,11 +65,11 @@ PASSTHROUGH_ERRORS: Final = (
     *(UNCONFIRMED, b"-" + refusals.NOREPLY),
 )
 # Commands that the router refuses in MULTI, because they would change how the rest of the
-# transaction is authorized, encoded or sent.
+# transaction is authorized, tracked, encoded or sent.
 NOT_QUEUED: Final = frozenset(
     (
         *(b"auth", b"hello", b"psubscribe", b"punsubscribe", b"ssubscribe", b"subscribe"),
-        *(b"sunsubscribe", b"unsubscribe", b"client|reply", *UNSHAREABLE),
+        *(b"sunsubscribe", b"unsubscribe", b"client|caching", b"client|reply", *UNSHAREABLE),
     )
 )
 STALE_FUNCTION: Final = (

@@ -234,9 +234,15 @@ class Invalidations(KeyspaceObserver):
         if target is not None:
             deliver(target, content, tracker.redirect != 0)
         elif self.forward is None or not self.forward(session, tracker.redirect, content):
-            tracker.broken = True
-            if session.protocol > 2:
-                session.send(BROKEN % tracker.redirect)
+            break_redirect(session, tracker.redirect)
+
+
+def break_redirect(session: Session, target: int) -> None:
+    """Tell a client that ``target`` has disconnected, if its invalidations still go there."""
+    if session.tracker is not None and session.tracker.target == target:
+        session.tracker.broken = True
+        if session.protocol > 2:
+            session.send(BROKEN % target)
 
 
 def deliver(session: Session, content: bytes | None, is_redirected: bool) -> None:
