@@ -101,14 +101,14 @@ class Router(Component):
         broadcasting.reply_filters[b"config|set"] = lambda argv, wire: self._log_settings.follow(
             argv, auth_gate.follow_password(argv, wire)
         )
-        logins = Logins(handlers, dispatcher, auth_gate)
+        self._subscriptions = Subscriptions(server, handlers, dispatcher)
+        logins = Logins(handlers, dispatcher, auth_gate, self._subscriptions.note_login)
         self.rights = Rights(server, dispatcher, broadcasting)
         cross_slot = CrossSlotRequests(handlers, self.coordination, scripts, broadcasting)
         transactions = TransactionRouter(handlers, cross_slot, broadcasting)
         self._watches = transactions.watches
         self.blocking = BlockingRouter(handlers, cross_slot)
         self._module_commands = KeylessModuleRouter(dispatcher)
-        self._subscriptions = Subscriptions(server, handlers, dispatcher)
         self._caching = Caching(handlers, dispatcher, tracking, siblings, self._start)
         Scans(handlers, dispatcher)
         self.guard = RouterGuard(

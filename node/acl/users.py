@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.control import FAILOVER_COMMANDS
-from sentrio.node.acl.proofs import OPERATOR
+from sentrio.node.acl.proofs import NOPASS, OPERATOR
 from sentrio.node.acl.selector import UNKNOWN_COMMAND, RuleError
 from sentrio.node.acl.user import User, join_selectors
 
@@ -153,7 +153,7 @@ class Users:
     def put(self, user: User) -> User:
         """Add a user, or update the existing one in place. Return the registered object."""
         if user.name in self._deleted:
-            self._deleted[user.name].update(user.passwords)
+            self._deleted[user.name].update([NOPASS] if user.needs_no_password else user.passwords)
         known = self.named.get(user.name)
         if known is None:
             self.named[user.name] = user

@@ -74,6 +74,35 @@ def test_a_login_outlasts_its_password_without_a_secret(cluster: Cluster, admin:
         assert not [each for each in run(client, requests) if isinstance(each, Error)]
 
 
+def test_a_login_outlasts_the_first_password_of_a_recreated_user(
+    cluster: Cluster, admin: Client
+) -> None:
+    run(admin, "ACL SETUSER guest; ACL DELUSER guest; ACL SETUSER guest on nopass ~* +@all")
+    with Client(cluster.router) as client:
+        assert client("AUTH", "guest", "any") == admin("ACL", "SETUSER", "guest", ">pw") == OK
+        assert run(client, "SET a 1; MSET a 1 b 1") == [OK, OK]
+
+
+def test_subscriptions_pass_to_the_user_of_a_new_login(cluster: Cluster, admin: Client) -> None:
+    for name in ("former", "current"):
+        assert admin("ACL", "SETUSER", name, *EVERYONE) == OK
+    with Client(cluster.router, 3) as client:
+        assert run(client, "AUTH former pw; SUBSCRIBE first; AUTH current pw")[-1] == OK
+        assert admin("ACL", "SETUSER", "former", "resetchannels") == OK
+        assert admin("PUBLISH", "first", "text") == 1
+        assert client.read() == Push([b"message", b"first", b"text"])
+        assert admin("ACL", "SETUSER", "current", "resetchannels") == OK
+        assert not client.read_rest()
+
+
+def test_a_node_does_not_kill_a_shared_connection_for_its_last_client(
+    cluster: Cluster, admin: Client
+) -> None:
+    assert admin("ACL", "SETUSER", "unwanted", *EVERYONE) == OK
+    assert run(admin, "AUTH unwanted pw; SET a 1") == [OK, OK]
+    assert call(cluster[1], "CLIENT", "KILL", "USER", "unwanted") == 0
+
+
 def test_a_client_cannot_act_for_another(cluster: Cluster, admin: Client) -> None:
     assert admin("ACL", "SETUSER", "limited", *EVERYONE, "-acl|setuser") == OK
     assert admin("ACL", "SETUSER", "victim", *EVERYONE) == OK
@@ -145,3 +174,9 @@ def test_noloop_hides_only_the_own_writes(
         assert admin("SET", "{a}last", 1) == OK
         assert writer.read() == invalidation(b"{a}last")
     cluster.wait_until(lambda: cluster[1].info("stats")["tracking_total_prefixes"] == "0")
+
+
+def test_a_queued_choice_of_caching_is_refused(admin: Client) -> None:
+    """The choice would apply to the request after EXEC instead, and leave a cached key stale."""
+    replies = run(admin, "CLIENT TRACKING ON OPTIN; MULTI; CLIENT CACHING YES; GET a; EXEC")
+    assert "Send it before MULTI" in repr(replies[-1])

@@ -294,7 +294,11 @@ class SharedSettings(Component):
         known = [users[name] for name in before if name in users]
         changed = [user for user in known if user.describe() != before[user.name]]
         for session in list(self.engine.sessions.values()) if changed else ():
-            if session.user in changed and not session.is_replaying and session.close is not None:
+            if (
+                session.principal in changed
+                and not session.is_replaying
+                and session.close is not None
+            ):
                 session.close()
 
     def _refuse_outdated(self, session: Session, command: Command, argv: list[bytes]) -> Reply:

@@ -7,6 +7,7 @@ do not reach a node unchanged.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -39,10 +40,17 @@ MAX_CREDENTIAL_BYTES: Final = 16 * 1024  # the nodes' limit for an argument befo
 class Logins:
     """Handles the commands that change a client's login, protocol or database."""
 
-    def __init__(self, handlers: Handlers, dispatcher: Dispatcher, auth_gate: AuthGate) -> None:
+    def __init__(
+        self,
+        handlers: Handlers,
+        dispatcher: Dispatcher,
+        auth_gate: AuthGate,
+        on_login: Callable[[Client], None],
+    ) -> None:
         self._handlers = handlers
         self._dispatcher = dispatcher
         self._auth_gate = auth_gate
+        self._on_login = on_login
         handlers |= {
             b"auth": self.authenticate,
             b"hello": self.hello,
@@ -130,6 +138,7 @@ class Logins:
             client.is_new_login = True
             client.has_current_identity = False
             self._auth_gate.admit(session, user)
+            self._on_login(client)
             wire = OK.wire
         if session.blocked is not wait:
             return

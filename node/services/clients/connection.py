@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.acl.proofs import OPERATOR, PROOF_PREFIX
+from sentrio.node.acl.proofs import NOPASS, OPERATOR, PROOF_PREFIX
 from sentrio.node.acl.user import digest_password
 from sentrio.node.config import ConfigError, ConfigFileError
 from sentrio.node.config.logins import CONTROL_DIRECTIVES
@@ -263,6 +263,8 @@ class Connections(Component):
             return OK
         if user is users.operator:
             return OPERATOR
+        if user.needs_no_password:
+            return NOPASS
         return proof if proof not in (b"", OPERATOR) else digest_password(password)
 
     # Commands.

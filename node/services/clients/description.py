@@ -139,7 +139,7 @@ def _write(out: BytesWriter, session: Session, hub: Hub, argv: list[bytes] | Non
     out.write(b" cmd=")
     out.write(b"NULL" if session.last_command is None else session.last_command.name)
     out.write(b" user=")
-    out.write(b"(superuser)" if session.from_master else session.user.name)
+    out.write(b"(superuser)" if session.from_master else session.principal.name)
     out.write(b" redir=")
     write_number(out, -1 if session.tracker is None else session.tracker.target)
     out.write(b" resp=")

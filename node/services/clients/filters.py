@@ -206,7 +206,7 @@ def _is_of_kind(wanted: int, session: Session) -> bool:
 
 
 def _has_user(wanted: bytes, session: Session) -> bool:
-    return session.user.name == wanted
+    return session.principal.name == wanted
 
 
 def _is_older(seconds: int, session: Session) -> bool:

@@ -45,7 +45,7 @@ class _SubscribedClient:
 
     def __init__(self, client: Client) -> None:
         self.client = client
-        self.user = b""
+        self.user = client.login.user
         self.unconfirmed = 0
 
     def list_topics(self) -> list[tuple[int, bytes]]:
@@ -109,12 +109,6 @@ class Subscriptions:
         subscriber = self._subscribers.setdefault(session, _SubscribedClient(client))
         if client.count > subscriber.unconfirmed:
             return client.wait_for_replies(call)
-        user = client.login.user
-        if user != subscriber.user:
-            for kind, name in subscriber.list_topics():
-                self._count(kind, name, subscriber.user, -1)
-                self._count(kind, name, user, 1)
-            subscriber.user = user
         confirmation = _Confirmation(subscriber, self._version + 1, self._engine.ended_ns)
         reply = self._commands[call.command.name](session, call.argv)
         if isinstance(reply, Encoded):
@@ -124,6 +118,17 @@ class Subscriptions:
         self._schedule()
         client.fence()
         return NO_REPLY
+
+    def note_login(self, client: Client) -> None:
+        """Have the nodes check a client's subscriptions against the user that it has become."""
+        subscriber, user = self._subscribers.get(client.session), client.login.user
+        if subscriber is not None and user != subscriber.user:
+            for kind, name in subscriber.list_topics():
+                # Adding comes first, because gaps are not detected once nothing is counted.
+                self._count(kind, name, user, 1)
+                self._count(kind, name, subscriber.user, -1)
+            subscriber.user = user
+            self._schedule()
 
     def forget(self, session: Session) -> None:
         """End all of a client's subscriptions, because it has disconnected or sent RESET."""
