@@ -228,6 +228,27 @@ def test_a_node_that_starts_serves_no_data_before_it_has_the_users() -> None:
     play(scenario)
 
 
+def test_a_node_that_starts_admits_no_client_of_a_router_with_a_revoked_password() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def start_sentinel() -> None:
+            await trio.sleep(0.5)
+            cluster.sentinel.start()
+
+        cluster = scene.cluster
+        await client.call("ACL", "SETUSER", "leaver", "resetpass")
+        await trio.sleep(2)
+        for process in (*cluster.nodes, cluster.sentinel):
+            process.crash(power=False)
+        cluster.repair()
+        await trio.sleep(0.5)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(start_sentinel)
+            with pytest.raises(ErrorReply, match="WRONGPASS"):
+                await client.call("AUTH", "leaver", "old")
+
+    play(scenario, "user leaver on >old ~* +@all")
+
+
 def test_a_fenced_master_takes_no_write_however_late_the_sentinels_start() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster

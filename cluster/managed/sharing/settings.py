@@ -303,7 +303,11 @@ class SharedSettings(Component):
 
     def _refuse_outdated(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse access to data, and changes of users, until the current users are known."""
-        if session.is_replaying or (command.flags & LOADING and command.name not in USER_CHANGES):
+        needs_users = command.name in USER_CHANGES
+        if command.name == b"auth" and session.impersonation is not None:
+            # This node could not revoke the login of a router's client later.
+            needs_users = not self.engine.users.operator.accepts(argv[-1])
+        if session.is_replaying or (command.flags & LOADING and not needs_users):
             return None
         # Writes need the sentinels anyway, and could otherwise run just before the catalog arrives.
         if self._serves_reads and not command.flags & WRITE:
