@@ -42,6 +42,7 @@ def test_counts_equal_those_of_one_server(client: Client, start_node: StartServe
         "SET a 1,GET a,GET b,LPUSH a 1,GET,NOPE,MSET a 1 b 2,MGET a b,DBSIZE,SCAN 0,ROLE,PING,"
         "MULTI,INCR a,LPOP b,CLIENT ID,EXEC,WATCH a,INCR a,MULTI,DEL a,EXEC,MULTI,GET a,EXEC,"
         "MULTI,GET,EXEC,BLPOP x 0.01,BLPOP a 0,RPUSH {a}x 1,BLPOP {b}x {a}x 0,AUTH no body,"
+        "CLIENT TRACKING ON,CLIENT TRACKING MAYBE,CLIENT TRACKING OFF,"
         "HELLO 2 AUTH default any,SELECT 1,WAIT 0 0,CLIENT LIST,PUBLISH c 1,SUBSCRIBE c,UNSUBSCRIBE"
     )
 

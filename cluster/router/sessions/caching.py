@@ -99,7 +99,10 @@ class Caching:
 
     def _execute(self, client: Client, wait: Wait) -> None:
         """Execute CLIENT TRACKING, and reply once the masters follow the client's prefixes."""
-        reply = self._engine.call(client.session, wait.command, wait.argv)
+        try:
+            reply = wait.command.handler(client.session, wait.argv)  # the wait counts the command
+        except ReplyError as error:
+            reply = Error(error.text)
         tracker, masters = client.session.tracker, self._dispatcher.slots.masters()
         if reply is not OK or tracker is None or not tracker.prefixes:
             self._reply(wait, reply)
