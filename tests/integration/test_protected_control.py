@@ -356,3 +356,14 @@ def test_the_secret_changes_without_locking_anyone_out(start_node: StartServer) 
     with Client(master) as client:
         client("AUTH", "default", "control")
         assert is_denied(client("SAVE"))
+
+
+def test_the_default_users_rules_do_not_limit_an_operator(deployment: Deployment) -> None:
+    with log_in(deployment.router, deployment.secret) as operator:
+        assert operator("ACL", "SETUSER", "default", "-echo", "resetchannels") == OK
+        try:
+            assert operator("ECHO", "text") == b"text"
+            with log_in(deployment.router, deployment.secret) as subscriber:
+                assert subscriber("SUBSCRIBE", "news") == [b"subscribe", b"news", 1]
+        finally:
+            operator("ACL", "SETUSER", "default", "+@all", "allchannels")

@@ -116,8 +116,8 @@ class MessageFeeds(RoutedSubscribers):
                 self._check(feed, kind, name, user)
 
     def _check(self, feed: MessageFeed, kind: int, name: bytes, user_name: bytes) -> None:
-        # A node without slots may not have received the cluster's users yet.
-        if self._state.myself.slot_count:
+        # A node without slots may not have the cluster's users yet. Operators have no name.
+        if user_name and self._state.myself.slot_count:
             user = self._engine.users.find(user_name)
             if user is None or not user.allows_subscription(name, kind == PATTERN):
                 feed.notify(DENIED, [b"%d" % kind, name, user_name])

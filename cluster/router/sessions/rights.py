@@ -98,7 +98,7 @@ class Rights:
         Return NO_REPLY if a node has to be asked first. The request is then routed again.
         """
         command = call.command
-        if command.flags & NO_AUTH:
+        if command.flags & NO_AUTH or client.login.is_operator:
             return None
         session = client.session
         name = client.login.user

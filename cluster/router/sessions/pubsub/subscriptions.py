@@ -45,7 +45,7 @@ class _SubscribedClient:
 
     def __init__(self, client: Client) -> None:
         self.client = client
-        self.user = client.login.user
+        self.user = _get_checked_user(client)
         self.unconfirmed = 0
 
     def list_topics(self) -> list[tuple[int, bytes]]:
@@ -121,7 +121,7 @@ class Subscriptions:
 
     def note_login(self, client: Client) -> None:
         """Have the nodes check a client's subscriptions against the user that it has become."""
-        subscriber, user = self._subscribers.get(client.session), client.login.user
+        subscriber, user = self._subscribers.get(client.session), _get_checked_user(client)
         if subscriber is not None and user != subscriber.user:
             for kind, name in subscriber.list_topics():
                 # Adding comes first, because gaps are not detected once nothing is counted.
@@ -298,3 +298,8 @@ class Subscriptions:
         self._refuse_older(now_ns - timeout_ns, UNBOUND)
         if self.order.has_older(now_ns - max(timeout_ns, MIN_SILENCE_NS)):
             self.note_gap("an earlier message, or the outcome of a transaction, has not arrived")
+
+
+def _get_checked_user(client: Client) -> bytes:
+    """Return the user whose rules limit a client's subscriptions. It is empty for an operator."""
+    return b"" if client.login.is_operator else client.login.user
