@@ -104,6 +104,14 @@ def test_commands_reach_the_clients_of_another_worker(cluster: Cluster) -> None:
         assert "tracking-redir-broken" in render(one.read())
 
 
+def test_deleting_a_user_disconnects_its_clients_at_another_worker(cluster: Cluster) -> None:
+    with RouterProcess(cluster.nodes, *WORKERS) as router, connect_to_each(router) as (one, other):
+        assert one("ACL", "SETUSER", "leaver", "on", ">pw", "+acl") == OK
+        assert one("AUTH", "leaver", "pw") == other("AUTH", "leaver", "pw") == OK
+        assert one("ACL", "DELUSER", "leaver") == 1
+        assert not other.read_rest()
+
+
 def test_a_dead_worker_is_replaced_and_none_outlives_the_router(cluster: Cluster) -> None:
     with RouterProcess(cluster.nodes, *WORKERS) as router, connect_to_each(router) as clients:
         ids = list(map(client_id, clients))

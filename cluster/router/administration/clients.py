@@ -23,6 +23,7 @@ from sentrio.cluster.router.call import Call
 from sentrio.cluster.router.client import Client, Handler, Handlers
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import NO_NODE
+from sentrio.cluster.router.upstream.identity import ROUTER_LOGIN, Login
 from sentrio.cluster.router.upstream.node import ServerInstance, UpstreamNode
 from sentrio.cluster.router.workers.siblings import CLIENT_BITS
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -220,7 +221,7 @@ class ClusterClients:
         if not replies:
             raise ReplyError(NO_NODE)
         if not client.session.is_proxy:
-            await self._ask(client, argv, await self._peers.find_routers())
+            await self._ask(client.login, argv, await self._peers.find_routers())
         return command.handler(client.session, argv)
 
     def disconnect_users(self, client: Client, argv: list[bytes], wire: bytes) -> None:
@@ -234,8 +235,10 @@ class ClusterClients:
 
     async def _disconnect_elsewhere(self, client: Client, users: list[bytes]) -> None:
         try:
+            # The client may lack the right to CLIENT KILL, or may have deleted its own user.
+            peers = await self._peers.find_peers(client)
             for user in users:
-                await self._ask_routers(client, [b"CLIENT", b"KILL", b"USER", user])
+                await self._ask(ROUTER_LOGIN, [b"CLIENT", b"KILL", b"USER", user], peers)
         except ErrorReply:
             pass  # Even if CLIENT KILL is denied, the nodes refuse the deleted users' requests.
 
@@ -248,7 +251,7 @@ class ClusterClients:
                 if client.session.is_proxy:
                     await self._ask_routers(client, argv)
                 else:
-                    await self._ask(client, argv, await self._peers.find_routers())
+                    await self._ask(client.login, argv, await self._peers.find_routers())
 
         if wire[0] != ERROR:
             self._start(repeat)
@@ -280,13 +283,13 @@ class ClusterClients:
 
     async def _ask_routers(self, client: Client, argv: list[bytes]) -> list[PlainReply]:
         """Return the other routers' and workers' replies to a request. Raises ErrorReply."""
-        return await self._ask(client, argv, await self._peers.find_peers(client))
+        return await self._ask(client.login, argv, await self._peers.find_peers(client))
 
     async def _ask(
-        self, client: Client, argv: list[bytes], addresses: list[Address]
+        self, login: Login, argv: list[bytes], addresses: list[Address]
     ) -> list[PlainReply]:
         async def ask(address: Address) -> PlainReply:
-            connection = await self._peers.connect_to_router(client, address)
+            connection = await self._peers.connect_to_router(login, address)
             if connection is None:
                 return None
             with closing(connection):

@@ -208,7 +208,7 @@ class MonitorFeed:
             with self._sources[source]:
                 if isinstance(source, UpstreamNode):
                     await self._follow_node(source, settled)
-                elif connection := await self._peers.connect_to_router(self._client, source):
+                elif connection := await self._peers.connect_to_router(self._client.login, source):
                     await connection.listen(["MONITOR"], partial(self._take, settled, False))
         except ErrorReply as error:
             if isinstance(source, UpstreamNode) and error.code in list_codes(*DENIALS):

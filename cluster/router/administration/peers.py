@@ -21,6 +21,7 @@ from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.sessions.auth_gate import has_own_password
 from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.identity import ROUTER_LOGIN, Login
 from sentrio.cluster.router.upstream.isolation import IsolationDetector
 from sentrio.cluster.router.upstream.node import UNKNOWN, ServerInstance, UpstreamNode
 from sentrio.cluster.router.workers.siblings import (
@@ -247,10 +248,10 @@ class Peers:
     async def connect_to_node(self, client: Client, node: UpstreamNode) -> AsyncConnection:
         """Return a new connection with a client's rights. Raises Unreachable and ErrorReply."""
         address = Address(node.host, node.port)
-        return (await self._log_in_as(client, address, self._discovery.credentials))[0]
+        return (await self._log_in_as(client.login, address, self._discovery.credentials))[0]
 
-    async def connect_to_router(self, client: Client, address: Address) -> AsyncConnection | None:
-        """Connect to another router with a client's rights. Raises Unreachable and ErrorReply.
+    async def connect_to_router(self, login: Login, address: Address) -> AsyncConnection | None:
+        """Connect to another router with a login's rights. Raises Unreachable and ErrorReply.
 
         Return None if the address turns out to be this router's own. On this connection, the other
         router answers only for itself and its workers.
@@ -259,7 +260,7 @@ class Peers:
         if has_own_password(self._config) and not find_control_secret(self._config):
             # `masterauth` is valid only at the nodes, so use the routers' own password.
             credentials = Credentials(credentials.user, self._config.text("requirepass"))
-        connection, client_id = await self._log_in_as(client, address, credentials)
+        connection, client_id = await self._log_in_as(login, address, credentials)
         is_sibling = self._worker is not None and self._worker.find_owner(client_id)
         if address.host == WORKER_HOST or not (is_sibling or self.is_own(client_id)):
             return connection
@@ -268,9 +269,9 @@ class Peers:
         return None
 
     async def _log_in_as(
-        self, client: Client, address: Address, credentials: Credentials
+        self, login: Login, address: Address, credentials: Credentials
     ) -> tuple[AsyncConnection, int]:
-        """Log in as the router, and then as the client. Return the connection and its ID."""
+        """Log in as the router, and then with ``login``. Return the connection and its ID."""
         worker = self._worker if address.host == WORKER_HOST else None
         network = self._network if worker is None else WorkerNetwork(worker.table)
         connection = AsyncConnection(network, address, Credentials(), REPLY_TIMEOUT_SECONDS)
@@ -280,7 +281,8 @@ class Peers:
                 await connection.call(*hello, "AUTH", credentials.user, credentials.password)
             elif self._config.boolean("tls-cluster"):
                 await connection.call("RESET")  # undoes a login by the router's certificate
-            reply = await connection.call(*hello, *client.login.make_auth())
+            auth = [] if login is ROUTER_LOGIN else login.make_auth()
+            reply = await connection.call(*hello, *auth)
             return connection, parse_pairs(reply)["id"]
         except ErrorReply:
             connection.close()
