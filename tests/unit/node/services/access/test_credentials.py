@@ -1,4 +1,4 @@
-"""CREDENTIALS, the record that outlasts a restart, and the login tokens of routers."""
+"""CREDENTIALS, the record that outlasts a restart, and the login proofs of routers."""
 
 from __future__ import annotations
 
@@ -134,6 +134,7 @@ def test_only_a_trusted_user_logs_in_with_a_proof(
     lines = (f"protected-control {protection}", "user bob on >pw +@all -acl|setuser")
     with start(tmp_path, "a", *lines) as server:
         admin, client = server.connect(), server.connect()
+        client("RESET")  # an in-process client begins logged in
         client("AUTH", *login)
         found = "refused"
         if client("AUTH", name, PROOF_PREFIX + proof) == OK:
