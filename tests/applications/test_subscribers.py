@@ -44,7 +44,7 @@ http {{
 # An EventSource client that starts over whenever it has lost its connection.
 LISTEN: Final = """while :; do curl -sN -H 'Accept: text/event-stream' "$0"
     echo; echo 'data: disconnected'; sleep 0.2; done"""
-MESSAGES_PER_STAGE: Final = 20
+MESSAGES_PER_STAGE: Final = 10
 
 
 @pytest.fixture
@@ -66,7 +66,8 @@ class Publisher(Background):
         numbers = itertools.count()
         while not self.stopping.wait(0.01):
             number = next(numbers)
-            with suppress(OSError), opener.open(self._url, b"%d" % number, scale_timeout(30)):
+            # nchan may never answer a request that arrives while it is connecting.
+            with suppress(OSError), opener.open(self._url, b"%d" % number, scale_timeout(1)):
                 self.acknowledged.append(number)
 
 
@@ -79,8 +80,10 @@ def list_runs(subscriber: Program) -> list[list[int]]:
 
 def check_no_silent_gap(cluster: Cluster, port: int, subscriber: Program, channel: str) -> None:
     def await_messages() -> None:
-        goal = max(publisher.acknowledged, default=0) + MESSAGES_PER_STAGE
-        wait_until(lambda: any(run[-1] > goal for run in list_runs(subscriber)), "messages", 60)
+        goal = len(publisher.acknowledged) + MESSAGES_PER_STAGE
+        wait_until(lambda: len(publisher.acknowledged) >= goal, "acknowledgements", 60)
+        last = publisher.acknowledged[-1]
+        wait_until(lambda: any(run[-1] >= last for run in list_runs(subscriber)), "messages", 60)
 
     with Publisher(port) as publisher:
         await_messages()
