@@ -125,7 +125,7 @@ class SyncWorkload(Workload):
         losses = self.counts["losses reported"]
         messages, routers = Messages(), deployment.routers
         publishers = [MessageClient(f"pub{number}", deployment, messages, r) for r in routers[:1]]
-        listeners = [MessageClient(f"sub@{r.name}", deployment, messages, r) for r in routers]
+        listeners = [MessageClient(f"sub{number}", deployment, messages, r) for r in routers[-1:]]
 
         cache = CachingClient(deployment, self._ledger, self._requests, list(shop.accounts))
         is_over = trio.Event()

@@ -138,7 +138,7 @@ class NodeFeed:
         if wire[0] == ERROR:
             self.error = wire
             self._lose(self.target)
-        else:
+        elif self._pool is not None:  # a frame just before the reply may have ended the feed
             self.error = b""
             self._acknowledge(int(wire[1:-2]))
         self._listener.confirm_due()

@@ -37,7 +37,7 @@ SUBSCRIPTION_COMMANDS: Final = frozenset(
 )
 INVALIDATIONS: Final = b"__redis__:invalidate"
 MAX_UNUSED_NS: Final = 60_000_000_000  # how long the feeds stay open without any subscriber
-MAX_DENIED_NS: Final = 1_000_000_000  # how long SUBSCRIBE waits for a master that denies the feed
+MIN_WAIT_NS: Final = 1_000_000_000  # how long SUBSCRIBE waits for the nodes before it may fail
 
 
 class _SubscribedClient:
@@ -292,10 +292,10 @@ class Subscriptions:
         for target, feed in self.feeds.items():
             feed.tick(target in masters)
             if target in masters and feed.error.startswith(DENIALS):
-                self._refuse_older(now_ns - MAX_DENIED_NS, feed.error)
+                self._refuse_older(now_ns - MIN_WAIT_NS, feed.error)
         self.confirm_due()
         timeout_ns = self._dispatcher.timeout_ns
-        self._refuse_older(now_ns - timeout_ns, UNBOUND)
+        self._refuse_older(now_ns - max(timeout_ns, MIN_WAIT_NS), UNBOUND)
         if self.order.has_older(now_ns - max(timeout_ns, MIN_SILENCE_NS)):
             self.note_gap("an earlier message, or the outcome of a transaction, has not arrived")
 
