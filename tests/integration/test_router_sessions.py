@@ -180,3 +180,24 @@ def test_a_queued_choice_of_caching_is_refused(admin: Client) -> None:
     """The choice would apply to the request after EXEC instead, and leave a cached key stale."""
     replies = run(admin, "CLIENT TRACKING ON OPTIN; MULTI; CLIENT CACHING YES; GET a; EXEC")
     assert "Send it before MULTI" in repr(replies[-1])
+
+
+def test_a_malformed_login_changes_no_user(admin: Client) -> None:
+    assert admin("ACL", "SETUSER", "other", *EVERYONE) == OK
+    assert "NOPROTO" in repr(admin("HELLO", 4, "AUTH", "other", "pw"))
+    assert "WRONGPASS" in repr(admin("AUTH", "", "pw"))
+    assert admin("ACL", "WHOAMI") == b"default"
+
+
+def test_a_malformed_exec_ends_the_watch(admin: Client) -> None:
+    assert run(admin, "WATCH a; SET a 1; MULTI; EXEC x; MULTI; SET a 2; EXEC")[-1] == [OK]
+
+
+def test_bcast_ends_when_its_user_is_deleted_at_the_nodes(cluster: Cluster) -> None:
+    for node in cluster.nodes:
+        assert call(node, "ACL", "SETUSER", "follower", *EVERYONE) == OK
+    with Client(cluster.router, 3) as client:
+        assert run(client, "AUTH follower pw; CLIENT TRACKING ON BCAST") == [OK, OK]
+        for node in cluster.nodes:
+            assert call(node, "ACL", "DELUSER", "follower") == 1
+        assert client.read_rest() == b""

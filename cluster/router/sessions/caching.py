@@ -20,6 +20,7 @@ from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import SKIPPED
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Callback
+from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.session import Session
 from sentrio.node.engine.tracker import TRACK_PREFIXES
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
 
 FOLLOW: Final = [b"CLUSTER", b"SESSIONS", b"FOLLOW"]
 UNFOLLOW: Final = [b"CLUSTER", b"SESSIONS", b"UNFOLLOW"]
+LOGIN_CHECK_INTERVAL_NS: Final = 1_000_000_000
 
 
 class Caching:
@@ -60,6 +62,7 @@ class Caching:
         self._start = start
         self._prefixes: dict[bytes, None] = {}  # those that the nodes have been asked to follow
         self._following: set[UpstreamNode] = set()  # the nodes that were asked for all of them
+        self._check_due_ns = 0
         handlers[b"client|tracking"] = self.track
         dispatcher.on_tracking_report = self._take_report
         dispatcher.on_close.append(self._note_loss)
@@ -152,6 +155,22 @@ class Caching:
             if node not in self._following:
                 self._following.add(node)
                 self._follow(node, [*self._prefixes], self._close_gap)
+        if self._prefixes and self._engine.ended_ns >= self._check_due_ns:
+            self._check_due_ns = self._engine.ended_ns + LOGIN_CHECK_INTERVAL_NS
+            self._check_logins()
+
+    def _check_logins(self) -> None:
+        """Disconnect the BCAST clients of deleted users, who may never send another request."""
+        by_login: dict[tuple[bytes, ...], list[Client]] = {}
+        for tracker in self._invalidations.active:
+            client = tracker.session and tracker.session.promises
+            if tracker.prefixes and isinstance(client, Client) and client.login.user != DEFAULT:
+                by_login.setdefault(tuple(client.login.make_auth()), []).append(client)
+        for auth, clients in by_login.items():
+            finish = partial(_disconnect_if_denied, clients)
+            self._dispatcher.ask(
+                self._dispatcher.control, [*auth], clients[0].home_slot, finish, True
+            )
 
     def _close_gap(self, wire: bytes) -> None:
         """Clear the caches of BCAST clients, since a master has only now begun to report."""
@@ -194,6 +213,13 @@ class Caching:
     def _break_redirect(self, source: int, target: int) -> None:
         if (session := self._engine.sessions.get(source)) is not None:
             break_redirect(session, target)
+
+
+def _disconnect_if_denied(clients: list[Client], wire: bytes) -> None:
+    if wire.startswith(b"-WRONGPASS"):
+        for client in clients:
+            client.session.closing = True
+            client.connection.wake()
 
 
 def _forward(siblings: Siblings, source: Session, target: int, keys: bytes | None) -> bool:

@@ -152,11 +152,11 @@ class RouterGuard:
     def _route(self, client: Client, call: Call, route: _Route) -> Reply:
         session, command = client.session, call.command
         gate = session.gate
+        if client.watch is not None and not session.watched.memory:
+            self._transactions.watches.end(client)  # the engine has refused an EXEC
         if route.is_checked or gate & GATE_MULTI or call.slot == MULTI_SLOT:
             denial = self._rights.check(client, call)
             if denial is not None:
-                if type(denial) is Error and command.name == b"exec":
-                    self._transactions.watches.end(client)  # the engine discards the transaction
                 return denial
         if gate & GATE_MULTI and command.name not in NEVER_QUEUED:
             return QUEUED  # the engine queues the command

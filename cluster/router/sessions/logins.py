@@ -64,7 +64,7 @@ class Logins:
         argv = call.argv
         if len(argv) > 3:
             return None
-        user = b"" if len(argv) == 2 else argv[1]
+        user = None if len(argv) == 2 else argv[1]
         return self._log_in(client, call, user, argv[-1])
 
     def check_admission(self, client: Client, call: Call) -> Reply:
@@ -108,9 +108,9 @@ class Logins:
             client.login = Login(DEFAULT, read_text(wire))
             postponed.resume()
 
-    def _log_in(self, client: Client, call: Call, user: bytes, password: bytes) -> Reply:
-        session = client.session
-        if max(len(user), len(password)) > MAX_CREDENTIAL_BYTES:
+    def _log_in(self, client: Client, call: Call, name: bytes | None, password: bytes) -> Reply:
+        session, user = client.session, name or b""
+        if name == b"" or max(len(user), len(password)) > MAX_CREDENTIAL_BYTES:
             return Error(WRONG_PASSWORD)
         if not password.startswith(PROOF_PREFIX):
             login = self._auth_gate.translate(user, password)
@@ -156,7 +156,7 @@ class Logins:
         argv = call.argv
         client.has_current_identity = False
         at = _find_credentials(argv)
-        if not at:
+        if not at or parse_integer(argv[1]) not in (2, 3):
             return None
         return self._log_in(client, call, argv[at + 1], argv[at + 2])
 
