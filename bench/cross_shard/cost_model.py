@@ -6,7 +6,7 @@ import itertools
 import re
 import subprocess
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 import numpy as np
@@ -54,11 +54,20 @@ def _read_usage(roles: Mapping[int, str]) -> Usage:
     return usage
 
 
-def fit_costs(samples: Sequence[Usage], role: str) -> Costs:
-    """Return the costs, none negative, with the least squares of the relative errors."""
+def find_message_cost(samples: Iterable[Usage]) -> float:
+    """Return the microseconds per message of the router in the run in which it was cheapest."""
+    return min(float(each["router"][-1] / each["router"][1]) for each in samples)
+
+
+def fit_costs(samples: Sequence[Usage], role: str, least: Costs) -> Costs:
+    """Return the costs, none below ``least``, with the least squares of the relative errors.
+
+    Turns and messages rise together, so noise could otherwise make messages free. That would
+    flatter large clusters, whose turns have many messages.
+    """
     counts = np.array([each[role][:-1] / each[role][-1] for each in samples])
     fits = [
-        np.linalg.lstsq(counts * used, np.ones(len(samples)))[0].clip(0)
-        for used in itertools.product((0, 1), repeat=len(Costs._fields))
+        np.linalg.lstsq(counts * used, 1 - counts @ least)[0].clip(0) + least
+        for used in itertools.product((0, 1), repeat=len(least))
     ]
     return Costs(*min(fits, key=lambda fit: float(np.square(counts @ fit - 1).sum())).tolist())

@@ -13,7 +13,7 @@ from bench.cost.catalogue import SESSIONS
 from bench.cost.deployments import start_sentrio
 from bench.cost.operation import INTEGER, KEYS, Operation, transact
 from bench.cross_shard.catalogue import SINGLE_KEYS
-from bench.cross_shard.cost_model import Usage, fit_costs, measure_usage
+from bench.cross_shard.cost_model import Usage, find_message_cost, fit_costs, measure_usage
 from bench.programs import Servers
 from bench.results import Measurement, Table, min_ratio
 from sentrio.node.protocol.resp import encode_request
@@ -37,8 +37,8 @@ Model = Mapping[Operation, Mapping[str, Costs]]
 @benchmark(
     SizeOption("--shards", 32, 4, "The most shards.", type=click.IntRange(4, 32), metavar="N"),
     count_option("--clients", 128, 4, "Clients per shard."),
-    count_option("--operations", 6, 2, "Operations that are measured for each simulated client."),
-    seconds_option(1.0, "The length of each real run."),
+    count_option("--operations", 4, 2, "Operations that are measured for each simulated client."),
+    seconds_option(0.8, "The length of each real run."),
     needs=["ss"],
 )
 def run(
@@ -53,8 +53,9 @@ def run(
     """
     counts = [count for count in (2, 8, 32, 128) if count <= clients]
     few, many = (sample(servers, FITTED_SHARDS, each, counts, seconds) for each in (1, 4))
+    least = Costs(message=find_message_cost(itertools.chain(*few.values(), *many.values())))
     model = {
-        each: {role: fit_costs(few[each] + many[each], role) for role in few[each][0]}
+        each: {role: fit_costs(few[each] + many[each], role, least) for role in few[each][0]}
         for each in TARGETS
     }
     for operation, costs in model.items():
@@ -92,7 +93,6 @@ def sample(
 
 def simulate(model: Model, shards: int, clients: int, rounds: int) -> dict[Operation, float]:
     """Return the simulated operations per second, with ``clients`` clients per shard."""
-    report_progress(f"simulated shards: {shards}")
     data = itertools.cycle([encode_request(list(each)) for each in SESSIONS.generate()])
 
     def draw_pipeline() -> bytes:
@@ -104,6 +104,7 @@ def simulate(model: Model, shards: int, clients: int, rounds: int) -> dict[Opera
         for each, costs in model.items()
     ]
     _, *results = simulate_loads(shards, [fill, *loads])
+    report_progress(f"simulated shards: {shards}, {[round(each.rate) for each in results]}/s")
     return {each: result.rate for each, result in zip(model, results, strict=True)}
 
 
