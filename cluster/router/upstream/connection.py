@@ -394,7 +394,10 @@ class PipelinedConnection:
         except Exception:  # a bug must not end the server
             self.transport.report_bug()
             self.fail()
-        self.transport.flush()
+        # With clients to serve, the hub flushes once it has read all ready sockets. A flush for
+        # each node's replies would split their requests into many small messages.
+        if not self.transport.hub.pending:
+            self.transport.flush()
 
     def _transmit(self, wire: Wire) -> None:
         unsent = self._unsent
