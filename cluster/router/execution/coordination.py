@@ -38,7 +38,7 @@ from sentrio.node.engine.command import FAST, MAY_REPLICATE, READONLY, WRITE, Co
 MAX_BATCH_BYTES: Final = 512 * 1024
 REQUEST_BYTES: Final = 256  # what each request counts besides its arguments
 # A batch costs each of its shards about the same, however few jobs it has. So no batch starts while
-# the running ones have this many parts, and batches grow when the shards are slow to answer.
+# the running ones have this many parts at shards, and batches grow when the shards are slow.
 MAX_RUNNING_PARTS: Final = 12
 MAX_RUNNING_ROUND_TRIPS: Final = 3  # an older batch may be stuck, so its parts do not count
 # Scripts may meet at keys that they do not declare. For this long after such a conflict, each batch
