@@ -23,10 +23,6 @@ class RoutedSubscribers:
     def __init__(self) -> None:
         self.is_muted = False
 
-    def has_subscribers(self) -> bool:
-        """Return whether any router has a subscriber."""
-        return False
-
     def get_names(self, kind: int) -> Collection[bytes]:
         """Return the channels or patterns of one kind that have subscribers."""
         return []

@@ -18,7 +18,7 @@ class TransactionPart:
     heard     when the last request for the part arrived
     time      the current time for the part's commands, in Unix milliseconds
     changes   what the commit executes. Only the driver interprets them
-    ranks     the rank of each step, by the index of its first change; empty without subscribers
+    ranks     the rank of each step, by the index of its first change
     size      the bytes of memory that the changes take
     slots     a slot of each participant, this shard's first. Empty until the part is prepared
     unknown   those of ``slots`` whose shards have not said that they are prepared

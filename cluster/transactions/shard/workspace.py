@@ -153,8 +153,8 @@ class Workspace:
         has_deferred = False
         ranks: list[bytes] = []  # of the remaining steps, in reverse
         if steps and steps[0][0] == RANKS:
-            text = steps.pop(0)[1][0]
-            ranks = text.split()[::-1] if self._routed.has_subscribers() else []
+            # Ranks are kept even without subscribers, since one may arrive before the commit.
+            ranks = steps.pop(0)[1][0].split()[::-1]
         try:
             for kind, words in steps:
                 if ranks and kind not in (CONTEXT, OOM_CONTEXT):
