@@ -223,3 +223,11 @@ def test_a_revoked_right_disconnects_only_that_user_s_subscribers() -> None:
         assert await other.call("PING") == [b"pong", b""]
 
     play(scenario)
+
+
+def test_loading_the_log_repeats_no_event() -> None:
+    async def scenario(scene: Scene) -> None:
+        async with scene.check_traffic():
+            await scene.cluster.order(scene.master, "DEBUG", "LOADAOF")
+
+    play(scenario)

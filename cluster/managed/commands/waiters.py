@@ -71,6 +71,7 @@ class WaiterRegistry(ManagedFamily):
         since="8.8.0",
         complexity="O(N) where N is the number of keys",
         summary="Tells a router when a key has data for one of its blocked clients.",
+        syntax="id:integer numkeys:integer key [key ...] [arg [arg ...]]",
         categories="-read",
         doc_flags=("syscmd",),
     )

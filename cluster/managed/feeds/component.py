@@ -27,6 +27,7 @@ from sentrio.cluster.managed.feeds.frames import (
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.proxies import HELLO_CHANNEL
 from sentrio.node.engine.session import CLASS_PUBSUB, Session
+from sentrio.node.keyspace.database import LOADING_DATA
 from sentrio.node.protocol import pattern as glob
 from sentrio.node.services.routed_subscribers import CHANNEL, PATTERN, RoutedSubscribers
 
@@ -162,7 +163,9 @@ class MessageFeeds(RoutedSubscribers):
                 feed.session.closing = True
 
     def note_event(self) -> bool:
-        if self.is_muted or not self._state.myself.is_master:
+        # The events of a log that is being loaded were sent when its commands first ran.
+        is_replay = self._engine.keyspace.expiry_inhibitors & LOADING_DATA != 0
+        if is_replay or self.is_muted or not self._state.myself.is_master:
             return False
         self._published_ns = self._engine.ended_ns
         return self.has_subscribers()
