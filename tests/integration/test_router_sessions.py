@@ -201,3 +201,11 @@ def test_bcast_ends_when_its_user_is_deleted_at_the_nodes(cluster: Cluster) -> N
         for node in cluster.nodes:
             assert call(node, "ACL", "DELUSER", "follower") == 1
         assert client.read_rest() == b""
+
+
+def test_only_a_router_may_change_sessions_or_open_a_feed(cluster: Cluster) -> None:
+    with Client(cluster[0]) as client:
+        assert isinstance(client("CLUSTER", "FEED", "1"), Error)
+        assert isinstance(client("CLUSTER", "SESSIONS", "UNWATCH", "unknown"), Error)
+        assert client("CLUSTER", "IMPERSONATE") == OK
+        assert client("CLUSTER", "SESSIONS", "UNWATCH", "unknown") == OK

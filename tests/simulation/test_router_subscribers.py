@@ -8,8 +8,8 @@ from contextlib import ExitStack, asynccontextmanager, closing
 import pytest
 import trio
 
-from sentrio.cluster.managed.feeds import component
-from sentrio.cluster.managed.feeds.component import MessageFeeds
+from sentrio.cluster.managed.commands import completions
+from sentrio.cluster.managed.feeds.frames import MAX_BACKLOG_BYTES
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Word
 from sentrio.node.client.connection import AsyncConnection
@@ -109,7 +109,7 @@ def test_messages_keep_their_order_although_one_master_s_arrive_late() -> None:
 
 @pytest.mark.long
 def test_a_node_that_ignores_receipts_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(MessageFeeds, "add_dependencies", lambda self, positions: None)
+    monkeypatch.setattr(completions, "parse_positions", lambda text: {})
     with pytest.raises(Broken, match="overtaken"):
         play(delay_one_feed)
 
@@ -166,19 +166,18 @@ def test_a_new_master_that_lacks_a_subscription_causes_a_disconnection(heals: bo
     play(scenario)
 
 
-def test_a_frozen_router_harms_only_its_own_subscribers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_frozen_router_harms_only_its_own_subscribers() -> None:
     async def scenario(scene: Scene) -> None:
         frozen = await scene.connect(scene.far, ("SUBSCRIBE", "news"))
         healthy = await scene.connect(scene.near, ("SUBSCRIBE", "news"))
-        publisher, text = await scene.connect(scene.near), bytes(100_000)
+        publisher, text = await scene.connect(scene.near), bytes(MAX_BACKLOG_BYTES // 32)
         scene.far.freeze(True)
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             while await publisher.call("PUBLISH", "news", text) == 2:
                 assert await healthy.read() == [b"message", b"news", text]
         scene.far.freeze(False)
         await expect_disconnection(frozen, 5)
 
-    monkeypatch.setattr(component, "MAX_BACKLOG_BYTES", 500_000)
     play(scenario)
 
 
