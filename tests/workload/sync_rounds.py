@@ -126,7 +126,6 @@ class SyncWorkload(Workload):
         messages, routers = Messages(), deployment.routers
         publishers = [MessageClient(f"pub{number}", deployment, messages, r) for r in routers[:1]]
         listeners = [MessageClient(f"sub{number}", deployment, messages, r) for r in routers[-1:]]
-
         cache = CachingClient(deployment, self._ledger, self._requests, list(shop.accounts))
         is_over = trio.Event()
 
