@@ -21,7 +21,7 @@ NO_TOUCH: Final = b"n"
 
 
 class Impersonation:
-    """Who has logged in on a router's connection, and for whom the router acts now.
+    """The router's own login on a connection, and the login of its current client.
 
     - ``principal``: the router's own user.
     - ``name``, ``proof``: the client's login (:mod:`..acl.proofs`); empty for the router itself.

@@ -71,9 +71,8 @@ class MessageFeeds(RoutedSubscribers):
         self._topics: list[dict[bytes, dict[MessageFeed, int]]] = [{}, {}, {}]
         self._patterns: dict[bytes, Callable[[bytes], bool]] = {}
         self._dependencies: dict[bytes, Positions] = {}  # for each router's next frame
-        self._prepared: dict[
-            bytes, dict[MessageFeed, None]
-        ] = {}  # who has a transaction's messages
+        # By transaction ID, the feeds that have been sent its messages.
+        self._prepared: dict[bytes, dict[MessageFeed, None]] = {}
         self._published_ns = -1
 
     # Subscriptions.

@@ -29,7 +29,10 @@ UNCHANGED: Final = b":0\r\n"
 
 
 class Watches:
-    """Sets and releases watches. ``ended`` has the names that the next tick releases."""
+    """Sets and releases the clients' watches at the nodes.
+
+    ``ended`` has the names of the watches that have ended. The next tick tells the nodes.
+    """
 
     def __init__(self, masters: Masters) -> None:
         self.ended: list[bytes] = []

@@ -122,7 +122,8 @@ class Waiter:
         elif self._is_expired:
             self._time_out()
         elif not self._has_blocked:
-            # Whoever sees the client blocked can rely on its place in the queues, and on its `$`.
+            # INFO and CLIENT LIST show the client as blocked only now that the nodes have queued
+            # it, and have resolved XREAD's `$`.
             self._has_blocked = True
             self._engine.blocking.hidden.discard(self._wait)
             self._client.pop_depth = 0

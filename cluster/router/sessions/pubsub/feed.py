@@ -32,7 +32,7 @@ Counts = dict[tuple[int, bytes, bytes], int]
 
 
 class FeedListener(Protocol):
-    """Is told what happens to a feed."""
+    """The callbacks through which a feed reports its events."""
 
     def confirm_due(self) -> None:
         """Note that the node has acknowledged a change, or is no longer awaited."""

@@ -71,7 +71,7 @@ class _Confirmation:
 
 
 class Subscriptions:
-    """Executes SUBSCRIBE and the commands like it. ``feeds`` is empty while nobody subscribes."""
+    """Executes SUBSCRIBE and related commands. ``feeds`` are opened for the first subscriber."""
 
     def __init__(self, server: Server, handlers: Handlers, dispatcher: Dispatcher) -> None:
         self.feeds: dict[UpstreamNode, NodeFeed] = {}
