@@ -10,6 +10,7 @@ from sentrio.cluster.managed.commands.coverage import CoverageCommand
 from sentrio.cluster.managed.commands.feeds import FeedCommand
 from sentrio.cluster.managed.commands.modules import ModuleCommands
 from sentrio.cluster.managed.commands.routers import RouterRegistry
+from sentrio.cluster.managed.commands.scans import RoutedScans
 from sentrio.cluster.managed.commands.sessions import SessionCommands
 from sentrio.cluster.managed.commands.settings import SettingsCommand
 from sentrio.cluster.managed.commands.transactions import TransactionCommands
@@ -50,11 +51,12 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         cluster.messages,
         CatalogCommands(engine, cluster),
         cluster.transactions,
-        SentKeys(engine, cluster, node.migration),
+        SentKeys(engine, cluster, node.migration, cluster.departing, node.pubsub.routed),
         open_slots,
         CompletionCommands(engine, cluster, completions),
         SessionCommands(engine, node.tracking, cluster.transactions.workspace),
         CoverageCommand(engine, cluster),
+        RoutedScans(engine, cluster),
         cluster.sharing,
         SharedSettings(
             server, cluster.state, cluster.sharing, cluster.changes, node.access, node.scrub

@@ -28,10 +28,12 @@ from sentrio.node.protocol.slots import key_slot
 
 if TYPE_CHECKING:
     from sentrio.cluster.managed.context import ManagedContext
+    from sentrio.cluster.member.slot_keys import DepartingKeys
     from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.session import Session
     from sentrio.node.migration.key_transfer import KeyTransfer
     from sentrio.node.migration.migration import Migration
+    from sentrio.node.services.routed_subscribers import RoutedSubscribers
 
 RESEND_INTERVAL_NS: Final = 200_000_000
 RESEND_TIMEOUT_MS: Final = 1_000
@@ -48,11 +50,20 @@ class SentKeys(Component):
     Implements :class:`sentrio.node.migration.migration.TransferLog`.
     """
 
-    def __init__(self, engine: Engine, cluster: ManagedContext, migration: Migration) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        cluster: ManagedContext,
+        migration: Migration,
+        departing: DepartingKeys,
+        routed: RoutedSubscribers,
+    ) -> None:
         super().__init__(engine)
         self._cluster = cluster
         self._shard = cluster.machine.shard
         self._migration = migration
+        self._departing = departing
+        self._routed = routed
         # The key names that each transfer has added to the shard's table of sent keys.
         self._added: dict[KeyTransfer, list[str]] = {}
         self._interruptions = 0
@@ -110,6 +121,7 @@ class SentKeys(Component):
         elif self._is_guarding and not is_needed:
             self.engine.guards.remove(self.guard)
         self._is_guarding = is_needed
+        self._departing.keys = {_parse_name(name)[1] for name in self._shard.sent if is_needed}
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse a write to a key that may have a copy at the target.
@@ -149,12 +161,11 @@ class SentKeys(Component):
         databases = self.engine.keyspace.databases
         batches: dict[tuple[int, int], list[bytes]] = {}
         for name in list(self._shard.sent):
-            index, _, text = name.partition(" ")
-            key = text.encode("latin-1")
+            index, key = _parse_name(name)
             if self._migration.is_key_migrating(key):
                 continue
-            if key_slot(key) in migrating and databases[int(index)].peek(key) is not None:
-                batches.setdefault((int(index), key_slot(key)), []).append(key)
+            if key_slot(key) in migrating and databases[index].peek(key) is not None:
+                batches.setdefault((index, key_slot(key)), []).append(key)
             else:
                 del self._shard.sent[name]
         self._cluster.machine.slots.record()
@@ -180,7 +191,12 @@ class SentKeys(Component):
         def fenced(ctx: Session, argv: list[bytes]) -> Reply:
             if self._shard.is_serving:
                 self._check_token(ctx.info.name)
-            return restore(ctx, argv)
+            # To a router's clients, a key that arrives from another shard has not changed.
+            self._routed.is_muted = key_slot(argv[1]) in self._cluster.state.importing
+            try:
+                return restore(ctx, argv)
+            finally:
+                self._routed.is_muted = False
 
         command.handler = fenced
 
@@ -199,6 +215,11 @@ class SentKeys(Component):
 
 def _name(db: int, key: bytes) -> str:
     return f"{db} {key.decode('latin-1')}"
+
+
+def _parse_name(name: str) -> tuple[int, bytes]:
+    db, _, key = name.partition(" ")
+    return int(db), key.encode("latin-1")
 
 
 def _rank(token: str) -> list[int]:

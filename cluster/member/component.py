@@ -28,7 +28,7 @@ from sentrio.cluster.member.migration.component import SlotMigration
 from sentrio.cluster.member.routing import Redirector
 from sentrio.cluster.member.saving import Saver
 from sentrio.cluster.member.slot_contents import SlotContents
-from sentrio.cluster.member.slot_keys import ForeignSlots, HiddenSlots, SlotIndex
+from sentrio.cluster.member.slot_keys import DepartingKeys, ForeignSlots, HiddenSlots, SlotIndex
 from sentrio.cluster.protocol.driver import ClusterDriver
 from sentrio.cluster.protocol.machine import TICKS_PER_SECOND, Machine
 from sentrio.cluster.protocol.state import (
@@ -129,8 +129,9 @@ class ClusterMode(Component, ClusterDriver):
         )
         self._config.pin_path("cluster-config-file")
         self.state = state = self._load()
+        self.departing = DepartingKeys(state)
         for db in self.engine.keyspace.databases:
-            index_keys(db, SlotIndex(self.hidden_slots, ForeignSlots(state).select))
+            index_keys(db, SlotIndex(self.hidden_slots, ForeignSlots(state).select, self.departing))
         self.redirector = Redirector(
             self.engine,
             state,

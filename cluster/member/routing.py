@@ -415,7 +415,7 @@ class Redirector:
                     db = self._find_database(argv[1], db)
                 elif (target is not None or asked) and _spans_databases(command, argv, db):
                     # Whether the key exists in the other database, on either node, is unknown.
-                    self._report_split(session, slot)
+                    self.report_split(session, slot)
                     return TRY_AGAIN
                 for key in self.list_keys(command, argv):
                     if db.peek(key) is None:
@@ -429,7 +429,7 @@ class Redirector:
             is_queued = session.transaction is not None and kind != TRANSACTION
             is_stateful = requests[0][0].name == b"watch"
             if multi_key or is_queued or is_stateful:
-                self._report_split(session, slot)
+                self.report_split(session, slot)
             if present:
                 return TRY_AGAIN
             if self._engine.marks_replies:
@@ -443,7 +443,8 @@ class Redirector:
             return SERVE_HERE
         return None
 
-    def _report_split(self, session: Session, slot: int) -> None:
+    def report_split(self, session: Session, slot: int) -> None:
+        """Report that a request may have to wait until a slot's key-by-key migration ends."""
         if serves_router(session):
             for notify in self.on_split:
                 notify(slot)

@@ -11,19 +11,24 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.member.scan_order import (
+    BUILD_STEP_KEYS,
+    CHECKSUMS,
+    ENTRY_BYTES,
+    LIST_BYTES,
+    ScanOrder,
+    make_cursor,
+)
 from sentrio.cluster.protocol.state import State, slot_bits
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_index import KeyIndex
 from sentrio.node.keyspace.key_table import entry_memory
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
+from sentrio.node.keyspace.trash import Trash
 from sentrio.node.protocol.slots import SLOTS, find_ranges, iterate_slots, key_slot
 
 if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry
-
-# The index's memory in bytes for each entry, and for the list of each nonempty slot.
-ENTRY_BYTES: Final = 9
-LIST_BYTES: Final = 88
 
 ZERO: Final = ord("0")
 ONE: Final = ord("1")
@@ -98,6 +103,35 @@ class ForeignSlots:
         return rest & owned
 
 
+class DepartingKeys:
+    """The keys that this node still stores, although another shard may have taken them over.
+
+    That shard would not learn of their deletion here, and would expire or evict them a second time.
+    """
+
+    __slots__ = ("slots", "keys", "_state")
+
+    def __init__(self, state: State) -> None:
+        self.slots = 0  # the bit mask of the slots that are being handed over
+        self.keys: set[bytes] = set()  # the keys that a key-by-key migration is sending
+        self._state = state
+
+    def includes(self, key: bytes) -> bool:
+        """Return whether a key is being handed over, or is left over from a slot that has moved."""
+        state = self._state
+        if self.slots or state.stale_slots:
+            slot = key_slot(key)
+            is_lost = state.owners[slot] is not state.myself and state.stale_slots >> slot & 1 != 0
+            if is_lost or self.slots >> slot & 1:
+                return True
+        return key in self.keys
+
+    @property
+    def may_exist(self) -> bool:
+        """Whether :meth:`includes` may be true for any key."""
+        return bool(self.slots or self._state.stale_slots or self.keys)
+
+
 def _select_none(slots: int) -> int:
     return 0
 
@@ -114,7 +148,9 @@ class SlotIndex(KeyIndex):
         "scan_id",
         "_hidden_slots",
         "_select_foreign",
+        "_departing",
         "_slots",
+        "_orders",
         "_digits",
         "_used",
         "_drained",
@@ -125,6 +161,7 @@ class SlotIndex(KeyIndex):
         self,
         hidden_slots: HiddenSlots | None = None,
         select_foreign: Callable[[int], int] = _select_none,
+        departing: DepartingKeys | None = None,
     ) -> None:
         """``select_foreign`` filters a bit mask of slots to those that other shards serve."""
         super().__init__()
@@ -132,8 +169,10 @@ class SlotIndex(KeyIndex):
         # The indexes of all databases share this object.
         self._hidden_slots = HiddenSlots() if hidden_slots is None else hidden_slots
         self._select_foreign = select_foreign
+        self._departing = departing
         # None for a slot that has no keys. Indexes without any keys share one list.
         self._slots: list[list[Entry] | None] = unused_slots()
+        self._orders: dict[int, ScanOrder] = {}  # of the slots in which a scan has stopped
         # ASCII digits of a binary number whose bit n is set if slot n has keys. used() parses these
         # digits, because that is faster than checking 16,384 lists. The speed matters because
         # used() runs while clients wait for a slot handover.
@@ -158,6 +197,8 @@ class SlotIndex(KeyIndex):
             self._digits[~slot] = ONE
             self._used = -1
             grown += LIST_BYTES
+        if self._orders and (order := self._orders.get(slot)) is not None:
+            grown += -self._orders.pop(slot).memory if order.is_full else order.add(entry)
         entry.index_position = len(entries)
         entries.append(entry)
         self.memory += grown
@@ -170,11 +211,13 @@ class SlotIndex(KeyIndex):
         slot = key_slot(key)
         entries = self._slots[slot]
         assert entries is not None
+        grown = -ENTRY_BYTES
+        if self._orders and (order := self._orders.get(slot)) is not None:
+            grown += -self._orders.pop(slot).memory if len(entries) == 1 else order.discard(entry)
         last = entries.pop()
         if last is not entry:
             entries[entry.index_position] = last
             last.index_position = entry.index_position
-        grown = -ENTRY_BYTES
         if not entries:
             self._slots[slot] = None
             self._digits[~slot] = ZERO
@@ -193,6 +236,13 @@ class SlotIndex(KeyIndex):
     @property
     def hidden_count(self) -> int:
         return self.count_all(iterate_slots(self._hidden_slots.bits))
+
+    def is_departing(self, key: bytes) -> bool:
+        return self._departing is not None and self._departing.includes(key)
+
+    @property
+    def has_departing_keys(self) -> bool:
+        return self._departing is not None and self._departing.may_exist
 
     def count_unlisted(self) -> int:
         return self.count_all(iterate_slots(self._find_unlisted()))
@@ -231,10 +281,15 @@ class SlotIndex(KeyIndex):
         return self._slots
 
     def new_empty(self) -> SlotIndex:
-        return SlotIndex(self._hidden_slots, self._select_foreign)
+        return SlotIndex(self._hidden_slots, self._select_foreign, self._departing)
 
     def drain(self, budget: int) -> bool:
         """Free the index slot by slot, and a large slot in batches."""
+        if self._orders:
+            slot = next(iter(self._orders))
+            if self._orders[slot].drain(budget):
+                self.memory -= self._orders.pop(slot).memory
+            return False
         while budget > 0 and self._drained < SLOTS:
             entries = self._slots[self._drained]
             if entries is not None:
@@ -287,6 +342,25 @@ class SlotIndex(KeyIndex):
         begin = max(0, end - limit)
         return [entry.key for entry in entries[begin:end]], begin
 
+    def read_ordered(
+        self, slot: int, start: int, count: int, trash: Trash
+    ) -> tuple[list[bytes], int]:
+        """Like :meth:`ScanOrder.read`, for a slot. This may change ``memory``."""
+        entries = self.entries(slot)
+        if not entries or (not start and len(entries) <= count):
+            return [entry.key for entry in entries], CHECKSUMS
+        order = self._orders.get(slot)
+        if order is None:
+            order = self._orders[slot] = ScanOrder(entries)
+            self.memory += order.memory
+        keys, following = order.read(start, count)
+        if following == CHECKSUMS:
+            self.memory -= self._orders.pop(slot).memory
+            if len(entries) > BUILD_STEP_KEYS:
+                trash.defer(order, order.memory)
+                trash.notify_added()
+        return keys, following
+
     def allocated_size(self, slot: int, max_samples: int) -> int:
         """Return how many bytes the keys of a slot take, with their values.
 
@@ -318,3 +392,23 @@ def slot_index(db: Database) -> SlotIndex:
     index = db.key_index
     assert isinstance(index, SlotIndex)
     return index
+
+
+def scan_slots(
+    db: Database, slot: int, checksum: int, end: int, count: int
+) -> tuple[int, list[bytes]]:
+    """Return the next cursor (:mod:`.scan_order`), and about ``count`` keys from a position on.
+
+    The page stops before the slot ``end``, and includes expired keys.
+    """
+    index = slot_index(db)
+    memory = index.memory
+    found: list[bytes] = []
+    while slot < end and len(found) < count:
+        keys, checksum = index.read_ordered(slot, checksum, count - len(found), db.keyspace.trash)
+        found += keys
+        if checksum < CHECKSUMS:
+            break
+        slot, checksum = index.next_used(slot + 1, end), 0
+    db.value_memory += index.memory - memory
+    return make_cursor(slot, checksum), found

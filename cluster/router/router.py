@@ -31,7 +31,7 @@ from sentrio.cluster.router.sessions.logins import Logins
 from sentrio.cluster.router.sessions.module_commands import KeylessModuleRouter
 from sentrio.cluster.router.sessions.pubsub.subscriptions import Subscriptions
 from sentrio.cluster.router.sessions.rights import Rights
-from sentrio.cluster.router.sessions.scans import Scans
+from sentrio.cluster.router.sessions.scans import route_scan
 from sentrio.cluster.router.sessions.transactions import TransactionRouter
 from sentrio.cluster.router.sessions.unsupported import make_refusing_handlers
 from sentrio.cluster.router.upstream.connector import PoolConnector
@@ -110,7 +110,7 @@ class Router(Component):
         self.blocking = BlockingRouter(handlers, cross_slot)
         self._module_commands = KeylessModuleRouter(dispatcher)
         self._caching = Caching(handlers, dispatcher, tracking, siblings, self._start)
-        Scans(handlers, dispatcher)
+        handlers[b"scan"] = route_scan
         self.guard = RouterGuard(
             handlers,
             logins,

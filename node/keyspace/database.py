@@ -270,13 +270,16 @@ class Database:
 
     def may_expire(self, key: bytes) -> bool:
         """Return whether a look-up may delete ``key``, or its elements, once they have expired."""
-        keyspace = self.keyspace
-        return keyspace.expiring and (keyspace.is_pinned is None or not keyspace.is_pinned(key))
+        return self.keyspace.expiring and not self.is_protected(key)
 
     def is_protected(self, key: bytes) -> bool:
-        """Return whether active expiry and eviction must leave ``key`` alone."""
+        """Return whether expiry and eviction must leave ``key`` alone."""
         is_pinned = self.keyspace.is_pinned
-        return self.is_hidden(key) or (is_pinned is not None and is_pinned(key))
+        return (
+            self.is_hidden(key)
+            or self.is_departing(key)
+            or (is_pinned is not None and is_pinned(key))
+        )
 
     def is_expired(self, key: bytes) -> bool:
         """Return whether ``key`` has expired but is still stored."""
@@ -669,6 +672,10 @@ class Database:
     def is_hidden(self, key: bytes) -> bool:
         """Return whether clients must not see ``key`` yet, see :class:`.key_index.KeyIndex`."""
         return self.key_index is not None and self.key_index.is_hidden(key)
+
+    def is_departing(self, key: bytes) -> bool:
+        """Return whether another node may have taken over ``key``."""
+        return self.key_index is not None and self.key_index.is_departing(key)
 
     def keys(self) -> Iterator[bytes]:
         """Iterate over all keys, including expired ones. The database must not change meanwhile."""

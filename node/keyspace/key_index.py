@@ -52,6 +52,18 @@ class KeyIndex:
         """The number of hidden keys."""
         return 0
 
+    def is_departing(self, key: bytes) -> bool:
+        """Return whether another node may have taken over ``key``.
+
+        Such a key neither expires nor is evicted here, so that this happens on one node only.
+        """
+        return False
+
+    @property
+    def has_departing_keys(self) -> bool:
+        """Whether :meth:`is_departing` may be true for any key."""
+        return False
+
     def count_unlisted(self) -> int:
         """Return how many keys SCAN, KEYS, RANDOMKEY and DBSIZE leave out.
 

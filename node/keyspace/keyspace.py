@@ -221,7 +221,9 @@ class Keyspace:
     @property
     def has_protected_keys(self) -> bool:
         """Whether :meth:`Database.is_protected` may be true for any key."""
-        return self.is_pinned is not None or self.has_hidden_keys
+        index = self.databases[0].key_index
+        is_moving = index is not None and (index.has_hidden_keys or index.has_departing_keys)
+        return is_moving or self.is_pinned is not None
 
     @property
     def blocking_keys(self) -> int:

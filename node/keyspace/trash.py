@@ -73,8 +73,8 @@ class Trash:
         if index is not None:
             self._items.append(index)  # freed first, because it may hold entries of the table
 
-    def defer(self, item: Collection | ValueIndex, memory: int) -> None:
-        """Add a large part of a database that is being freed. It occupies ``memory`` bytes."""
+    def defer(self, item: Collection | KeyIndex | ValueIndex, memory: int) -> None:
+        """Add a large part of a database that is no longer needed. It occupies ``memory`` bytes."""
         # Add the item on the left, because :meth:`drain` may be working on the rightmost item, and
         # pops it when it is done.
         self._items.appendleft(item)

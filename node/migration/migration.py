@@ -10,7 +10,8 @@ clients, a migration looks like one atomic step at the moment when it ends:
   order, and pass all checks again. Without a migration there is no guard.
 - A key that expires or is evicted in the meantime is deleted here, and its deletion is logged. Its
   copy at the target remains. At the end, a key is deleted only if the target has confirmed it and
-  it still has the value that was sent.
+  it still has the value that was sent. In a managed cluster, the keys of a migrating slot neither
+  expire nor are evicted while they are being sent.
 - The deletions are logged as one DEL. While clients are paused for a failover, the data must not
   change, so the end of the migration is postponed as well.
 - A server that becomes a replica in the meantime deletes nothing, since only its master may change

@@ -24,6 +24,6 @@ def needs_other_shards(cluster: ClusterView, name: bytes, argv: list[bytes]) -> 
     """Return whether a command covers the whole keyspace, and may need other shards' keys."""
     if name not in ALL_KEYS_COMMANDS:
         return False
-    # SCAN needs the router even with a hash tag, because a router's cursors differ from a node's.
+    # SCAN needs the router even with a hash tag, because its cursor may be in any slot.
     prefix = _TAGGED_PREFIX.match(argv[1]) if name == b"keys" else None
     return prefix is None or cluster.is_foreign(prefix[0])

@@ -137,7 +137,9 @@ class EventPublisher(KeyspaceObserver):
         pubsub = self._pubsub
         if event.db.is_hidden(event.key):
             return  # the key's slot is still being imported, so the source shard reports changes
-        is_routed = pubsub.routed.note_event()
+        # To a router's clients, a key that MIGRATE moves to another shard has not been deleted.
+        is_moved = event.name == b"del" and event.db.is_departing(event.key)
+        is_routed = not is_moved and pubsub.routed.note_event()
         if is_routed or pubsub.channels or pubsub.patterns:
             for channel, message in self.list_messages(event):
                 pubsub.publish(channel, message)

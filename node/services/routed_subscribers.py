@@ -17,7 +17,8 @@ SHARD_CHANNEL: Final = 2
 class RoutedSubscribers:
     """The routers' subscribers. This base class has none, as on any server without routers.
 
-    ``is_muted`` is set while a transaction publishes what :meth:`prepare` has already sent.
+    ``is_muted`` is set while a transaction publishes what :meth:`prepare` has already sent, and
+    while a key arrives from another shard.
     """
 
     def __init__(self) -> None:

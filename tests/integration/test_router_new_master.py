@@ -2,24 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import RouterProcess
 from tests.support.clients.wire import OK, Client, call
 from tests.support.deployments.clusters import make_managed_cluster
 
 SLOT = key_slot(b"t")
-
-
-def scan_all(client: Client) -> set[bytes]:
-    cursor, found = b"0", set()
-    while True:
-        reply: Any = client("SCAN", cursor, "COUNT", 1)
-        cursor = reply[0]
-        found.update(reply[1])
-        if cursor == b"0":
-            return found
 
 
 def test_keyspace_wide_commands_include_a_master_without_slots() -> None:
@@ -35,7 +23,6 @@ def test_keyspace_wide_commands_include_a_master_without_slots() -> None:
             call(source, "MIGRATE", target.ip, target.port, "{t}moved", 0, 60_000)
             assert client("DBSIZE") == 2
             assert client("KEYS", "*") == [b"{t}left", b"{t}moved"]
-            assert scan_all(client) == {b"{t}left", b"{t}moved"}
             assert "keys=2," in repr(client("INFO", "keyspace"))
             call(source, "MIGRATE", target.ip, target.port, "{t}left", 0, 60_000)
             assert client("RANDOMKEY") in (b"{t}left", b"{t}moved")

@@ -260,34 +260,6 @@ def test_blocked_clients_cost_nothing_for_each_slot_that_moves() -> None:
         assert process.memory_info().rss - before < 20_000_000
 
 
-def test_a_scan_goes_on_if_a_slot_moves_during_its_last_step(
-    cluster: Cluster, process: RouterProcess
-) -> None:
-    """The step waits behind a paused write, while the first master takes a slot."""
-    slot = 16383
-    with Client(process) as client:
-        assert client("FLUSHALL") == OK
-        first = client("EVAL", "return redis.call('SCAN', 0)", 2, "a", "b")
-        assert isinstance(first, list)
-        cursor = first[0]
-        assert isinstance(cursor, bytes)
-        assert cursor != b"0"
-        requests = [[b"MULTI"], [b"SET", b"a", b"1"], [b"SCAN", cursor], [b"EXEC"]]
-        call(cluster[1], "CLIENT", "PAUSE", 600_000, "WRITE")
-        try:
-            client.send_raw(b"".join(map(encode, requests)))
-            cluster.wait_until(partial(count_blocked, cluster[1]), "the paused write")
-            call(cluster[0], "CLUSTER", "BUMPEPOCH")
-            call(cluster[0], "CLUSTER", "SETSLOT", slot, "NODE", cluster[0].id)
-            cluster.wait_for_agreement()
-        finally:
-            call(cluster[1], "CLIENT", "UNPAUSE")
-        replies = [client.read() for _ in requests][-1]
-        assert isinstance(replies, list)
-        assert isinstance(replies[1], list)
-        assert replies[1][0] != b"0"
-
-
 def test_a_client_that_does_not_read_can_leave(router: int, client: Client) -> None:
     """Its next request waits until it has read its replies, which it never will."""
     assert client("SETRANGE", "a", 20_000_000, "x") == 20_000_001

@@ -87,7 +87,7 @@ def play(scenario: Callable[[Scene], Awaitable[None]]) -> None:
                 await cluster.order(router, "DEL", BUSY_KEY)
             await scenario(scene)
 
-    run_scenario(prepare, "notify-keyspace-events K$")
+    run_scenario(prepare, "notify-keyspace-events K$x")
 
 
 async def expect_disconnection(subscriber: AsyncConnection, seconds: float) -> None:

@@ -141,6 +141,8 @@ class Client:
         self._serial = 0  # of connections and messages
         self._cursor = b"0"  # of a scan through the router, and what that has returned
         self._scanned: set[bytes] = set()
+        self._key_cursor = b"0"  # the same for a SCAN
+        self._scanned_keys: list[bytes] = []
         self._actions: dict[Action, int] = {
             self._send_pipeline: 6,
             self._stream: 2,
@@ -152,6 +154,8 @@ class Client:
             self._consume: 1,
             self._publish: 1,
         }
+        if self._router is not None:
+            self._actions[self._scan_keys] = 2
 
     async def act(self) -> None:
         """Do one thing. Raises Broken if a reply is wrong."""
@@ -444,6 +448,20 @@ class Client:
             missed, self._scanned = MEMBER_NAMES - self._scanned, set()
             if missed and tag not in self._ledger.endangered:
                 raise Broken(f"a scan of {self.name} misses {len(missed)} members")
+
+    async def _scan_keys(self, link: Link, tag: bytes) -> None:
+        """Continue a SCAN. It must return no key twice, and find the key that always exists."""
+        (reply,) = await self._exchange(link, tag, [("SCAN", self._key_cursor, "COUNT", 30)])
+        if isinstance(reply, ErrorReply):
+            return
+        self._key_cursor = reply[0]
+        self._scanned_keys += reply[1]
+        if len(set(self._scanned_keys)) < len(self._scanned_keys):
+            raise Broken(f"a SCAN of {self.name} returns a key twice")
+        if self._key_cursor == b"0":
+            found, self._scanned_keys = self._scanned_keys, []
+            if TAGS[0] + MEMBERS not in found and TAGS[0] not in self._ledger.endangered:
+                raise Broken(f"a SCAN of {self.name} misses a key")
 
 
 def push(write: Write, part: int) -> Sequence[Word]:

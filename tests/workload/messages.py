@@ -39,6 +39,14 @@ class Subscription:
     received: set[bytes] = field(default_factory=set)
     owed: set[bytes] = field(default_factory=set)
     newest: dict[bytes, bytes] = field(default_factory=dict)  # the last token of each publisher
+    timers: set[bytes] = field(default_factory=set)  # the received tokens that are keys
+    expired: set[bytes] = field(default_factory=set)
+
+    def note_expiry(self, token: bytes) -> None:
+        """Record that a token's key has expired. Raises Broken if it has done so before."""
+        if token in self.expired:
+            raise Broken(f"{self.name} hears twice that {token!r} has expired")
+        self.expired.add(token)
 
 
 class Messages:
@@ -70,10 +78,12 @@ class Messages:
         for each in self.connected:
             if missing := each.owed - each.received:
                 raise NotYet(f"{each.name} is connected, and lacks {sorted(missing)[:5]}")
+            if missing := (each.timers & each.owed) - each.expired:
+                raise NotYet(f"{each.name} has not heard that {sorted(missing)[:5]} have expired")
 
 
 class MessageClient(Client):
-    """Publishes in every way when it acts, or else listens. The nodes must emit `K$` events."""
+    """Publishes in every way when it acts, or else listens. Nodes must emit `K$x` events."""
 
     def __init__(
         self, name: str, deployment: Deployment, messages: Messages, router: Process
@@ -99,7 +109,12 @@ class MessageClient(Client):
             while not isinstance(reply := await self._read_or_ping(link), ErrorReply):
                 if reply[0].endswith(b"message"):
                     token = reply[-2].partition(b"=")[2] or reply[-1]
-                    self._messages.receive(subscription, token)
+                    if reply[-1] == b"expired":
+                        subscription.note_expiry(token)
+                    else:
+                        self._messages.receive(subscription, token)
+                    if reply[-1] == b"set":
+                        subscription.timers.add(token)
                 elif reply[0].endswith(b"subscribe") and not (unconfirmed := unconfirmed - 1):
                     self._messages.connected.append(subscription)
         finally:

@@ -21,7 +21,7 @@ from sentrio.cluster.member.migration.slot_log import SlotLog
 from sentrio.cluster.member.migration.slot_pause import SlotPause
 from sentrio.cluster.member.migration.slot_snapshot import SlotSnapshot
 from sentrio.cluster.member.saving import Saver
-from sentrio.cluster.member.slot_keys import HiddenSlots
+from sentrio.cluster.member.slot_keys import DepartingKeys, HiddenSlots
 from sentrio.cluster.member.tasks import TaskComponent
 from sentrio.cluster.protocol.slot_moves import (
     FLUSHED,
@@ -71,9 +71,10 @@ UNREADABLE_VALUE: Final = (
 
 
 class MigrationContext(ClusterContext, Protocol):
-    """The cluster context, with what an import of slots needs in addition."""
+    """The cluster context, with what a move of slots needs in addition."""
 
     hidden_slots: HiddenSlots
+    departing: DepartingKeys
     saver: Saver
 
     def delete_keys(self, slots: int) -> None:
@@ -383,12 +384,12 @@ class SlotMigration(TaskComponent, MigrationDriver):
 
     def pause(self, slots: int) -> None:
         self._pause.set(slots)
-        self._redirector.leaving = self.leaving
+        self._redirector.leaving = self._cluster.departing.slots = self.leaving
         self._update_priority()
 
     def withhold(self, granted: int, refused: int) -> None:
         self._grants.set(granted, refused)
-        self._redirector.leaving = self.leaving
+        self._redirector.leaving = self._cluster.departing.slots = self.leaving
 
     @property
     def leaving(self) -> int:

@@ -29,10 +29,7 @@ RANKS_PER_TURN: Final = 1 << 32  # each plan's steps rank after those of all ear
 class RunningPlan:
     """A job's plan in one attempt, with the state that the attempt needs while running it."""
 
-    __slots__ = (
-        *("job", "turn", "plan", "context", "home_slot"),
-        *("is_in_script", "is_ending", "keys", "finish"),
-    )
+    __slots__ = ("job", "turn", "plan", "context", "home_slot", "is_ending", "keys", "finish")
 
     def __init__(self, job: Job, turn: int, home_slot: int, is_sampled: bool) -> None:
         self.job = job
@@ -40,7 +37,6 @@ class RunningPlan:
         self.plan: Plan | None = None
         self.context = job.context
         self.home_slot = home_slot
-        self.is_in_script = False
         self.is_ending = False
         # The keys that the plan has used, or None if the plan is not sampled.
         self.keys: list[bytes] | None = [] if is_sampled else None
@@ -52,7 +48,6 @@ class RunningPlan:
         attempt.context = self.context
         attempt.home_slot = self.home_slot
         attempt.rank = self.turn * RANKS_PER_TURN + attempt.rank % RANKS_PER_TURN
-        attempt.is_in_script = self.is_in_script
         attempt.is_ending = False
         attempt.is_abandoned = job.is_abandoned
         state = job.request.script_state
@@ -141,7 +136,6 @@ class Interleaving:
                     running.finish = end.value
                     break
                 running.context = attempt.context
-                running.is_in_script = attempt.is_in_script
                 running.is_ending = attempt.is_ending
                 if not messages:
                     break

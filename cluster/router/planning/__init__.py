@@ -8,6 +8,5 @@ A request with keys in several slots becomes a *plan*
 - :mod:`.links`: plans for commands that use the keys which a module's value names.
 - :mod:`.script_runner` and :mod:`.speculation`: run a script's Lua code, with predicted replies.
 - :mod:`.broadcasts`: chooses the nodes that get a broadcast.
-- :mod:`.cursors`: keeps scans complete across failovers and slot migrations.
 - :mod:`.merging`: merges the replies of several nodes into one.
 """

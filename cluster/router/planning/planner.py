@@ -6,9 +6,9 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Final
 
+from sentrio.cluster.member.scan_order import find_cursor_slot
 from sentrio.cluster.router.planning import gathering, keys, links, modules
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
-from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
 from sentrio.cluster.router.planning.elements import ELEMENT_PLANS
 from sentrio.cluster.router.planning.merging import Merge, take_first
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
@@ -148,20 +148,20 @@ class Planner:
             finish = yield from _plan_links(execution, command, argv, positions)
             if finish is not None:
                 return finish
-        if command.only_key and positions and command.name not in SCANS:
+        if command.only_key and positions:
             return _defer(execution, command, argv, key_slot(argv[command.only_key]))
         if command.flags & commands.MODULE and command.flags & commands.TOUCHES_ARBITRARY_KEYS:
             return (yield from gathering.plan_undeclared(execution, command, argv))
         if modules.may_use_all_shards(command) and not self._dispatcher.slots.has_one_shard:
             slots = [slot for slot, _ in self._dispatcher.slots.masters()]
             return (yield from modules.plan_relayed(execution, command, argv, slots))
-        if command.name == b"scan" or command.name in FLUSHES or command.name in LISTINGS:
+        if command.name in FLUSHES or command.name in LISTINGS:
             # A transaction's operations (steps) are addressed by slot, so they cannot reach a
             # master that is still importing its first slot.
             if self._dispatcher.slots.list_importers():
                 raise AttemptFailed(False)
-        if command.name in SCANS:
-            return self._scan(execution, command, argv)
+        if command.name == b"scan":
+            return _plan_scan(execution, argv)
         if is_setting(command):
             # The command runs after the commit, when a denial could no longer abort the
             # transaction. So check the user's rights now.
@@ -184,27 +184,6 @@ class Planner:
             return (yield from _plan_slots(execution, command, argv, positions))
         finally:
             execution.context = context
-
-    def _scan(self, execution: Execution, command: Command, argv: list[bytes]) -> Finish:
-        if execution.is_in_script and (
-            command.name != b"scan" or self._dispatcher.slots.has_one_shard
-        ):
-            # Use the node's cursor as it is, without the tag that `ScanStep` adds. The script's
-            # next run may be executed by the node itself, which cannot read tagged cursors.
-            if command.name != b"scan":
-                return _defer(execution, command, argv, key_slot(argv[1]))
-            execution.lock_shard(0, False)
-            whole = execution.make(READ, argv, 0)
-            whole.is_global = True
-            execution.defer(whole)
-            return lambda: whole.reply
-        scan = ScanStep(self._dispatcher, command, argv)
-        step = execution.make(READ, scan.argv, scan.slot)
-        if command.name == b"scan":
-            step.is_global = True
-            execution.lock_shard(scan.slot, False)
-        execution.defer(step)
-        return lambda: scan.rewrite_reply(step.reply, step.origin)
 
     def _plan_keyless(self, execution: Execution, command: Command, argv: list[bytes]) -> Finish:
         if command.name == b"select":
@@ -268,6 +247,16 @@ class Planner:
 def _defer(execution: Execution, command: Command, argv: list[bytes], slot: int) -> Finish:
     step = execution.make(WRITE if _may_write(command) else READ, argv, slot)
     step.may_offload = execution.may_offload and not command.flags & commands.FAST
+    execution.defer(step)
+    return lambda: step.reply
+
+
+def _plan_scan(execution: Execution, argv: list[bytes]) -> Finish:
+    slot = find_cursor_slot(argv[1])
+    execution.lock(intention_lock(slot), False)
+    execution.lock_shard(slot, False)
+    step = execution.make(READ, argv, slot)
+    step.is_global = True
     execution.defer(step)
     return lambda: step.reply
 

@@ -232,7 +232,6 @@ class ScriptPlans:
         state.keys = head[3:]
         state.lease_ms = max(state.lease_ms, self._leases_ms.get(hash(argv[1]), 0))
         context = execution.context
-        execution.is_in_script = True
         try:
             runner.memory_limit = source[1]
             script = runner.compile(source[0], argv[1] if is_function else b"")
@@ -262,7 +261,6 @@ class ScriptPlans:
             return reply_with(encode_error(error.text))
         finally:
             execution.context = context
-            execution.is_in_script = False
             runner.abandon()
             runner.held_lines = None
             self._note_stall(argv, state, runner.longest_ns // 1_000_000)

@@ -1,82 +1,73 @@
-"""Routes SCAN, HSCAN, SSCAN and ZSCAN, whose cursors :mod:`..planning.cursors` translates."""
+"""Routes SCAN to the owner of its cursor's slot (:mod:`sentrio.cluster.member.scan_order`)."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
 from typing import Final
 
+from sentrio.cluster.member.scan_order import find_cursor_slot
 from sentrio.cluster.router.call import Call
-from sentrio.cluster.router.client import Client, Handlers
+from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.encoded import read_items, read_text, write_items
-from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
-from sentrio.cluster.router.upstream.dispatcher import Dispatcher
-from sentrio.cluster.router.upstream.request import Callback
-from sentrio.node.engine.command import Command
+from sentrio.cluster.router.upstream.request import Receiver, Request
+from sentrio.node.engine.options import scan_options
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.protocol.resp import NO_REPLY, Reply
+from sentrio.node.protocol.resp import NO_REPLY, Reply, ReplyError
 
-DEFAULT_COUNT: Final = 10
-
-
-class Scans:
-    """The routing handler for SCAN, HSCAN, SSCAN and ZSCAN."""
-
-    def __init__(self, handlers: Handlers, dispatcher: Dispatcher) -> None:
-        self._dispatcher = dispatcher
-        handlers |= dict.fromkeys(SCANS, self.scan)
-
-    def scan(self, client: Client, call: Call) -> Reply:
-        """Send one step of a scan to the node that its key or cursor selects."""
-        is_global = call.command.name == b"scan"
-        if is_global and not client.try_fence(call, call.argv[1] == b"0"):
-            return NO_REPLY
-        batch, index = client.add()
-        self._send_step(client, call.command, call.argv, [], partial(batch.fulfill, index))
-        return NO_REPLY
-
-    def _send_step(
-        self,
-        client: Client,
-        command: Command,
-        argv: list[bytes],
-        keys: list[bytes],
-        reply: Callable[[bytes], None],
-    ) -> None:
-        """Send a scan request to one node, and continue at the next master if needed.
-
-        ``keys`` are the encoded keys that earlier masters have returned for the same client
-        request.
-        """
-        dispatcher = self._dispatcher
-        step = ScanStep(dispatcher, command, argv)
-
-        def take(wire: bytes) -> None:
-            wire = step.rewrite_reply(wire, dispatcher.origin.run_id)
-            if wire[0] != ERROR and (keys or step.has_next_master):
-                cursor, elements = read_items(wire)
-                found = keys + read_items(elements)
-                # As on one server, a single call returns all keys if they are fewer than COUNT.
-                if step.has_next_master and len(found) < _find_count(argv):
-                    following = [argv[0], read_text(cursor), *argv[2:]]
-                    self._send_step(client, command, following, found, reply)
-                    return
-                wire = write_items([cursor, write_items(found)])
-            if step.needs_refresh:
-                dispatcher.slots.refresh(lambda: reply(step.confirm(wire)))
-            else:
-                reply(wire)
-
-        request = dispatcher.make(step.argv, step.slot, True, client)
-        request.receiver = Callback(take)
-        if step.importer is None:
-            dispatcher.send(dispatcher.shared, request)
-        else:
-            request.pinned = True
-            client.dispatcher.shared.open(step.importer).post(request)
+MAX_REQUEST_KEYS: Final = 8192  # a larger COUNT is split, so that it does not stall a node
+MAX_REQUESTS: Final = 256  # for one page
 
 
-def _find_count(argv: list[bytes]) -> int:
-    """Return the COUNT of a valid SCAN."""
-    options = dict(zip(map(bytes.lower, argv[2::2]), argv[3::2], strict=False))
-    return int(options.get(b"count", DEFAULT_COUNT))
+def route_scan(client: Client, call: Call) -> Reply:
+    """Fetch one page of a SCAN."""
+    if client.try_fence(call, False):
+        _Page(client, call.argv).fetch(call.argv[1])
+    return NO_REPLY
+
+
+class _Page(Receiver):
+    """Collects a page from as many masters as it takes to examine COUNT keys.
+
+    As on one server, a single call thus returns all keys if they are fewer than COUNT.
+    """
+
+    def __init__(self, client: Client, argv: list[bytes]) -> None:
+        self._client = client
+        self._argv = argv
+        self._batch, self._index = client.add()
+        self._keys: list[bytes] = []  # encoded
+        self._requests = 0
+        try:
+            self._count = scan_options(argv, 2, takes_type=True).count
+        except ReplyError:
+            self._count = 0  # the node reports the error
+        self._remaining = self._count
+
+    def fetch(self, cursor: bytes) -> None:
+        """Ask for the keys from ``cursor`` on."""
+        dispatcher = self._client.dispatcher
+        argv = [self._argv[0], cursor, *self._argv[2:]]
+        count = min(self._remaining, MAX_REQUEST_KEYS)
+        if count != self._count:
+            argv += [b"COUNT", b"%d" % count]
+        self._requests += 1
+        request = dispatcher.make(argv, find_cursor_slot(cursor), True, self._client)
+        request.receiver = self
+        dispatcher.send(dispatcher.shared, request)
+
+    def take(self, request: Request, wire: bytes) -> None:
+        if wire[0] != ERROR:
+            encoded_cursor, elements = read_items(wire)
+            cursor, keys = read_text(encoded_cursor), read_items(elements)
+            self._keys += keys
+            self._remaining -= len(keys) if self._is_short(request, cursor) else MAX_REQUEST_KEYS
+            if cursor != b"0" and self._remaining > 0 and self._requests < MAX_REQUESTS:
+                self.fetch(cursor)
+                return
+            wire = write_items([encoded_cursor, write_items(self._keys)])
+        self._batch.fulfill(self._index, wire)
+
+    def _is_short(self, request: Request, cursor: bytes) -> bool:
+        """Return whether a node has stopped at another's slot, or is still sorting a large one."""
+        owners = self._client.dispatcher.slots.owners
+        is_foreign = owners[find_cursor_slot(cursor)] is not owners[request.slot]
+        return is_foreign or cursor == request.argv[1]

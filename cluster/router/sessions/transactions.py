@@ -15,9 +15,8 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.call import MULTI_SLOT, NO_SLOT, Call, find_slot
 from sentrio.cluster.router.client import Client, ClientWatch, Handlers
-from sentrio.cluster.router.encoded import NULLS, read_items, write_items
+from sentrio.cluster.router.encoded import NULLS, write_items
 from sentrio.cluster.router.execution.job import time_plan
-from sentrio.cluster.router.planning.cursors import SCANS, ScanStep
 from sentrio.cluster.router.planning.modules import may_use_all_shards
 from sentrio.cluster.router.planning.planner import is_script, is_setting, lock_keys
 from sentrio.cluster.router.planning.script_runner import make_digest
@@ -198,31 +197,21 @@ class TransactionRouter:
             request.identity = client.make_identity(watch.name, len(watch.keys))
         plan = _TransactionPlan(self._cross_slot, client, queue, watch)
         request.make_plan = plan.make
-        receiver = request.receiver = _ExecReceiver(self, client, plan)
+        request.receiver = _ExecReceiver(self, client, plan)
         requests = [MULTI]
-        for position, queued in enumerate(queue):
-            command, argv = queued.command, queued.argv
-            if slot != MULTI_SLOT:
-                if command.name in SCANS:
-                    scan = receiver.scans[position] = ScanStep(dispatcher, command, argv)
-                    argv = scan.argv
-                if not (command.only_key and may_share(command)) or command.name in SCANS:
-                    request.may_share = False
-            requests.append(argv)
+        for queued in queue:
+            if slot != MULTI_SLOT and not (queued.command.only_key and may_share(queued.command)):
+                request.may_share = False
+            requests.append(queued.argv)
         requests.append(EXEC)
         request.group = RequestGroup(requests)
         client.send(request)
 
 
 class _ExecReceiver(Receiver):
-    """Passes the reply to EXEC on to the client.
-
-    ``scans`` maps positions in the transaction to the queued scans, whose cursors must be
-    translated.
-    """
+    """Passes the reply to EXEC on to the client."""
 
     def __init__(self, router: TransactionRouter, client: Client, plan: _TransactionPlan) -> None:
-        self.scans: dict[int, ScanStep] = {}
         self._router = router
         self._client = client
         self._plan = plan
@@ -230,8 +219,9 @@ class _ExecReceiver(Receiver):
 
     def take(self, request: Request, wire: bytes) -> None:
         client = self._client
-        if not request.is_distributed:
-            wire = self._rewrite(request, wire)
+        if wire[0] == ERROR and not request.is_distributed:
+            if request.group is not None and NO_TRANSACTION in request.group.replies:
+                wire = encode_error(refusals.MULTI_REVOKED)
         if self._plan.watch is not None:
             self._router.watches.ended.append(self._plan.watch.name)
         settings: dict[int, QueuedCommand] = {}
@@ -249,19 +239,6 @@ class _ExecReceiver(Receiver):
             self._router.broadcasting.complete_settings(client, settings, wire, fulfill)
         else:
             self._batch.fulfill(self._index, _explain_failure(wire))
-
-    def _rewrite(self, request: Request, wire: bytes) -> bytes:
-        """Translate a node's reply to EXEC into the reply for the client."""
-        client = self._client
-        if wire[0] == ERROR:
-            if request.group is not None and NO_TRANSACTION in request.group.replies:
-                return encode_error(refusals.MULTI_REVOKED)
-        elif self.scans and (items := read_items(wire)):
-            origin = client.dispatcher.origin.run_id
-            for position, scan in self.scans.items():
-                items[position] = scan.rewrite_reply(items[position], origin)
-            return write_items(items)
-        return wire
 
 
 class _TransactionPlan:

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
-from zlib import crc32
 
 from sentrio.cluster.managed.sharing.scope import NOTHING
 from sentrio.cluster.router.upstream.node import UpstreamNode
@@ -42,7 +41,6 @@ class SlotMap:
         self._engine = engine
         self._refreshed_ns = -MAX_TOPOLOGY_AGE_NS  # the monotonic time of the last refresh
         self._first_slots: dict[UpstreamNode, int] = {}  # a cache for `masters`
-        self._layout = -1  # a cache for `find_layout`; negative until computed
 
     def find_target(self, host: str, port: int) -> UpstreamNode:
         """Return the node at an address."""
@@ -66,7 +64,7 @@ class SlotMap:
         return [node for node in nodes if not node.is_failed and not node.silent_since_ns]
 
     def list_importers(self) -> list[UpstreamNode]:
-        """Return the masters that have keys but no slot yet, in the same order at all routers.
+        """Return the masters that have keys but no slot yet.
 
         These masters are importing their first slot by a key-by-key migration.
         """
@@ -85,16 +83,6 @@ class SlotMap:
             other = (other + 1) % SLOTS
         return slot
 
-    def find_layout(self) -> int:
-        """Return a checksum of how slots are grouped by owner, ignoring the owners' identities."""
-        if self._layout < 0:
-            firsts: dict[UpstreamNode | None, int] = {}
-            slots = [firsts.setdefault(owner, slot) for slot, owner in enumerate(self.owners)]
-            self._layout = crc32(repr(slots).encode())
-        return crc32(
-            " ".join([node.node_id for node in self.list_importers()]).encode(), self._layout
-        )
-
     # Changing owners.
 
     def move(self, slot: int, target: UpstreamNode) -> None:
@@ -107,7 +95,6 @@ class SlotMap:
             self._reassign(dict(enumerate(owners)))
 
     def _reassign(self, owners: dict[int, UpstreamNode | None]) -> None:
-        self._layout = -1
         lost: dict[UpstreamNode, set[int]] = {}
         for slot, target in owners.items():
             old = self.owners[slot]

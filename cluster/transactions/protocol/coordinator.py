@@ -694,7 +694,6 @@ class Coordinator(Execution):
         at = FIRST_REPLY
         for step in shard.sent:
             step.reply = items[at]
-            step.origin = message.origin
             at += 1
         if message.delivery == COMMITTING:
             _take_deferred(shard, message)
@@ -758,4 +757,3 @@ def _take_deferred(shard: _Shard, commit: Message) -> None:
         raise OutcomeUnknown(INCOMPLETE)
     for step, reply in zip(shard.deferred, items[first:], strict=True):
         step.reply = reply
-        step.origin = commit.origin

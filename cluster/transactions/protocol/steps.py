@@ -118,7 +118,6 @@ class Step:
     may_offload  a node may run the step in a child process. Its reply is the client's reply
     rank         the step's place in the order in which the clients have asked for the steps
     reply        the encoded reply; empty until it has arrived
-    origin       the run ID of the process that has replied
     """
 
     __slots__ = (
@@ -136,7 +135,6 @@ class Step:
         "may_offload",
         "rank",
         "reply",
-        "origin",
     )
 
     def __init__(self, kind: bytes, argv: list[bytes], slot: int, context: StepContext) -> None:
@@ -154,11 +152,13 @@ class Step:
         self.may_offload = False
         self.rank = 0
         self.reply = b""
-        self.origin = ""
 
 
 class Message:
-    """A request for the router to send. The router sets ``reply`` (encoded) and ``origin``."""
+    """A request for the router to send. The router sets ``reply`` (encoded) and ``origin``.
+
+    ``origin`` is the run ID of the process that has replied.
+    """
 
     __slots__ = ("delivery", "node", "slot", "argv", "context", "delay_ns", "reply", "origin")
 
@@ -223,7 +223,6 @@ class Execution(ABC):
     rank           the rank of the current plan's last step
     used_keys      unless it is None, plans add all keys that the client uses
     is_private     the plan reads data that are not meant for the client's reply
-    is_in_script   the current command was called by a script
     is_ending      the current plan expects no further steps once it has its replies
     shortcuts      the bits of the :mod:`.shortcuts` that plans may take
     is_shared      the attempt runs the plans of several requests, so a refused step fails them all
@@ -246,7 +245,6 @@ class Execution(ABC):
         self.rank = 0
         self.used_keys: list[bytes] | None = None
         self.is_private = False
-        self.is_in_script = False
         self.is_ending = False
         self.shortcuts = IGNORING_LINKS
         self.is_shared = False
@@ -379,7 +377,6 @@ class Execution(ABC):
             yield messages
         for step, message in zip(steps, messages, strict=True):
             step.reply = message.reply
-            step.origin = message.origin
 
     def finish(self) -> Rounds:
         """Commit, and then send the steps that were passed to :meth:`send_afterwards`."""

@@ -218,9 +218,10 @@ class Expiration(Component):
             assert deadline is not None
             if deadline <= now:
                 if db.is_protected(key):
-                    continue
-                db.expire(key)
-                expired += is_random
+                    sampled -= is_random
+                else:
+                    db.expire(key)
+                    expired += is_random
             elif is_random:
                 total_ttl_ms += deadline - now
             is_random = not is_random
