@@ -30,6 +30,8 @@ x-server: &server
 
 x-node: &node
   <<: *server
+  # Only the final snapshot of APPENDONLY=no takes long.
+  stop_grace_period: 10m
   mem_limit: ${MEMORY_LIMIT:-768m}
 
 x-nodes: &nodes >-

@@ -183,6 +183,7 @@ def _make_components(
     snapshots = Snapshots(server, child)
     loading = Loading(server, snapshots, modules.import_records)
     aof = AppendOnlyFile(server, child, loading, history, exit_process)
+    snapshots.redundancy_checks.append(aof.is_complete)
     server.shutdown_hooks += [snapshots.stop_child, aof.finish, snapshots.save_on_shutdown]
     child.after_fork.append(telemetry.abandon)
     replication = Replication(server, role, history, child, snapshots, loading, aof, pause, pubsub)

@@ -19,7 +19,7 @@ import ssl
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from sentrio.node.client.address import Address
@@ -27,11 +27,12 @@ from sentrio.node.client.blocking import BlockingConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
+from sentrio.node.client.progress import StallTimer, Work, list_work
 from sentrio.node.client.topology import NodeLine, parse_view
 from sentrio.node.system.tls import ReloadingContext
 
 STEP_TIMEOUT_SECONDS: Final = float(os.environ.get("FORM_LIMIT", "300"))
-"""Seconds that each step may take."""
+"""Seconds that each step may take without progress."""
 RETRY_DELAY_SECONDS: Final = 0.5
 """Seconds between two attempts."""
 MEET_INTERVAL_SECONDS: Final = 3.0
@@ -123,12 +124,19 @@ def read_nodes() -> list[ContainerNode]:
     return nodes
 
 
-def wait_for(attempt: Callable[[], str], what: str) -> None:
+def fetch_work(nodes: Sequence[ContainerNode]) -> Iterator[Work]:
+    """Yield the long-running work of the nodes that answer."""
+    for node in nodes:
+        with contextlib.suppress(OSError):
+            yield from list_work(node.text, parse_info(node.ask("INFO")))
+
+
+def wait_for(attempt: Callable[[], str], what: str, nodes: Sequence[ContainerNode]) -> None:
     """Retry ``attempt`` until it returns "" instead of a problem.
 
-    Raises FormationError after STEP_TIMEOUT_SECONDS.
+    Raises FormationError after STEP_TIMEOUT_SECONDS without a new problem or progress of ``nodes``.
     """
-    deadline = time.monotonic() + STEP_TIMEOUT_SECONDS
+    seen: set[str] = set()
     reported = ""
     while True:
         try:
@@ -140,7 +148,11 @@ def wait_for(attempt: Callable[[], str], what: str) -> None:
         if problem != reported:
             reported = problem
             say(f"waiting for {what}: {problem}")
-        if time.monotonic() > deadline:
+        if problem not in seen:
+            # The attempt has completed a step, which may have moved slots for hours.
+            seen.add(problem)
+            timer = StallTimer(STEP_TIMEOUT_SECONDS, time.monotonic(), [say])
+        if timer.has_expired(time.monotonic(), fetch_work(nodes)):
             raise FormationError(
                 f"gave up waiting for {what} after {STEP_TIMEOUT_SECONDS:g} s: {problem}"
             )
@@ -211,15 +223,15 @@ def form() -> None:
     """Form, grow or reconnect the cluster, as described above. Raises FormationError."""
     nodes = read_nodes()
     for node in nodes:
-        wait_for(lambda node=node: "" if node.read_members() else "no reply", node.text)  # type: ignore[misc]
-    wait_for(Reconnector(nodes).reconnect_all, "the nodes to connect to each other")
+        wait_for(lambda node=node: "" if node.read_members() else "no reply", node.text, [node])  # type: ignore[misc]
+    wait_for(Reconnector(nodes).reconnect_all, "the nodes to connect to each other", nodes)
     run_tool("form", *(node.text for node in nodes), "--replicas", os.environ.get("REPLICAS", "1"))
 
     def find_unready() -> str:
         states = {node.text: node.fields()["cluster_state"] for node in nodes}
         return ", ".join(f"{text}: {state}" for text, state in states.items() if state != "ok")
 
-    wait_for(find_unready, "cluster_state:ok on all nodes")
+    wait_for(find_unready, "cluster_state:ok on all nodes", nodes)
     say(f"the cluster of {len(nodes)} nodes is up")
 
 
@@ -230,7 +242,7 @@ def rejoin(text: str) -> None:
     if own is None:
         raise FormationError(f"{text} is not in NODES")
     reconnector = Reconnector(nodes)
-    wait_for(lambda: reconnector.reconnect(own), "this node to connect to the others")
+    wait_for(lambda: reconnector.reconnect(own), "this node to connect to the others", nodes)
 
 
 def main(words: Sequence[str]) -> int:

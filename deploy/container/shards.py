@@ -18,7 +18,15 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
-from form import CREDENTIALS, FormationError, make_tls_context, run_tool, say, wait_for
+from form import (
+    CREDENTIALS,
+    ContainerNode,
+    FormationError,
+    make_tls_context,
+    run_tool,
+    say,
+    wait_for,
+)
 from membership import Layout, Views, list_owners, make_plan
 
 from sentrio.node.client.address import Address
@@ -109,7 +117,7 @@ def drain(layout: Layout) -> str:
     for shard in shards.values():
         if shard is not None:
             run_tool("failover", _find_entry(views), _find_successor(layout, shard, views).id)
-            return "the nodes to confirm the failover"
+            return f"the nodes to confirm the failover of shard {shard}"
     return ""
 
 
@@ -148,13 +156,14 @@ def main(command: str) -> int:
     layout = Layout(
         environment["POD_HOSTS"], int(environment["SHARDS"]), int(environment["REPLICAS"])
     )
+    nodes = [ContainerNode(f"{host}:{PORT}") for host in layout.list_hosts()]
     try:
         if command == "manager":
             manage(layout)
         elif command == "drain":
-            wait_for(lambda: drain(layout), "the pods that go to have no slots")
+            wait_for(lambda: drain(layout), "the pods that go to have no slots", nodes)
         else:
-            wait_for(lambda: rebalance(layout), "equal shares of the slots")
+            wait_for(lambda: rebalance(layout), "equal shares of the slots", nodes)
     except (FormationError, ErrorReply, OSError) as error:
         say(f"error: {error}")
         return 1

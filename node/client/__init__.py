@@ -9,4 +9,5 @@ These modules do no I/O, so that state machines can use them:
 - :mod:`.errors`: the client's exceptions.
 
 :mod:`.connection` does the I/O on a trio stream, and :mod:`.blocking` on a blocking socket.
+:mod:`.progress` times the waits for a server's long-running work.
 """

@@ -16,12 +16,15 @@ from sentrio.node.config.directive import (
 from sentrio.node.config.special import SavePoints
 from sentrio.node.config.syntax import INT64_MAX
 
+DEFAULT_SAVE_POINTS: Final = ("3600", "1", "300", "100", "60", "10000")
+
 SNAPSHOTS: Final[list[Directive]] = [
     SavePoints(
         "save",
-        ("3600", "1", "300", "100", "60", "10000"),
+        DEFAULT_SAVE_POINTS,
         "Pairs of seconds and changes: write a snapshot after that time if there were at least "
-        'that many changes. `save ""` disables snapshots.',
+        'that many changes. `save ""` disables snapshots. With `sync-replication`, the default '
+        "value writes none, not even at shutdown, as long as the append-only file works.",
         multiple=True,
     ),
     Text(

@@ -196,6 +196,10 @@ class AppendOnlyFile(Component):
         """Whether the log is complete, and ``appendfsync`` allows waiting for the disk."""
         return self.state == ON and self.writer.policy != NEVER
 
+    def is_complete(self) -> bool:
+        """Return whether the log has a base, and no failed write or sync has left a gap in it."""
+        return self.state == ON and self.writer.is_reliable and not self.writer.error
+
     def request_sync(self) -> None:
         """Sync all changes so far as soon as possible, unless they are durable already."""
         writer = self.writer

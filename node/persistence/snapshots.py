@@ -4,6 +4,9 @@ A snapshot is written to a temporary file, synced, and renamed to ``dbfilename``
 synced. Until the rename, the previous snapshot stays untouched. In the background a forked child
 writes the file, so that it has the data as of one moment.
 
+With synchronous replication, the default save points are suspended while the append-only file is
+complete, because a restart would not read their snapshots.
+
 Behaviour and log lines follow rdb.c (``rdbSave``, ``rdbSaveBackground``,
 ``backgroundSaveDoneHandler``) and ``serverCron`` of Redis 7.2.
 """
@@ -15,6 +18,7 @@ import os
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.config.durability import DEFAULT_SAVE_POINTS
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
@@ -82,6 +86,8 @@ class Snapshots(Component):
         self.scheduled = False
         # Callbacks that return the auxiliary fields with the replication ID and offset.
         self.replication_aux_sources: list[Callable[[], dict[bytes, bytes]]] = []
+        # Callbacks that return whether another file has all data, and is loaded at startup.
+        self.redundancy_checks: list[Callable[[], bool]] = []
         # The keyspace's change counter as of the last snapshot, and as of the child's fork.
         self._saved_dirty = 0
         self._forked_dirty = 0
@@ -105,6 +111,14 @@ class Snapshots(Component):
     def changes(self) -> int:
         """Changes since the last snapshot."""
         return self.engine.keyspace.dirty - self._saved_dirty
+
+    def _list_active_save_points(self) -> list[tuple[int, int]]:
+        """Return the save points, or none while they are suspended."""
+        config = self._config
+        if config.boolean("sync-replication") and config.values("save") == DEFAULT_SAVE_POINTS:
+            if any(check() for check in self.redundancy_checks):
+                return []
+        return self._save_points
 
     def reset_changes(self) -> None:
         """Reset the count of unsaved changes, because memory and disk match."""
@@ -352,7 +366,7 @@ class Snapshots(Component):
         if not may_try:
             return
         changes = self.changes
-        for seconds, min_changes in self._save_points:
+        for seconds, min_changes in self._list_active_save_points():
             if changes >= min_changes and now - self.last_save > seconds:
                 self._log.notice(f"{min_changes} changes in {seconds} seconds. Saving...")
                 self.start()
@@ -405,14 +419,14 @@ class Snapshots(Component):
             self._child.kill()
 
     def save_on_shutdown(self, request: ShutdownRequest) -> None:
-        """Save the data at shutdown if requested, or by default if there are save points.
+        """Save the data at shutdown if requested, or by default if save points are active.
 
         Nothing is saved while the server is loading, since the data is incomplete. Raises
         ShutdownRefused.
         """
         if self._server.loading:
             return
-        if request.save if request.save is not None else bool(self._save_points):
+        if request.save if request.save is not None else self._list_active_save_points():
             self._log.notice("Saving the final RDB snapshot before exiting.")
             if not self.save():
                 if request.force:

@@ -8,6 +8,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, Generic, Self, TypeVar
 
@@ -22,7 +23,7 @@ from sentrio.testing.in_sync import make_directives
 from sentrio.testing.launcher import get_launcher
 from sentrio.testing.outages import kill_all, start_all
 from sentrio.testing.ports import HOST
-from sentrio.testing.process import ServerProcess, attach_logs
+from sentrio.testing.process import ServerProcess, attach_logs, fetch_work
 from sentrio.testing.programs import (
     Command,
     Directives,
@@ -365,7 +366,7 @@ class ServerGroup(FaultTarget, Generic[N]):
         """Wait until the group is whole (healthy). Raises NotWhole after ``timeout`` seconds.
 
         Servers that are killed, paused or cut off are ignored. So while a master has such a fault,
-        this method waits for the failover.
+        this method waits for the failover. It waits longer while nodes load or copy their data.
 
         Example::
 
@@ -374,7 +375,9 @@ class ServerGroup(FaultTarget, Generic[N]):
         """
         problem = ""
         try:
-            for _ in poll(timeout, POLL_INTERVAL, MAX_POLL_INTERVAL):
+            for _ in poll(
+                timeout, POLL_INTERVAL, MAX_POLL_INTERVAL, partial(fetch_work, self.nodes)
+            ):
                 if not (problem := self._find_problem()):
                     return
         finally:

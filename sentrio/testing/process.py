@@ -8,8 +8,9 @@ import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager, closing, nullcontext
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
@@ -17,15 +18,16 @@ from sentrio.node.client.blocking import BlockingConnection
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
+from sentrio.node.client.progress import Work, list_final_saves, list_work
 from sentrio.node.config.modules import resolve_module_options
 from sentrio.testing import faults
 from sentrio.testing.access import Access
-from sentrio.testing.errors import StartFailed
+from sentrio.testing.errors import ConditionNotMet, StartFailed
 from sentrio.testing.launcher import ProcessHandle, get_launcher
 from sentrio.testing.ports import HOST, release_port, reserve_port
 from sentrio.testing.programs import EMBEDDED, NODE, ROUTER, Command, is_sentrio
 from sentrio.testing.target import FaultTarget
-from sentrio.testing.waiting import TIMEOUT, poll, wait_until
+from sentrio.testing.waiting import MAX_INTERVAL, TIMEOUT, poll
 
 if TYPE_CHECKING:
     import redis
@@ -250,7 +252,7 @@ class ServerProcess(FaultTarget):
     def start(self, timeout: float = TIMEOUT) -> Self:
         """Start the process, wait until it has loaded its data and answers, and return the server.
 
-        Raises StartFailed if the process exits, or does not answer within ``timeout`` seconds. A
+        Raises StartFailed if the process exits, or makes no progress for ``timeout`` seconds. A
         server that has exited can start again, with the same port and folder.
         """
         # The default cluster bus port (port + 10000) is not reserved, and an outgoing connection
@@ -294,9 +296,9 @@ class ServerProcess(FaultTarget):
     def wait_until_ready(self, timeout: float = TIMEOUT) -> None:
         """Wait until a launched server has loaded its data and answers.
 
-        Raises StartFailed if the process exits, or does not answer within ``timeout`` seconds.
+        Raises StartFailed if the process exits, or makes no progress for ``timeout`` seconds.
         """
-        for _ in poll(timeout, POLL_INTERVAL):
+        for _ in poll(timeout, POLL_INTERVAL, measure=partial(fetch_work, [self])):
             if self._is_ready():
                 return
             if not self.is_running:
@@ -327,9 +329,10 @@ class ServerProcess(FaultTarget):
     def wait_for_exit(self, timeout: float = TIMEOUT) -> int:
         """Wait until the process has exited, and return :attr:`exit_code`.
 
-        Raises TimeoutError after ``timeout`` seconds.
+        Raises TimeoutError after ``timeout`` seconds without progress.
         """
-        for _ in poll(timeout, POLL_INTERVAL):
+        saves = partial(list_final_saves, self.name, self.folder)
+        for _ in poll(timeout, POLL_INTERVAL, measure=saves):
             if (code := self.exit_code) is not None:
                 return code
         raise TimeoutError(f"{self.name} did not end in {timeout:g} s")
@@ -366,7 +369,7 @@ class ServerProcess(FaultTarget):
             self.resume()
 
     def terminate(self) -> None:
-        """Stop the process with SIGTERM, or with SIGKILL if it has not exited after 15 seconds.
+        """Stop the process with SIGTERM, or with SIGKILL after 15 seconds without progress.
 
         Raises RuntimeError if the log contains a Sentrio crash report.
         """
@@ -474,7 +477,7 @@ class ServerProcess(FaultTarget):
 
             server.call("SET", "greeting", "hello")  # returns "OK" as a str
         """
-        for _ in poll(TIMEOUT, POLL_INTERVAL):
+        for _ in poll(TIMEOUT, POLL_INTERVAL, measure=partial(fetch_work, [self])):
             try:
                 return self._call_once(*words)
             except ErrorReply as error:
@@ -502,18 +505,18 @@ class ServerProcess(FaultTarget):
     def wait_until_synchronized(self, timeout: float = TIMEOUT) -> None:
         """Wait until this replica has synced with its master (`master_link_status:up`).
 
-        Raises TimeoutError after ``timeout`` seconds.
+        Raises TimeoutError after ``timeout`` seconds without progress.
 
         Example::
 
             replica.call("REPLICAOF", master.ip, master.port)
             replica.wait_until_synchronized()
         """
-        wait_until(
-            lambda: self.info("replication").get("master_link_status") == "up",
-            f"the link of {self.name} to its master",
-            timeout,
-        )
+        for _ in poll(timeout, POLL_INTERVAL, MAX_INTERVAL, partial(fetch_work, [self])):
+            with suppress(ConnectionError):
+                if self.info("replication").get("master_link_status") == "up":
+                    return
+        raise ConditionNotMet(f"{self.name} made no progress in syncing for {timeout:g} s")
 
     # Faults.
 
@@ -531,7 +534,7 @@ class ServerProcess(FaultTarget):
     def wait_until_whole(self, timeout: float = TIMEOUT) -> None:
         """Wait until the server's group, if it has one, is healthy.
 
-        Raises NotWhole after ``timeout`` seconds.
+        Raises NotWhole after ``timeout`` seconds without progress.
         """
         if self.group:
             self.group.wait_until_whole(timeout)
@@ -602,3 +605,11 @@ def attach_logs(error: BaseException | None, servers: Iterable[ServerProcess]) -
     if error is not None and not isinstance(error, StartFailed):
         for title, text in list_logs(servers):
             error.add_note(f"--- {title}\n{text.rstrip()}")
+
+
+def fetch_work(servers: Iterable[ServerProcess]) -> Iterator[Work]:
+    """Yield the long-running work of the servers that answer, such as loading."""
+    for server in servers:
+        if server.is_available:
+            with suppress(ErrorReply, OSError):
+                yield from list_work(server.name, parse_info(server._call_once("INFO")))

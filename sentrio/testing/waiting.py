@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from sentrio.node.client.progress import StallTimer, Work
 from sentrio.testing.errors import ConditionNotMet
 
 PACE_VARIABLE: Final = "SENTRIO_PACE"
@@ -27,16 +28,22 @@ def scale_timeout(seconds: float) -> float:
     return seconds * float(os.environ.get(PACE_VARIABLE, "1"))
 
 
-def poll(timeout: float, interval: float, max_interval: float = 0.0) -> Iterator[None]:
+def poll(
+    timeout: float,
+    interval: float,
+    max_interval: float = 0.0,
+    measure: Callable[[], Iterable[Work]] = tuple,
+) -> Iterator[None]:
     """Yield immediately, and then every ``interval`` seconds until ``timeout`` seconds pass.
 
     Polling takes CPU time from the servers, so during a long wait the interval grows up to
-    ``max_interval``.
+    ``max_interval``. The timeout starts again if the work that ``measure`` yields has advanced.
     """
     began = time.monotonic()
+    timer = StallTimer(scale_timeout(timeout), began)
     yield
-    while (elapsed := time.monotonic() - began) <= scale_timeout(timeout):
-        time.sleep(max(interval, min(elapsed / 8, max_interval)))
+    while not timer.has_expired(now := time.monotonic(), measure()):
+        time.sleep(max(interval, min((now - began) / 8, max_interval)))
         yield
 
 

@@ -427,3 +427,15 @@ def test_a_full_disk(start_node: StartServer, small_disk: Path) -> None:
 def remount(place: Path, options: str) -> None:
     """Change the mount options of a file system."""
     subprocess.run(["mount", "-o", f"remount,{options}", str(place)], check=True)
+
+
+def test_a_fixture_waits_beyond_its_timeout_while_the_node_loads(node: ServerProcess) -> None:
+    for number in range(100):
+        node.call("SET", number, os.urandom(8192).hex())
+    node.call("SAVE")
+    node.terminate()
+    node.directives += ["--key-load-delay", str(round(scale_timeout(10_000)))]
+    node.launch()
+    assert node.info("persistence")["loading"] == "1"
+    node.wait_until_ready(timeout=0.4)
+    assert node.call("DBSIZE") == 100

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from sentrio.testing import SENTRIO, Cluster, Sentinels, ServerProcess, wait_until
+from sentrio.testing.errors import StartFailed
 from tests.plugins.suites import long
 
 
@@ -105,3 +106,16 @@ def test_restoring_a_master_with_sentinels(source: str, tmp_path: Path) -> None:
         assert shop.master is master
         with master.killed():
             assert shop.client().get("order:1") == b"paid"
+
+
+def test_a_node_refuses_to_ignore_the_log_that_has_its_data() -> None:
+    with Sentinels(replicas=0) as shop:
+        (master,) = shop.nodes
+        master.call("SET", "order:1", "paid")
+        master.directives += ["--appendonly", "no"]
+        with pytest.raises(StartFailed, match="which `appendonly no` ignores"):
+            master.restart()
+        del master.directives[-2:]
+        master.start()
+        shop.wait_until_whole()
+        assert master.call("GET", "order:1") == "paid"

@@ -599,7 +599,7 @@ def set_timeout(entry: Address | None, milliseconds: int, **options: Any) -> Non
     default=30.0,
     show_default=True,
     metavar="SECONDS",
-    help="How long the failover may take.",
+    help="Give up after this time without progress.",
 )
 @confirmation_options
 @common_options

@@ -32,9 +32,10 @@ from sentrio.cluster.operator.admin.placement import (
     plan_attachments,
 )
 from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
 from sentrio.cluster.operator.deployment.errors import Failed, Refused, find_failure
 from sentrio.cluster.operator.deployment.names import resolve_host
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.node_pool import PROGRESS_TIMEOUT_SECONDS, NodePool
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.cluster.operator.resharding.journal import ReshardJournal
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
@@ -47,8 +48,6 @@ from sentrio.node.protocol.numerals import human_size
 from sentrio.node.protocol.slots import SLOTS
 
 POLL_INTERVAL_SECONDS: Final = 0.25
-RESYNC_TIMEOUT_SECONDS: Final = 3600.0
-"""Seconds that a new replica may take to copy its master's data."""
 FAILOVER_TIMEOUT_SECONDS: Final = 30.0
 MAX_RESTARTS: Final = 10
 """How many times a run may start over because a node has closed a connection."""
@@ -199,18 +198,18 @@ def _is_at(line: NodeLine, address: Address) -> bool:
 
 
 async def _await_nodes(pool: NodePool, request: FormRequest, display: Display) -> _Roll:
-    """Wait up to ``request.wait`` seconds for the listed nodes to answer.
+    """Wait until the listed nodes answer, or make no progress for ``request.wait`` seconds.
 
     Nodes that already belong to the cluster are awaited only if the request removes unlisted nodes
     or replaces the sentinels. Raises Unreachable if no node answers at all.
     """
-    deadline = trio.current_time() + request.wait
+    deadline = ProgressDeadline(request.wait, pool)
     reported: list[Address] = []
     while True:
         roll = await _call_roll(pool, request.nodes)
         awaited = roll.silent if request.prune or request.sentinels else roll.missing
         needed = [node for node in request.nodes if node in awaited]
-        if not needed or trio.current_time() >= deadline:
+        if not needed or await deadline.has_passed(*needed):
             if not roll.answering:
                 roll.require_all("The cluster cannot be formed")
             return roll
@@ -413,7 +412,7 @@ class _Formation:
                 and all(m.view.lines[step.node].master == step.master for m in now.members.values())
             ),
             f"{name} did not catch up with its master",
-            RESYNC_TIMEOUT_SECONDS,
+            PROGRESS_TIMEOUT_SECONDS,
         )
 
     async def _remove_unlisted(self) -> None:

@@ -18,6 +18,7 @@ from sentrio.cluster.operator.admin.layout import (
 from sentrio.cluster.operator.admin.quorum import check_majority_without
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.balance import plan_evacuation, plan_promotions
+from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
 from sentrio.cluster.operator.deployment.diagnosis import (
     DIVERGED,
     blocking,
@@ -374,15 +375,15 @@ def _is_complete(topology: Topology, masters: set[str], count: int) -> bool:
 async def survey_healthy(pool: NodePool, limit: float = 5.0) -> Topology:
     """Survey the cluster until it has no blocking problems, and return the topology.
 
-    Raises Refused if problems remain after ``limit`` seconds.
+    Raises Refused if problems remain after ``limit`` seconds without progress.
     """
-    deadline = trio.current_time() + limit
+    deadline = ProgressDeadline(limit, pool)
     while True:
         topology = await pool.survey()
         problems = blocking(diagnose(topology))
         if not problems:
             return topology
-        if trio.current_time() > deadline:
+        if await deadline.has_passed():
             raise Refused(
                 "The cluster has problems: "
                 + "; ".join(finding.text for finding in problems[:3])
@@ -603,8 +604,8 @@ async def fail_over(
 ) -> dict[str, Any]:
     """Promote a replica to master. ``how`` is empty, `FORCE` or `TAKEOVER`.
 
-    ``limit`` is the timeout in seconds, both for the replica to connect to its master and for all
-    nodes to see the promotion. Raises Failed, Refused, Unreachable.
+    ``limit`` is how many seconds may pass without progress, both while the replica catches up and
+    until all nodes see the promotion. Raises Failed, Refused, Unreachable.
     """
     topology = await pool.survey()
     replica = await find_member(topology, name)
@@ -624,10 +625,12 @@ async def fail_over(
     if display.dry_run:
         return document
     display.confirm("Fail over?")
-    if replica.is_link_down and not how and old in topology.members:
+    master = topology.members.get(old)
+    if master and not how and (replica.is_link_down or replica.is_far_behind(master)):
+        # The master pauses its writes for a failover, and gives the replica only a few seconds.
         await pool.wait_for(
-            lambda now: replica.id in now.members and not now.members[replica.id].is_link_down,
-            f"{replica.name} was not promoted, since it did not connect to its master",
+            lambda now: now.is_caught_up(replica.id),
+            f"{replica.name} was not promoted, since it did not catch up with its master",
             limit,
         )
     try:

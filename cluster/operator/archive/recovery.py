@@ -100,6 +100,7 @@ async def rebuild_backup(
                     modules,
                     omissions,
                     bool(index.nodes),
+                    display,
                 )
                 for number, shard in enumerate(mark.shards, 1)
                 if shard.slots or shard.importing
@@ -211,6 +212,7 @@ async def _rebuild_shard(
     modules: Sequence[str],
     omissions: Omissions,
     is_sharded: bool,
+    display: Display,
 ) -> ManifestEntry:
     snapshot, stream = folder / "snapshot", _stream_path(folder, track.name)
     with snapshot.open("wb") as file:
@@ -220,7 +222,7 @@ async def _rebuild_shard(
     result = folder / SHARD_NAME.format(number)
     with result.open("wb") as file:
         keys = await replay_track(
-            snapshot, stream, file, track.databases, modules, omissions, is_sharded
+            snapshot, stream, file, track.databases, modules, omissions, is_sharded, display.say
         )
     # Free the server object that `replay_track` created. It holds a whole shard's data, and
     # reference cycles keep it alive until a collection.

@@ -7,14 +7,16 @@ restore, unless it belongs to a missing module.
 
 from __future__ import annotations
 
+import math
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import IO, Final
 
 import trio
 
 from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.node.client.progress import StallTimer, measure_bytes
 from sentrio.node.composition import NodeComponents, compose
 from sentrio.node.config import ConfigFileError, make_config
 from sentrio.node.engine.component import Component
@@ -50,6 +52,7 @@ async def replay_track(
     modules: Sequence[str],
     omissions: Omissions,
     is_sharded: bool,
+    on_progress: Callable[[str], None],
 ) -> int:
     """Write the data of a snapshot and a stream to ``result``, and return the number of keys.
 
@@ -62,8 +65,10 @@ async def replay_track(
     keyspace = server.engine.keyspace
     try:
         loading.enter()
-        await _load_snapshot(loading, snapshot, omissions)
-        await _execute_stream(server, stream, omissions)
+        await _load_snapshot(
+            loading, _read(snapshot, "Loading the snapshot", on_progress), omissions
+        )
+        await _execute_stream(server, _read(stream, "Replaying the log", on_progress), omissions)
         writer = RdbWriter(keyspace.types.codecs, result.write, False, False)
         fields = make_aux_fields(keyspace, server.clock.wall(), base=False, has_checksum=False)
         writer.begin(fields, find_version(keyspace))
@@ -105,26 +110,33 @@ def _compose(databases: int, modules: Sequence[str]) -> tuple[Server, Loading]:
     return server, nodes[0].loading
 
 
-async def _load_snapshot(loading: Loading, path: Path, omissions: Omissions) -> None:
-    reader, inserter = loading.open_reader(keep_expired=True)
-    reader.omissions = omissions
+def _read(path: Path, subject: str, on_progress: Callable[[str], None]) -> Iterator[bytes]:
+    """Yield a file in chunks, and report how far the caller has come."""
+    timer, total = StallTimer(math.inf, trio.current_time(), [on_progress]), path.stat().st_size
     with path.open("rb") as file:
         while data := file.read(READ_BYTES):
-            inserter.insert(loading.feed(reader, inserter, data))
-            await trio.lowlevel.checkpoint()
+            yield data
+            timer.record(trio.current_time(), [measure_bytes(subject, file.tell(), total)])
+
+
+async def _load_snapshot(loading: Loading, chunks: Iterable[bytes], omissions: Omissions) -> None:
+    reader, inserter = loading.open_reader(keep_expired=True)
+    reader.omissions = omissions
+    for data in chunks:
+        inserter.insert(loading.feed(reader, inserter, data))
+        await trio.lowlevel.checkpoint()
     loading.end_reading(reader)
     loading.finish_file(reader, inserter)
 
 
-async def _execute_stream(server: Server, path: Path, omissions: Omissions) -> None:
+async def _execute_stream(server: Server, chunks: Iterable[bytes], omissions: Omissions) -> None:
     parser = StreamParser()
     replay = AofReplay(server.engine, omissions)
-    with path.open("rb") as file:
-        while data := file.read(READ_BYTES):
-            requests = [argv for argv in parser.feed(data) if argv[0].upper() not in SKIPPED]
-            server.engine.begin_batch()
-            replay.run(requests, [0] * len(requests))
-            await trio.lowlevel.checkpoint()
+    for data in chunks:
+        requests = [argv for argv in parser.feed(data) if argv[0].upper() not in SKIPPED]
+        server.engine.begin_batch()
+        replay.run(requests, [0] * len(requests))
+        await trio.lowlevel.checkpoint()
     replay.close()
     if parser.buffered or replay.in_transaction:
         raise StreamError("its stream ends within a command")

@@ -9,6 +9,7 @@ import trio
 
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.errors import Failed, find_failure
+from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.retries import (
     TOPOLOGY_CHANGED,
     TRANSIENT,
@@ -36,12 +37,15 @@ def is_transient(error: BaseException) -> bool:
     return isinstance(error, Unavailable | Unreachable) and not isinstance(error, WrongPassword)
 
 
-async def retry(attempt: Callable[[], Awaitable[T]], stall_timeout: float, display: Display) -> T:
+async def retry(
+    attempt: Callable[[], Awaitable[T]], stall_timeout: float, display: Display, *pools: NodePool
+) -> T:
     """Call ``attempt`` until it raises no transient error, and return its result.
 
-    Raises Failed if the errors persist for ``stall_timeout`` seconds after the first failure.
+    Raises Failed if the errors persist for ``stall_timeout`` seconds in which the nodes of
+    ``pools`` make no progress.
     """
-    backoff = None
+    backoff = Backoff(stall_timeout, *pools)
     shown = ""
     while True:
         try:
@@ -53,7 +57,6 @@ async def retry(attempt: Callable[[], Awaitable[T]], stall_timeout: float, displ
         reason = f"{error.origin}: {error.text}" if isinstance(error, ErrorReply) else str(error)
         if reason != shown:
             display.say(f"Waiting: {reason}")
-        backoff = backoff or Backoff(stall_timeout)
         backoff.reason = shown = reason
         await backoff.wait()
 

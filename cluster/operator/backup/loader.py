@@ -77,7 +77,9 @@ class Loader:
             self._is_current = True
             return result
 
-        return await retry(attempt_with_current_masters, self._stall_timeout, self._display)
+        return await retry(
+            attempt_with_current_masters, self._stall_timeout, self._display, self._servers.pool
+        )
 
     async def find_masters(self) -> None:
         """Refresh ``masters`` and the slot owners. Can also raise Unavailable and Unreachable."""

@@ -23,11 +23,12 @@ from sentrio.cluster.operator.backup.unsupported import (
 )
 from sentrio.cluster.operator.backup.users import restore_users
 from sentrio.cluster.operator.backup.verification import TYPES, Contents, verify
-from sentrio.cluster.operator.cli.display import Display, ProgressMeter, format_seconds
+from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.deployment.errors import Failed, Refused, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.node.client.codec import Word, encode_requests
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.progress import format_seconds
 from sentrio.node.module_api.metadata import INITIAL
 
 MAX_COUNTS: Final = 4
@@ -87,7 +88,7 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
         await skip_unknown_types(pool, masters, contents)
         return masters, await find_conflicting_libraries(pool, masters, contents.libraries)
 
-    masters, conflicts = await retry(inspect, request.stall_timeout, display)
+    masters, conflicts = await retry(inspect, request.stall_timeout, display, pool)
     for file in contents.files:
         if (file.imported.entries or file.metadata.entries) and not masters[0].takes_definitions:
             file.omissions.add(DEFINITIONS)

@@ -32,10 +32,12 @@ from sentrio.cluster.operator.backup.manifest import (
 from sentrio.cluster.operator.backup.servers import Servers
 from sentrio.cluster.operator.backup.snapshot import Snapshot
 from sentrio.cluster.operator.backup.users import collect_users, format_users
-from sentrio.cluster.operator.cli.display import Display, format_seconds
+from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.deadline import report_progress
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.node.client.errors import Unreachable
+from sentrio.node.client.progress import format_seconds
 from sentrio.node.system.files import SYSTEM_FILES, FileWriter
 from sentrio.node.system.replacement import replace_file
 
@@ -64,7 +66,7 @@ async def back_up(pool: NodePool, request: BackupRequest, display: Display) -> d
     servers = await Servers.connect(pool)
     snapshotter = Snapshotter(servers, request.max_pause)
     _refuse_earlier_backup(folder)
-    masters = await retry(snapshotter.find_masters, request.stall_timeout, display)
+    masters = await retry(snapshotter.find_masters, request.stall_timeout, display, pool)
     rows = [
         [master.name, master.slots.bit_count(), master.keys, SHARD_NAME.format(number)]
         for number, master in enumerate(masters, 1)
@@ -77,7 +79,7 @@ async def back_up(pool: NodePool, request: BackupRequest, display: Display) -> d
     began = trio.current_time()
     with _claim(folder):
         attempt = partial(_attempt, pool, snapshotter, request, display)
-        manifest = await retry(attempt, request.stall_timeout, display)
+        manifest = await retry(attempt, request.stall_timeout, display, pool)
     seconds = trio.current_time() - began
     size = sum(shard.file.size for shard in manifest.shards)
     summary = f"Saved {size} bytes as of {manifest.created} in {format_seconds(seconds)}"
@@ -134,7 +136,7 @@ async def _attempt(
         users = format_users(await collect_users(pool, masters, display))
     paths = [folder / SHARD_NAME.format(number + 1) for number in range(len(masters))]
     try:
-        async with snapshotter.fork(masters) as snapshots:
+        async with snapshotter.fork(masters) as snapshots, report_progress(pool):
             created = dt.datetime.now(dt.UTC).isoformat(timespec="seconds")
             pairs = zip(snapshots, paths, strict=True)
             shards = await gather(lambda pair: _download(*pair, display), pairs)

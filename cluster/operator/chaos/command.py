@@ -195,7 +195,7 @@ def parse_entries(_context: click.Context, _option: click.Parameter, text: str) 
     default=60.0,
     show_default=True,
     metavar="SECONDS",
-    help="How long the cluster may take to recover, before each fault and at the end.",
+    help="How long a recovery may make no progress, before each fault and at the end.",
 )
 @click.option("--keep", is_flag=True, help="Do not delete the test's keys (chaos:...).")
 @auth_options

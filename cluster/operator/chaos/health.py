@@ -8,6 +8,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.chaos.schedule import MASTER, SENTINEL, ClusterSize, Victim
+from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.sentinels import ReportedCluster, fetch_monitored_clusters
@@ -53,9 +54,9 @@ class HealthChecker:
     async def await_healthy(self, limit: float) -> Topology:
         """Wait until the cluster is healthy, and return its topology.
 
-        Raises Failed after ``limit`` seconds, with the remaining problem.
+        Raises Failed after ``limit`` seconds without progress, with the remaining problem.
         """
-        deadline = trio.current_time() + limit
+        deadline = ProgressDeadline(limit, self._pool)
         while True:
             try:
                 topology = await self.survey()
@@ -64,8 +65,11 @@ class HealthChecker:
                     return topology
             except (Unreachable, Refused) as error:
                 problem = str(error)
-            if trio.current_time() > deadline:
-                raise Failed(f"the cluster did not become healthy within {limit:g} s: {problem}")
+            if await deadline.has_passed():
+                raise Failed(
+                    f"the cluster did not become healthy after {limit:g} s without progress: "
+                    f"{problem}"
+                )
             await trio.sleep(POLL_INTERVAL_SECONDS)
 
     async def _find_problem(self, topology: Topology) -> str:

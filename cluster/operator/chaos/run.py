@@ -89,6 +89,7 @@ class Chaos:
         self._log = log
         entry = target.entries[0]
         self._survey_pool = NodePool(network, entry, credentials, SURVEY_TIMEOUT_SECONDS)
+        self._survey_pool.on_progress.append(log)
         self._client_pools = [
             NodePool(each, entry, credentials, OPERATION_TIMEOUT_SECONDS)
             for each in (network, second_network or network)

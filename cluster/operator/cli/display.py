@@ -30,11 +30,10 @@ from rich.text import Text
 from sentrio.cluster.operator.deployment.errors import Declined, Refused
 from sentrio.cluster.operator.deployment.remedies import add_option
 from sentrio.node.client.errors import WrongPassword
+from sentrio.node.client.progress import PROGRESS_INTERVAL_SECONDS, format_seconds
 
 T = TypeVar("T")
 
-PROGRESS_INTERVAL_SECONDS: Final = 3.0
-"""Seconds between two lines of progress."""
 PLAIN_WIDTH: Final = 200
 """The output width in columns when there is no terminal. It is wide enough that tables do not wrap.
 """
@@ -296,19 +295,3 @@ class _Rate(ProgressColumn):
     def render(self, task: Task) -> Text:
         speed = task.finished_speed or task.speed
         return Text("" if speed is None else f"{speed:.0f} keys/s")
-
-
-def format_seconds(seconds: float) -> str:
-    """Format a duration for display.
-
-    >>> [format_seconds(seconds) for seconds in (0.85, 12.3, 245, 7380)]
-    ['850 ms', '12.3 s', '4 min 5 s', '2 h 3 min']
-    """
-    if seconds < 1:
-        return f"{seconds * 1000:.0f} ms"
-    if seconds < 60:
-        return f"{seconds:.1f} s"
-    minutes, rest = divmod(round(seconds), 60)
-    if minutes < 60:
-        return f"{minutes} min {rest} s"
-    return f"{minutes // 60} h {minutes % 60} min"

@@ -54,6 +54,7 @@ class CommandRunner:
         if credentials.user and not credentials.password and not self._askpass:
             raise click.UsageError("--user needs a password: -a, --askpass or SENTRIO_AUTH.")
         self.pool = NodePool(self.network, self.entries[0], credentials, options.pop("timeout"))
+        self.pool.on_progress.append(self.display.say)
 
     def place(self, address: Address) -> Address:
         """Return ``address``, with the entry node's host filled in if only a port was given."""

@@ -15,6 +15,7 @@ import trio
 from sentrio.cluster.operator.cli.options import ADDRESS, common_options
 from sentrio.cluster.operator.cli.run import CommandRunner
 from sentrio.cluster.operator.console.settings import ConsoleSettings
+from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
 from sentrio.cluster.operator.deployment.errors import EXIT_DONE, run_reporting_errors
 from sentrio.cluster.operator.deployment.local.certificates import open_local_network
 from sentrio.cluster.operator.deployment.local.control import fetch_plan
@@ -156,17 +157,17 @@ def _read_settings(options: dict[str, Any]) -> ConsoleSettings:
 async def _enter(
     settings: ConsoleSettings, run: CommandRunner, wait: float
 ) -> tuple[ConsoleSettings, DeploymentObserver]:
-    """Connect to the entry server, retrying for up to ``wait`` seconds.
+    """Connect to the entry server, retrying until it makes no progress for ``wait`` seconds.
 
     Return the settings with the network and login that worked, and a :class:`DeploymentObserver`,
     which polls the servers. Raises Refused, Unreachable.
     """
-    deadline = trio.current_time() + wait
+    deadline = ProgressDeadline(wait, run.pool)
     while True:
         try:
             observer = await run.observe()
         except Unreachable as error:
-            if isinstance(error, WrongPassword) or trio.current_time() >= deadline:
+            if isinstance(error, WrongPassword) or await deadline.has_passed():
                 raise
             await trio.sleep(RETRY_INTERVAL_SECONDS)
         else:

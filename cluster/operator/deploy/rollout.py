@@ -32,7 +32,7 @@ from sentrio.cluster.operator.deploy.plan import FIRST_NODE_PORT, ROUTER_PORT, D
 from sentrio.cluster.operator.deploy.systemd import TARGET
 from sentrio.cluster.operator.deployment.encryption import open_network
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.node_pool import PROGRESS_TIMEOUT_SECONDS, NodePool
 from sentrio.cluster.operator.deployment.routers import find_entry
 from sentrio.cluster.operator.deployment.topology import Topology
 from sentrio.cluster.operator.resharding import journal
@@ -46,7 +46,6 @@ REMOTE_FOLDER: Final = "sentrio-install"
 SSH: Final = ("ssh", "-o", "ServerAliveInterval=15")
 """Without ServerAliveInterval, ssh would wait for hours for a host that dies during a step."""
 REPLY_TIMEOUT_SECONDS: Final = 5.0
-START_TIMEOUT_SECONDS: Final = 120.0
 
 
 class Rollout:
@@ -170,7 +169,7 @@ class Rollout:
                     m.is_master or now.is_caught_up(m.id) for m in now.members.values()
                 ),
                 "Not all replicas caught up with their masters",
-                forming.RESYNC_TIMEOUT_SECONDS,
+                PROGRESS_TIMEOUT_SECONDS,
             )
             await membership.balance_masters(pool, forming.FAILOVER_TIMEOUT_SECONDS, display)
 
@@ -189,7 +188,7 @@ class Rollout:
             plan.replicas,
             journal.default_folder(),
             prune,
-            START_TIMEOUT_SECONDS,
+            PROGRESS_TIMEOUT_SECONDS,
             plan.sentinels if plan.retired else (),
         )
         _, is_complete = await forming.form(pool, request, MoveOptions(), self._display)
@@ -218,7 +217,9 @@ class Rollout:
         authority = str(self._folder / AUTHORITY_NAMES[0])
         network = open_network(cacert=authority) if plan.tls else SystemNetwork()
         credentials = Credentials(password=plan.cluster_secret)
-        return NodePool(network, plan.nodes[0], credentials, REPLY_TIMEOUT_SECONDS)
+        pool = NodePool(network, plan.nodes[0], credentials, REPLY_TIMEOUT_SECONDS)
+        pool.on_progress.append(self._display.say)
+        return pool
 
     async def _copy_to(self, host: Host) -> None:
         with tempfile.TemporaryFile() as file:

@@ -23,7 +23,7 @@ LimitNOFILE=65536
 """
 BY_KIND: Final = {
     "node": f"""{SERVER}\
-# Loading a large dataset takes long, and so does the last snapshot.
+# Loading a large dataset takes long. So does a final snapshot, if `appendonly` is turned off.
 TimeoutStartSec=infinity
 TimeoutStopSec=10min
 # Signal only the main process, which stops its own forked children.

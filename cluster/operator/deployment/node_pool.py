@@ -10,6 +10,7 @@ from typing import Final
 
 import trio
 
+from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.guarantees import read_sync_report
 from sentrio.cluster.operator.deployment.renewal import RenewingConnection, renew_credentials
@@ -22,6 +23,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import Disconnected, ErrorReply, StillLoading, Unreachable
 from sentrio.node.client.info import count_keys, parse_info
 from sentrio.node.client.login import Credentials
+from sentrio.node.client.progress import Work, list_work
 from sentrio.node.client.topology import NodeLine, NotClusterNodes, View, parse_view
 from sentrio.node.protocol.slots import SLOTS
 from sentrio.node.system.network import Connector
@@ -37,8 +39,8 @@ node's other clients, and it must divide SLOTS.
 KEY_COUNT: Final = b"key-count"
 FAILED_NODE_TIMEOUT_SECONDS: Final = 2.0
 """Seconds to wait for a node that other nodes report as failed."""
-LOADING_TIMEOUT_SECONDS: Final = 600.0
-"""Seconds to wait for a node that is loading its data."""
+PROGRESS_TIMEOUT_SECONDS: Final = 120.0
+"""Seconds that a node may start, load or copy its data without any sign of progress."""
 MAX_DISCONNECTIONS: Final = 3
 """How many times an idempotent request is retried after a disconnection. After a failover, each of
 the usual three sentinels may disconnect a node's clients once.
@@ -59,7 +61,8 @@ class NodePool:
 
     ``timeout`` (seconds) limits connecting and each reply. Tasks may use the pool concurrently:
     each request gets a connection of its own. After the first survey, another known node stands in
-    for an entry node that has failed.
+    for an entry node that has failed. During a long wait, the listeners in ``on_progress`` get
+    lines that describe what the nodes are busy with.
 
     Example::
 
@@ -80,9 +83,11 @@ class NodePool:
         self.entry = entry
         self._credentials = credentials
         self.timeout = timeout
+        self.on_progress: list[Callable[[str], None]] = []
         self._network = network
         self._max_reply_bytes = max_reply_bytes
         self._known: list[Address] = []
+        self._loading: list[Address] = []  # the nodes that were loading in the last survey
         self._ids: set[str] = set()  # all node IDs in the last survey, reachable or not
         self._idle: dict[tuple[Address, str, int], list[AsyncConnection]] = {}
         self._dialects: dict[str, Dialect | None] = {}  # results of find_dialect, by node ID
@@ -158,22 +163,22 @@ class NodePool:
 
         The request may be executed twice.
         """
-        deadline = trio.current_time() + LOADING_TIMEOUT_SECONDS
+        deadline = ProgressDeadline(PROGRESS_TIMEOUT_SECONDS, self)
         while True:
             try:
                 (reply,) = await self.send_repeatable(address, [words])
                 return finish_call(address, words, reply)
             except (ErrorReply, StillLoading) as error:
                 is_loading = isinstance(error, StillLoading) or error.code == "LOADING"
-                if not is_loading or trio.current_time() > deadline:
+                if not is_loading or await deadline.has_passed(address):
                     raise
             await trio.sleep(POLL_INTERVAL_SECONDS)
 
     async def survey_when_loaded(self) -> Topology:
         """Like :meth:`survey`, but retry while any node is loading its data."""
-        deadline = trio.current_time() + LOADING_TIMEOUT_SECONDS
+        deadline = ProgressDeadline(PROGRESS_TIMEOUT_SECONDS, self)
         while True:
-            is_late = trio.current_time() > deadline
+            is_late = await deadline.has_passed()
             try:
                 topology = await self.survey()
             except StillLoading:
@@ -223,6 +228,24 @@ class NodePool:
             if not isinstance(replies, Unreachable)
         }
 
+    async def fetch_work(self, servers: Iterable[Address]) -> list[Work]:
+        """Return the long-running work of ``servers``, or if there are none, of all known nodes.
+
+        Servers that do not answer promptly are left out.
+        """
+        works: list[Work] = []
+
+        async def ask(address: Address) -> None:
+            with contextlib.suppress(ErrorReply, Unreachable):
+                works.extend(list_work(str(address), parse_info(await self.call(address, "INFO"))))
+
+        with trio.move_on_after(FAILED_NODE_TIMEOUT_SECONDS):
+            async with trio.open_nursery() as nursery:
+                for server in [*servers] or [*self._known, *self._loading] or [self.entry]:
+                    # Drop the node ID, which a loading node may be unable to confirm.
+                    nursery.start_soon(ask, Address(*server))
+        return sorted(works)
+
     async def fetch_zones(self, members: Iterable[Member]) -> dict[str, str]:
         """Return the `availability-zone` of each reachable node that has one, by ID."""
         answers = await self.broadcast(members, [["INFO", "server"]])
@@ -270,6 +293,7 @@ class NodePool:
             current_epoch=int(fields.get("cluster_current_epoch", 0)),
             failed_commands=int(fields.get("slave_failed_commands", 0)),
             is_link_down=fields.get("master_link_status") == "down",
+            offset=int(fields.get("master_repl_offset", 0)),
             sync=read_sync_report(fields),
             catalog=fields.get("cluster_catalog_id", ""),
         )
@@ -305,6 +329,7 @@ class NodePool:
                 if node_id != entry.id:
                     nursery.start_soon(visit, line)
         self._known = [member.address for member in topology.members.values()]
+        self._loading = [topology.absent[each].address for each in sorted(topology.loading)]
         self._ids = {*topology.members, *topology.absent}
         return topology
 
@@ -331,18 +356,18 @@ class NodePool:
     ) -> Topology:
         """Survey the cluster until the condition holds, and return the topology.
 
-        ``what`` is the beginning of the error's text. Raises Failed after ``limit`` seconds, and
-        Unreachable if no node answers.
+        ``what`` is the beginning of the error's text. Raises Failed after ``limit`` seconds without
+        progress, and Unreachable if no node answers.
         """
-        deadline = trio.current_time() + limit
+        deadline = ProgressDeadline(limit, self)
         interval = MIN_POLL_INTERVAL_SECONDS
         while True:
             began = trio.current_time()
             topology = await self.survey()
             if condition(topology):
                 return topology
-            if trio.current_time() > deadline:
-                raise Failed(f"{what} within {limit:g} s")
+            if await deadline.has_passed():
+                raise Failed(f"{what} after {limit:g} s without progress")
             await pause_polling(began, interval)
             interval = min(2 * interval, POLL_INTERVAL_SECONDS)
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import math
 from typing import Final
 
 import trio
 
+from sentrio.cluster.operator.deployment.deadline import ProgressDeadline, ProgressSource
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.node.protocol import retries
 
@@ -68,24 +68,25 @@ class Backoff:
 
     The timeout starts at the first failure, since the failed request may itself have taken longer
     than the timeout. Set ``reason`` before calling :meth:`wait`; it becomes part of the error
-    message.
+    message. It also counts as progress if the nodes of ``pools`` load or copy their data.
     """
 
-    def __init__(self, stall_timeout: float) -> None:
+    def __init__(self, stall_timeout: float, *pools: ProgressSource) -> None:
         self.reason = ""
         self._stall_timeout = stall_timeout
         self._seconds = MIN_BACKOFF_SECONDS
-        self._deadline = math.inf
+        self._pools = pools
+        self._deadline: ProgressDeadline | None = None
 
     def restart(self) -> None:
         """Reset the delay and the deadline after progress."""
         self._seconds = MIN_BACKOFF_SECONDS
-        self._deadline = math.inf
+        self._deadline = None
 
     async def wait(self) -> None:
         """Wait before the next attempt. Raises Failed after too long without progress."""
-        self._deadline = min(self._deadline, trio.current_time() + self._stall_timeout)
-        if trio.current_time() > self._deadline:
+        self._deadline = self._deadline or ProgressDeadline(self._stall_timeout, *self._pools)
+        if await self._deadline.has_passed():
             raise Failed(f"No progress for {self._stall_timeout:g} s: {self.reason}")
         self.reason = ""
         await trio.sleep(self._seconds)

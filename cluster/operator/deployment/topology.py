@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.guarantees import SyncReport
 from sentrio.node.client.address import Address
+from sentrio.node.client.progress import MAX_LAG_BYTES
 from sentrio.node.client.topology import NodeLine, View
 from sentrio.node.protocol.slots import SLOTS
 
@@ -31,6 +32,7 @@ class Member:
     is_link_down: bool = False
     sync: SyncReport = field(default_factory=SyncReport)
     catalog: str = ""  # the ID of a managed cluster's catalog
+    offset: int = 0  # the replication offset
 
     @property
     def id(self) -> str:
@@ -51,6 +53,10 @@ class Member:
     def name(self) -> str:
         """The node's display name: its address and a prefix of its ID."""
         return f"{self.address} ({self.id[:8]})"
+
+    def is_far_behind(self, master: Member) -> bool:
+        """Return whether this replica lacks more of the stream than is usually in transit."""
+        return master.offset - self.offset > MAX_LAG_BYTES
 
 
 @dataclass(slots=True)
@@ -92,7 +98,7 @@ class Topology:
         return [*(member.me for member in self.members.values()), *self.absent.values()]
 
     def is_caught_up(self, node_id: str) -> bool:
-        """Return whether a node is a replica with a working link to its master.
+        """Return whether a node is a replica that is connected to its master, and not far behind.
 
         If the replica is eligible for synchronous replication, it must also be in its master's
         current in-sync set.
@@ -103,7 +109,7 @@ class Topology:
             return False
         own, theirs = replica.sync, master.sync
         if not (own.takes_part and own.is_eligible and theirs.epoch):
-            return True
+            return not replica.is_far_behind(master)
         return own.is_member and (own.shard, own.epoch) == (theirs.shard, theirs.epoch)
 
     def replicas_of(self, node_id: str) -> list[Member]:

@@ -21,7 +21,7 @@ from sentrio.cluster.operator.backup.attempts import Unavailable, gather, is_tra
 from sentrio.cluster.operator.backup.loader import WritesLost
 from sentrio.cluster.operator.backup.preflight import find_conflicting_libraries
 from sentrio.cluster.operator.backup.servers import Servers, ShardMaster
-from sentrio.cluster.operator.cli.display import Display, format_seconds
+from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deployment.errors import Declined, Failed, Refused, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.retries import Backoff
@@ -37,6 +37,7 @@ from sentrio.cluster.operator.migration.source import Source
 from sentrio.cluster.operator.migration.target import Target
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.progress import format_seconds
 
 LAG_INTERVAL_SECONDS: Final = 5.0
 PAUSE_CHECK_INTERVAL_SECONDS: Final = 0.5
@@ -141,8 +142,9 @@ class _Migration:
         """Show the plan, and ask the operator to confirm it. Raises Refused and Declined."""
         source, request, display = self._source, self._request, self._display
         pool = self._target.servers.pool
-        sources = await retry(source.find_masters, request.stall_timeout, display)
-        targets = await retry(self._target.servers.find_masters, request.stall_timeout, display)
+        sources = await retry(source.find_masters, request.stall_timeout, display, source.pool)
+        servers = self._target.servers
+        targets = await retry(servers.find_masters, request.stall_timeout, display, servers.pool)
         report.check_pair(sources, targets)
         await check_unfenced(pool, targets)
         libraries = await source.read_libraries(sources)
@@ -233,7 +235,7 @@ class _Migration:
     async def run(self) -> None:
         """Run the migration, and restart the copy whenever that is necessary."""
         request, display = self._request, self._display
-        backoff = Backoff(request.stall_timeout)
+        backoff = Backoff(request.stall_timeout, self._target.servers.pool)
         while True:
             mirror = self._make_mirror()
             try:

@@ -23,6 +23,7 @@ from sentrio.cluster.operator.backup.unsupported import (
 from sentrio.cluster.operator.backup.verification import TYPES, Contents, RdbFile
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.cli.replies import format_key
+from sentrio.cluster.operator.deployment.deadline import report_progress
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.migration.changes import (
     FIELD_EXPIRY,
@@ -121,7 +122,8 @@ class Mirror:
         ]
         try:
             async with trio.open_nursery() as nursery:
-                await gather(lambda feed: nursery.start(feed.run), self.feeds)
+                async with report_progress(self.source.pool):
+                    await gather(lambda feed: nursery.start(feed.run), self.feeds)
                 nursery.start_soon(self._watch)
                 nursery.start_soon(self.target.keep_indexes_in_use)
                 yield nursery
@@ -133,7 +135,8 @@ class Mirror:
 
     async def retry(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Call ``attempt``, and retry it after transient errors."""
-        return await retry(attempt, self._stall_timeout, self._display)
+        pools = self.source.pool, self.target.servers.pool
+        return await retry(attempt, self._stall_timeout, self._display, *pools)
 
     async def check(self) -> dict[ChangeSource, RdbFile]:
         """Find what cannot be carried over, without writing. Return the snapshots, if any.

@@ -23,7 +23,6 @@ equal values are merged, unless the operator chooses a side.
 from __future__ import annotations
 
 import contextlib
-import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -32,6 +31,7 @@ import trio
 
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.cli.replies import format_key
+from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
 from sentrio.cluster.operator.deployment.diagnosis import blocking, diagnose
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.node_pool import NodePool
@@ -251,7 +251,7 @@ class Mover:
         """Send CLUSTER SETSLOT for each of these slots. Raises Failed, StaleTopology."""
         needs_votes = self._topology.is_managed and state[0] == "NODE"
         waiting = list(slots)
-        backoff = Backoff(self._options.stall_timeout)
+        backoff = Backoff(self._options.stall_timeout, self._pool)
         while waiting:
             replies = await node.pipeline(
                 (["CLUSTER", "SETSLOT", slot, *state] for slot in waiting),
@@ -301,7 +301,7 @@ class Mover:
         """Move all keys that the route's database has in these slots."""
         source = route.source
         sizer = self._sizers.setdefault(source.address, RoundSizer(self._options.max_keys))
-        backoff = Backoff(self._options.stall_timeout)
+        backoff = Backoff(self._options.stall_timeout, self._pool)
         pending = list(slots)
         while True:
             replies = await source.pipeline(
@@ -516,18 +516,17 @@ async def execute_moves(
     begin = trio.current_time()
     with display.progress(what, len(left), total) as meter:
         atomic = AtomicMover(pool, display, meter)
-        deadline = math.inf  # the stall timeout starts at the first failure, as in `Backoff`
+        deadline = None  # the stall timeout starts at the first failure, as in `Backoff`
         while left:
             before = (meter.keys_done, meter.slots_done)
             problems = await Mover(pool, topology, options, meter, atomic).move(left)
             if not problems:
                 break
-            if (meter.keys_done, meter.slots_done) != before:
-                deadline = math.inf
-            deadline = min(deadline, trio.current_time() + options.stall_timeout)
+            if deadline is None or (meter.keys_done, meter.slots_done) != before:
+                deadline = ProgressDeadline(options.stall_timeout, pool)
             for problem in dict.fromkeys(problems):
                 display.warn(problem)
-            if trio.current_time() > deadline:
+            if await deadline.has_passed():
                 raise Failed(
                     "The move makes no progress. Run the same command again when the cluster is "
                     "healthy."

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import closing
 from dataclasses import asdict
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -13,6 +14,7 @@ import trio
 from sentrio.cluster.operator.cli.options import ADDRESS, common_options
 from sentrio.cluster.operator.cli.run import CommandRunner
 from sentrio.cluster.operator.cli.terminal import is_interactive
+from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
 from sentrio.cluster.operator.deployment.errors import (
     EXIT_DONE,
     EXIT_DOWN,
@@ -92,7 +94,7 @@ def top(entry: Address | None, **options: Any) -> None:
     cls=CliCommand,
     examples={
         "sentrio status 7000": "Summarize the cluster that has a node on port 7000.",
-        "sentrio status redis://127.0.0.1:7000 --wait 60": "Wait up to a minute for it to heal.",
+        "sentrio status redis://127.0.0.1:7000 --wait 60": "Wait for it to heal.",
     },
     exit_codes={
         0: "Healthy: all servers are up, and all replicas are in sync.",
@@ -109,7 +111,7 @@ def top(entry: Address | None, **options: Any) -> None:
     type=click.FloatRange(min=0),
     default=0.0,
     metavar="SECONDS",
-    help="Wait this long for the deployment to become healthy.",
+    help="Wait for the deployment to become healthy, and give up after this time without progress.",
 )
 @common_options
 def status(entry: Address | None, wait: float, **options: Any) -> None:
@@ -132,20 +134,22 @@ def status(entry: Address | None, wait: float, **options: Any) -> None:
 
 
 async def await_health(run: CommandRunner, seconds: float) -> Survey:
-    """Poll for up to ``seconds`` until the deployment is healthy, and return its last state.
+    """Poll until the deployment is healthy or makes no progress for ``seconds``. Return its state.
 
     Raises Refused, Unreachable.
     """
-    deadline = trio.current_time() + seconds
-    while True:
-        try:
-            survey = await observe_once(await run.observe())
-            if assess(survey).word == HEALTHY or trio.current_time() >= deadline:
-                return survey
-        except Unreachable as error:
-            if isinstance(error, WrongPassword) or trio.current_time() >= deadline:
-                raise
-        await trio.sleep(RETRY_INTERVAL_SECONDS)
+    deadline = ProgressDeadline(seconds, run.pool)
+    with closing(run.pool):
+        while True:
+            try:
+                survey = await observe_once(await run.observe())
+                nodes = [node.address for node in survey.nodes]
+                if assess(survey).word == HEALTHY or await deadline.has_passed(*nodes):
+                    return survey
+            except Unreachable as error:
+                if isinstance(error, WrongPassword) or await deadline.has_passed(*run.entries):
+                    raise
+            await trio.sleep(RETRY_INTERVAL_SECONDS)
 
 
 async def observe(observer: DeploymentObserver, app: Top) -> int:

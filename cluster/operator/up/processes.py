@@ -14,9 +14,10 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -25,11 +26,12 @@ import trio
 from sentrio.cluster.operator.deployment.local.firewall import join_group
 from sentrio.cluster.operator.deployment.local.plan import ROUTER_PID_NAME
 from sentrio.node.client.address import Address
+from sentrio.node.client.progress import StallTimer, list_final_saves
 from sentrio.node.system.parent import die_with_parent, is_running
 
 LOG_NAME: Final = "node.log"
 STOP_TIMEOUT_SECONDS: Final = 20.0
-"""Seconds after SIGTERM until a process is killed."""
+"""Seconds after SIGTERM until a process is killed, unless it is saving its data."""
 POLL_INTERVAL_SECONDS: Final = 0.05
 LOG_TAIL_CHARACTERS: Final = 2000
 """Characters of a log that are shown if a process fails to start."""
@@ -166,9 +168,11 @@ def _prepare_child(port: int) -> None:
 
 
 async def stop(
-    processes: Sequence[ManagedProcess], limit: float = STOP_TIMEOUT_SECONDS
+    processes: Sequence[ManagedProcess],
+    limit: float = STOP_TIMEOUT_SECONDS,
+    on_progress: Sequence[Callable[[str], None]] = (),
 ) -> list[ManagedProcess]:
-    """Send SIGTERM to all processes, and SIGKILL to those still running after ``limit`` seconds.
+    """Send SIGTERM to all processes, and SIGKILL after ``limit`` seconds without progress.
 
     Return the killed processes. If this call is cancelled, all are killed immediately.
     """
@@ -178,10 +182,12 @@ async def stop(
             if process.is_alive:
                 process.send_signal(signal.SIGTERM)
                 process.pause(False)
-        with trio.move_on_after(limit):
-            for process in processes:
-                while process.is_alive:  # noqa: ASYNC110
-                    await trio.sleep(POLL_INTERVAL_SECONDS)
+        timer = StallTimer(limit, trio.current_time(), on_progress)
+        while alive := [process for process in processes if process.is_alive]:
+            saves = (list_final_saves(str(each.address), each.folder) for each in alive)
+            if timer.has_expired(trio.current_time(), chain.from_iterable(saves)):
+                break
+            await trio.sleep(POLL_INTERVAL_SECONDS)
     finally:
         for process in processes:
             if process.is_alive:

@@ -8,6 +8,7 @@ from typing import Final
 
 import trio
 
+from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
 from sentrio.cluster.operator.deployment.diagnosis import (
     EPOCHS,
     OPEN,
@@ -16,7 +17,7 @@ from sentrio.cluster.operator.deployment.diagnosis import (
 )
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.guarantees import STOPS, UNAVAILABLE_STATES
-from sentrio.cluster.operator.deployment.node_pool import LOADING_TIMEOUT_SECONDS, NodePool
+from sentrio.cluster.operator.deployment.node_pool import PROGRESS_TIMEOUT_SECONDS, NodePool
 from sentrio.cluster.operator.deployment.remedies import explain_lost_shard
 from sentrio.cluster.operator.deployment.sentinels import (
     ReportedCluster,
@@ -28,16 +29,13 @@ from sentrio.cluster.operator.up.processes import POLL_INTERVAL_SECONDS, Managed
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 
-START_TIMEOUT_SECONDS: Final = LOADING_TIMEOUT_SECONDS
-"""How long nodes may take to answer. Loading a large dataset is slow."""
 ARCHIVE_TIMEOUT_SECONDS: Final = 15.0
-BUILDING_INDEXES: Final = "A node is building its indexes"
 
 
 async def await_answers(pool: NodePool, processes: Sequence[ManagedProcess]) -> None:
     """Wait until all processes answer, with their data loaded. Raises Failed."""
-    deadline = trio.current_time() + START_TIMEOUT_SECONDS
     for process in processes:
+        deadline = ProgressDeadline(PROGRESS_TIMEOUT_SECONDS, pool)
         while True:
             for other in processes:
                 other.poll()
@@ -50,9 +48,9 @@ async def await_answers(pool: NodePool, processes: Sequence[ManagedProcess]) -> 
                 await _check_identity(pool, process)
                 break
             except (Unreachable, ErrorReply) as error:
-                if trio.current_time() > deadline:
+                if await deadline.has_passed(*(each.address for each in processes)):
                     raise Failed(
-                        f"{process.address} did not answer within {START_TIMEOUT_SECONDS:g} s: "
+                        f"{process.address} made no progress for {PROGRESS_TIMEOUT_SECONDS:g} s: "
                         f"{error}"
                     ) from None
             await trio.sleep(POLL_INTERVAL_SECONDS)
@@ -60,7 +58,7 @@ async def await_answers(pool: NodePool, processes: Sequence[ManagedProcess]) -> 
 
 async def await_router(pool: NodePool, process: ManagedProcess) -> None:
     """Wait until the router answers, which it does when it has found the cluster. Raises Failed."""
-    deadline = trio.current_time() + START_TIMEOUT_SECONDS
+    deadline = ProgressDeadline(PROGRESS_TIMEOUT_SECONDS, pool)
     while True:
         process.poll()
         if process.ended:
@@ -72,23 +70,23 @@ async def await_router(pool: NodePool, process: ManagedProcess) -> None:
             await pool.call(process.address, "PING")
             return
         except (Unreachable, ErrorReply) as error:
-            if trio.current_time() > deadline:
+            if await deadline.has_passed():
                 raise Failed(f"{process.address}: {error}") from None
         await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
 async def await_archive(pool: NodePool, archiver: ManagedProcess) -> bool:
-    """Return whether the archiver reports an up-to-date archive before a timeout."""
+    """Return whether the archiver reports an up-to-date archive before progress stops."""
     began = trio.current_time()
-    with trio.move_on_after(ARCHIVE_TIMEOUT_SECONDS):
-        while not archiver.ended:
-            with contextlib.suppress(Unreachable, ErrorReply):
-                info = parse_info(await pool.call(pool.entry, "INFO", "replication"))
-                # The archive must have been updated since this wait began, so that the archive of
-                # an earlier run does not count.
-                if 0 <= int(info.get("archive_age_seconds", -1)) <= trio.current_time() - began - 1:
-                    return True
-            await trio.sleep(POLL_INTERVAL_SECONDS)
+    deadline = ProgressDeadline(ARCHIVE_TIMEOUT_SECONDS, pool)
+    while not archiver.ended and not await deadline.has_passed():
+        with contextlib.suppress(Unreachable, ErrorReply):
+            info = parse_info(await pool.call(pool.entry, "INFO", "replication"))
+            # The archive must have been updated since this wait began, so that the archive of
+            # an earlier run does not count.
+            if 0 <= int(info.get("archive_age_seconds", -1)) <= trio.current_time() - began - 1:
+                return True
+        await trio.sleep(POLL_INTERVAL_SECONDS)
     return False
 
 
@@ -156,11 +154,11 @@ def list_stops(topology: Topology) -> list[str]:
 
 
 async def _check_warmup(pool: NodePool, topology: Topology) -> str:
-    """Return BUILDING_INDEXES if any node still builds the indexes that it started with, or ""."""
+    """Return a problem if any node still builds the indexes that it started with, or ""."""
     answers = await pool.broadcast(topology.members.values(), [["INFO", "persistence"]])
     infos = [parse_info(each[0]) for each in answers.values() if not isinstance(each, Unreachable)]
     is_building = any(info.get("module_warmup_in_progress") == "1" for info in infos)
-    return BUILDING_INDEXES if is_building else ""
+    return "A node is building its indexes" if is_building else ""
 
 
 def check_in_sync(topology: Topology) -> str:

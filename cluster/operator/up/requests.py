@@ -34,7 +34,7 @@ from sentrio.cluster.operator.deployment.local.control import Handler
 from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME
 from sentrio.cluster.operator.deployment.renewal import renew_value
 from sentrio.cluster.operator.up.options import check_size
-from sentrio.cluster.operator.up.processes import LOG_NAME, ManagedProcess, stop
+from sentrio.cluster.operator.up.processes import LOG_NAME, ManagedProcess
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.client.errors import Unreachable
@@ -179,7 +179,7 @@ class ControlHandlers:
             return [str(processes[0].address)]
         for process in processes:
             process.is_dismissed = True
-        await stop(processes, supervisor.find_stop_timeout(processes))
+        await supervisor.terminate(processes)
         return await self.start([*words, "wait"])
 
     async def follow(self, _: Sequence[str]) -> None:

@@ -6,6 +6,7 @@ It has neither a terminal nor a socket. :mod:`.launch` runs it as a process of i
 
 from __future__ import annotations
 
+import math
 import os
 import shutil
 import signal
@@ -19,6 +20,7 @@ import trio
 
 from sentrio.cluster.operator.admin.forming import check_memory
 from sentrio.cluster.operator.cli.options import describe_folder
+from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
 from sentrio.cluster.operator.deployment.errors import (
     EXPECTED_ERRORS,
     Failed,
@@ -59,7 +61,6 @@ from sentrio.cluster.operator.up.processes import (
     stop,
 )
 from sentrio.cluster.operator.up.readiness import (
-    BUILDING_INDEXES,
     await_answers,
     await_archive,
     await_console,
@@ -79,7 +80,7 @@ STOP_SECONDS: Final = 2.0
 same.
 """
 READY_TIMEOUT_SECONDS: Final = 60.0
-"""Seconds that a formed cluster may take until it is ready."""
+"""Seconds that a formed cluster may be unready without making progress."""
 SUCCESSOR_POLL_INTERVAL_SECONDS: Final = 0.5
 REPLY_TIMEOUT_SECONDS: Final = 5.0
 NO_ADDRESS: Final = Address(LOOPBACK, 0)  # a placeholder for the archiver, which has no port
@@ -110,6 +111,7 @@ class ClusterSupervisor:
             plan.credentials,
             REPLY_TIMEOUT_SECONDS,
         )
+        self.pool.on_progress.append(log)
         self.on_nodes_started: list[Callable[[], None]] = []
         self.settled = trio.Event()
         """Set when the cluster first becomes ready, fails to become ready in time, or stops.
@@ -183,10 +185,12 @@ class ClusterSupervisor:
         if self.nodes and all(node.ended and not node.is_dismissed for node in self.nodes):
             self._all_nodes_exited.set()
 
-    def find_stop_timeout(self, processes: Sequence[ManagedProcess]) -> float:
-        """Return how many seconds these processes may take to exit after SIGTERM."""
+    async def terminate(self, processes: Sequence[ManagedProcess]) -> None:
+        """Stop these processes in an orderly way, and kill those that make no progress."""
         has_router = any(process.is_router for process in processes)
-        return STOP_TIMEOUT_SECONDS + (self.plan.drain_seconds if has_router else 0)
+        limit = STOP_TIMEOUT_SECONDS + (self.plan.drain_seconds if has_router else 0)
+        for process in await stop(processes, limit, [self.log]):
+            self.log(f"{process.address} did not stop in time and was killed")
 
     def _describe_end(self, process: ManagedProcess) -> str:
         verb = "was " if process.ended.startswith("killed") else ""
@@ -247,7 +251,8 @@ class ClusterSupervisor:
 
     async def await_ready(self) -> str:
         """Wait until the cluster is ready. Return "", or the reason why it is not."""
-        deadline = trio.current_time() + READY_TIMEOUT_SECONDS
+        deadline = ProgressDeadline(READY_TIMEOUT_SECONDS, self.pool)
+        stop_at = math.inf
         while True:
             for process in self.processes:
                 if process.ended:
@@ -258,10 +263,8 @@ class ClusterSupervisor:
             began = trio.current_time()
             problem, is_final = await find_readiness_problem(self.pool, self.sentinels)
             if is_final:
-                deadline = min(deadline, began + STOP_SECONDS)
-            elif problem == BUILDING_INDEXES:  # the time for a build depends on the data
-                deadline = began + READY_TIMEOUT_SECONDS
-            if not problem or trio.current_time() > deadline:
+                stop_at = min(stop_at, began + STOP_SECONDS)
+            if not problem or trio.current_time() > stop_at or await deadline.has_passed():
                 return problem
             await pause_polling(began, POLL_INTERVAL_SECONDS)
 
@@ -397,7 +400,7 @@ class ClusterSupervisor:
         return f"{len(replicas)} shards with {sum(replicas)} replicas in total"
 
     async def _start_archiver(self) -> None:
-        """Start the archiver, and wait briefly until it works, so that early writes are kept."""
+        """Start the archiver, and wait until it works, so that early writes are kept."""
         folder = self.folder.absolute()
         try:
             archiver = start(self.plan.archiver_words(folder), folder / ARCHIVER_HOME, NO_ADDRESS)
@@ -452,7 +455,6 @@ class ClusterSupervisor:
         # the sentinels before the nodes, or they would start a failover.
         helpers = [*self._consoles, *self._archivers]
         for group in ([*helpers, *self.routers], self.sentinels, self.nodes):
-            for process in await stop(group, self.find_stop_timeout(group)):
-                self.log(f"{process.address} did not stop in time and was killed")
+            await self.terminate(group)
         if self.nodes:
             self.log(f"All nodes have stopped. Their data is kept in {self.folder}.")

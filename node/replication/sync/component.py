@@ -226,8 +226,21 @@ class SyncReplication(Component):
             damage = DamagedFile(self._aof.directory.path, 0, "The log is missing")
             self._server.log.damage(damage.finding, damage.consequence)
             state.note_damage(str(damage))
+        if not self._is_loaded:
+            self._refuse_outdated_snapshot(state, loaded[1])
         self.machine = SyncMachine(state, self._read_settings(), loaded, self, random, self.now())
         self.save()
+
+    def _refuse_outdated_snapshot(self, state: SavedState, offset: int) -> None:
+        """Raise ConfigError if `appendonly no` ignores data that only the AOF has."""
+        directory = self._aof.directory
+        is_ignored = not self._config.boolean("appendonly") and not directory.manifest.is_empty
+        if is_ignored and state.had_aof and state.shutdown and state.shutdown.offset > offset:
+            raise ConfigError(
+                f"The latest data are in {directory.path}, which `appendonly no` ignores. Start "
+                "with `appendonly yes`, and turn it off with CONFIG SET before the next restart. "
+                "To discard the data instead, remove that folder."
+            )
 
     def _begin(self) -> None:
         self._is_loaded = True

@@ -177,6 +177,7 @@ async def _plan_backup(visit: Visit) -> PendingAction:
         with closing(visit.account.open_pool()) as pool:
             if not visit.console.survey.is_cluster:
                 pool.entry = visit.find_server(visit.get("server")).address
+            pool.on_progress.append(job.say)
             await back_up(pool, BackupRequest(folder), job)
         job.say(f"The backup is in {folder}")
 

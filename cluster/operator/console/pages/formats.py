@@ -9,10 +9,10 @@ from urllib.parse import quote, urlencode
 
 from markupsafe import Markup, escape
 
-from sentrio.cluster.operator.cli.display import format_seconds
 from sentrio.cluster.operator.cli.replies import format_data
 from sentrio.cluster.operator.console.keyspace import KeyRef
 from sentrio.node.client.address import Address
+from sentrio.node.client.progress import format_seconds
 from sentrio.node.protocol.slots import find_ranges
 from sentrio.node.protocol.words import quote_if_needed
 

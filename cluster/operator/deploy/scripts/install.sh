@@ -6,7 +6,7 @@
 #   ./install --rollback  Go back to the version before the last upgrade.
 #   ./install             Renew certificates and addresses, and start what is not running.
 #
-#   --wait SECONDS        How long the cluster may take to become healthy in an upgrade (600).
+#   --wait SECONDS        How long an upgrade waits for a cluster that makes no progress (600).
 #   --prepare             Only start the servers: upgrade nothing, and do not join the cluster.
 #
 # Data is never replaced, and in config files only addresses are, since the servers maintain them.

@@ -50,7 +50,11 @@ is_running() {
 
 # shellcheck disable=SC2086  # The unquoted variables are lists of words.
 restart() {
-    timeout "$wait" systemctl restart $RESTARTED_UNITS && restart_router
+    systemctl stop $RESTARTED_UNITS || return
+    # A node counts as started once it has loaded its data. If that takes long (124), the start goes
+    # on, and the caller's `sentrio status --wait` follows its progress.
+    timeout 60 systemctl restart $RESTARTED_UNITS || [ $? = 124 ] || return
+    restart_router
 }
 
 # The router hands its sockets to a successor, so it refuses no connection. If the successor fails,

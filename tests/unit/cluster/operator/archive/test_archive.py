@@ -284,4 +284,4 @@ def test_a_replay_that_fails_on_a_skipped_key_names_the_skipped_data(tmp_path: P
     snapshot.write_bytes(b"REDIS0009\xff" + bytes(8))
     stream.write_bytes(encode([b"TALLY.ADD", b"a", b"x"], 2) + encode([b"RENAME", b"a", b"b"], 2))
     with pytest.raises(Refused, match=r"'rename'.*may need .*TALLY.ADD"):
-        trio.run(replay_track, snapshot, stream, io.BytesIO(), 16, [], Omissions(), False)
+        trio.run(replay_track, snapshot, stream, io.BytesIO(), 16, [], Omissions(), False, print)

@@ -46,7 +46,7 @@ SYSTEM: Final = r"""
 id() { echo 0; }
 ip() { echo "2: eth0 inet 10.0.0.1/24"; }
 sysctl() { :; }
-timeout() { shift && "$@"; }
+timeout() { shift && "$@" && if [ -e "$ROOT/loading" ]; then return 124; fi; }
 install() { command install $(echo " $*" | sed -E 's/ -[og] [^ ]+//g'); }
 """
 SYSTEM_PATHS: Final = re.compile(r"(?<![\w.])/(?=(etc|opt|proc|run|usr|var)/)")
@@ -114,6 +114,11 @@ def test_an_upgrade_happens_once_and_can_be_taken_back(host: Host) -> None:
     assert host.install("new") == ["new checks", *UPGRADE]
     assert host.install("new") == []
     assert host.install("--rollback") == [step.replace("new", "old") for step in UPGRADE]
+
+
+def test_an_upgrade_is_not_taken_back_because_loading_takes_long(host: Host) -> None:
+    (host.root / "loading").touch()
+    assert host.install("new") == ["new checks", *UPGRADE]
 
 
 def test_a_resumed_upgrade_hands_over_the_masters_again(host: Host) -> None:
