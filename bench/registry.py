@@ -37,6 +37,7 @@ MODULES: Final = PUBLISHED | {
     "idle": "bench.idle",
     "introspection": "bench.introspection",
     "json": "bench.documents",
+    "large-shard": "bench.large_shard",
     "latency": "bench.cross_shard.latency",
     "migrate": "bench.migration",
     "module-api": "bench.module_api",
