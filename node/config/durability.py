@@ -103,7 +103,8 @@ APPEND_ONLY_FILE: Final[list[Directive]] = [
         100,
         0,
         INT_MAX,
-        "Growth in percent that triggers a rewrite of the append-only file; 0 for never.",
+        "Growth in percent that triggers a rewrite of the append-only file; 0 for never. "
+        "While the data grow by 1 MB/s or more, it waits until the file is twice their size.",
     ),
     Memory(
         "auto-aof-rewrite-min-size",

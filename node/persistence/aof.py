@@ -46,6 +46,7 @@ from sentrio.node.persistence.aof_writer import ALWAYS, NEVER, POLICIES, SECOND_
 from sentrio.node.persistence.child import KIND_REWRITE, ChildExit, ForkChild
 from sentrio.node.persistence.damage import DamagedFile
 from sentrio.node.persistence.loading import Loading
+from sentrio.node.persistence.mass_insertion import MassInsertion
 from sentrio.node.persistence.misconf import reject_writes
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.server.barriers import BARRIER_AOF, BARRIER_DEBUG_SLEEP
@@ -134,6 +135,8 @@ class AppendOnlyFile(Component):
         # A function that exits the process at once, without sending pending replies.
         self.end = end
         self.scheduled = False  # a rewrite starts as soon as no child is running
+        self._mass_insertion = MassInsertion()
+        self._is_postponed = False  # an automatic rewrite waits for the end of mass insertion
         self.rewrites = 0  # rewrites started since CONFIG RESETSTAT
         self.failures = 0  # rewrites that failed since the last success
         self.last_ok = True  # whether the last rewrite succeeded
@@ -696,6 +699,7 @@ class AppendOnlyFile(Component):
             if not self._is_rate_limited(now_ns):
                 self.rewrite()
             return
+        self._is_postponed = False
         growth = self._config.integer("auto-aof-rewrite-percentage")
         size = self.writer.size
         if self.state != ON or not growth:
@@ -703,7 +707,11 @@ class AppendOnlyFile(Component):
         if size <= self._config.integer("auto-aof-rewrite-min-size"):
             return
         grown = size * 100 // (self.base_size or 1) - 100
-        if grown >= growth and not self._is_rate_limited(now_ns):
+        if grown < growth:
+            return
+        used = self.engine.keyspace.used_memory
+        self._is_postponed = self._mass_insertion.postpones_rewrite(now_ns, used, size)
+        if not self._is_postponed and not self._is_rate_limited(now_ns):
             self._log.notice(f"Starting automatic rewriting of AOF on {grown}% growth")
             self.rewrite()
 
@@ -775,6 +783,7 @@ class AppendOnlyFile(Component):
         writer = self.writer
         return (
             *(self.state, self.scheduled, self.rewrites, self.last_ok, self.failures),
+            self._is_postponed,
             *(self._child.kind, writer.size, writer.error),
         )
 
@@ -784,7 +793,7 @@ class AppendOnlyFile(Component):
         fields: Fields = [
             ("aof_enabled", int(self.state != OFF)),
             ("aof_rewrite_in_progress", int(rewriting)),
-            ("aof_rewrite_scheduled", int(self.scheduled)),
+            ("aof_rewrite_scheduled", int(self.scheduled or self._is_postponed)),
             ("aof_last_rewrite_time_sec", self.last_seconds),
             ("aof_current_rewrite_time_sec", int(self._child.seconds) if rewriting else -1),
             ("aof_last_bgrewrite_status", "ok" if self.last_ok else "err"),

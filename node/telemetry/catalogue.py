@@ -242,7 +242,9 @@ PERSISTENCE: Final = [
     _gauge("aof_enabled", "", "1 if the AOF is enabled."),
     _gauge("aof_rewrite_in_progress", "", "1 while the AOF is being rewritten."),
     _gauge(
-        "aof_rewrite_scheduled", "", "1 if an AOF rewrite will start after the current snapshot."
+        "aof_rewrite_scheduled",
+        "",
+        "1 if an AOF rewrite waits for a snapshot or mass insertion to end.",
     ),
     _gauge(
         "aof_last_rewrite_time_sec",

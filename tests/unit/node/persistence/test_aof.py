@@ -11,6 +11,7 @@ import pytest
 
 from sentrio.node.persistence.aof import OFF, ON, WAIT_REWRITE
 from sentrio.node.persistence.aof_checksums import seal_batch
+from sentrio.node.persistence.mass_insertion import MIN_GROWTH_BYTES
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
 from tests.support.clients.wire import OK, PONG, Error, Simple
 from tests.unit.node.persistence.logged import (
@@ -541,6 +542,24 @@ def test_automatic_rewrite_starts_at_the_size_threshold(folder: Path) -> None:
     assert "Starting automatic rewriting of AOF on " in made.log
     made.settle()
     assert made.aof.base_size < 1000
+    made.close()
+
+
+@pytest.mark.parametrize("ending", ["pause", "overwrites"])
+def test_automatic_rewrite_waits_for_the_end_of_mass_insertion(folder: Path, ending: str) -> None:
+    made = LoggedNode("--auto-aof-rewrite-min-size", "1000", "--appendfsync", "no")
+    value = "x" * MIN_GROWTH_BYTES
+    for number in range(3):
+        made.batch(f"SET key:{number} {value}")
+        made.node.advance(1)
+        assert not made.busy()
+    assert made.node.info("persistence")["aof_rewrite_scheduled"] == "1"
+    if ending == "overwrites":
+        made.batch(*[f"SET key:0 {value}"] * 4)
+    made.node.advance(2 if ending == "pause" else 0.1)
+    made.settle()
+    info = made.node.info("persistence")
+    assert (info["aof_rewrites"], info["aof_rewrite_scheduled"]) == ("1", "0")
     made.close()
 
 
