@@ -40,10 +40,10 @@ from sentrio.node.system.set_aside import set_aside
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
-READ_CHUNK_BYTES: Final = 16 << 10
-"""The size of each read. Loading this much takes well under a millisecond."""
+READ_CHUNK_BYTES: Final = 64 << 10
+"""The size of each read. Other tasks can run only between two reads."""
 
-YIELD_INTERVAL_NS: Final = 1_000_000  # how long to load before other tasks run
+YIELD_INTERVAL_NS: Final = 4_000_000  # how long to load before other tasks run
 PROGRESS_INTERVAL_NS: Final = 5_000_000_000  # the time between two progress log lines
 MEGABYTE: Final = 1 << 20
 

@@ -1,6 +1,6 @@
 """The checksum of RDB files and DUMP payloads: CRC-64/Jones, reflected, with initial value 0.
 
-The C extension (``formats/crc64.h``) is four times as fast as the fallback, crcmod.
+The C extension (``formats/crc64.h``) is at least four times as fast as the fallback, crcmod.
 """
 
 # Compiled by mypyc.

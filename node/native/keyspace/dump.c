@@ -101,6 +101,19 @@ dump_is_simple(const Entry *entry)
     return !entry_is_external(entry) && entry->key_size <= RDB_MAX_STRING_BYTES;
 }
 
+/* Prefetch the keys, inline values and deadlines of a chain. */
+static void
+dump_prefetch_contents(const KeyTable *self, const Entry *entry)
+{
+    for (; entry != NULL; entry = entry->next) {
+        Py_ssize_t last = Py_MIN(entry_block_size(entry), ALLOC_MAX_SMALL_BYTES) - 1;
+        for (; last > 0; last -= 64)
+            PREFETCH((const char *)entry + last);
+        if (entry->deadline_index >= 0)
+            PREFETCH(&self->deadlines[entry->deadline_index]);
+    }
+}
+
 /* Serialize keys, starting at the slot `index`, until the output chunk is full or `max_count` keys
    have been skipped for the caller to serialize. Return (next slot, number of keys written, output,
    the skipped keys as scan_describe_row() returns them). */
@@ -122,8 +135,9 @@ dump_slots(KeyTable *self, Py_ssize_t index, Py_ssize_t max_count, int64_t clock
     for (; ok && index < self->size && to < chunk + DUMP_CHUNK_BYTES
            && PyList_GET_SIZE(others) < max_count;
          index++) {
-        if (index + 4 < self->size)
-            PREFETCH(self->slots[index + 4]);
+        table_prefetch_ahead(self, index);
+        if (index + 2 < self->size)
+            dump_prefetch_contents(self, self->slots[index + 2]);
         for (Entry *entry = self->slots[index]; ok && entry != NULL; entry = entry->next) {
             if (dump_is_simple(entry) && to < chunk + DUMP_CHUNK_BYTES) {
                 to = write(self, entry, clock, may_compress, to);

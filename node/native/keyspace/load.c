@@ -78,10 +78,14 @@ load_insert_batch(KeyTable *self, const LoadRecord *batch, int count, PyObject *
 {
     assert(count <= TABLE_BATCH_KEYS);
     int done = 0;
-    for (int at = 0; at < count; at++) {
-        const Entry *entry = self->slots[table_slot_index(self, batch[at].hash)];
-        PREFETCH(entry);
-    }
+    /* Follow all chains side by side, so that their cache misses overlap. */
+    Entry **links[TABLE_BATCH_KEYS];
+    for (int at = 0; at < count; at++)
+        links[at] = &self->slots[table_slot_index(self, batch[at].hash)];
+    for (int depth = 0; depth < TABLE_PREFETCH_DEPTH; depth++)
+        for (int at = 0; at < count; at++)
+            if (*links[at] != NULL)
+                PREFETCH(links[at] = &(*links[at])->next);
     for (; done < count; done++) {
         Entry *entry = batch[done].entry;
         if (*table_find_hashed(self, batch[done].hash, entry->data, entry->key_size) != NULL)

@@ -7,7 +7,7 @@
 #define TABLE_MAX_SPLITS 2        /* slots that one insertion may split */
 #define TABLE_MAX_MERGES 8        /* slots that one deletion may merge */
 #define TABLE_SPARE_CAPACITY 64   /* unused array elements that are not worth freeing */
-#define TABLE_PREFETCH_DISTANCE 8 /* how many slots ahead of a split to prefetch */
+#define TABLE_PREFETCH_DISTANCE 4 /* slots between two steps of table_prefetch_ahead() */
 #define TABLE_MAX_RESERVED_SLOTS (1 << 20)
 
 /* The bytes that a slot and a deadline add to `memory`, including an eighth of spare capacity. */
@@ -66,6 +66,23 @@ table_find(KeyTable *self, PyObject *key)
     assert(PyBytes_CheckExact(key));
     return table_find_hashed(self, PyObject_Hash(key), PyBytes_AS_STRING(key),
                              PyBytes_GET_SIZE(key));
+}
+
+FORCE_INLINE void
+table_prefetch_ahead(const KeyTable *self, Py_ssize_t index)
+{
+    if (index + TABLE_PREFETCH_DEPTH * TABLE_PREFETCH_DISTANCE >= self->size)
+        return;
+    /* The nearer a slot is, the further its chain is followed, so that only entries are read which
+       earlier calls have prefetched. */
+    for (int depth = 0; depth < TABLE_PREFETCH_DEPTH; depth++) {
+        const Entry *entry =
+            self->slots[index + (TABLE_PREFETCH_DEPTH - depth) * TABLE_PREFETCH_DISTANCE];
+        for (int step = 0; step < depth && entry != NULL; step++)
+            entry = entry->next;
+        if (entry != NULL)
+            PREFETCH(&entry->next);
+    }
 }
 
 /* Deadlines. */
@@ -164,8 +181,7 @@ table_split(KeyTable *self)
         return; /* The table still works, but with longer chains. */
     Py_ssize_t upper = self->size, lower = upper - ((self->mask + 1) >> 1);
     Entry *entry = self->slots[lower], *stays = NULL, *moves = NULL, *next;
-    if (lower + TABLE_PREFETCH_DISTANCE < self->size) /* Entries are scattered in memory. */
-        PREFETCH(self->slots[lower + TABLE_PREFETCH_DISTANCE], 1);
+    table_prefetch_ahead(self, lower);
     for (; entry != NULL; entry = next) {
         next = entry->next;
         Entry **to = (entry->hash_bits & self->mask) == upper ? &moves : &stays;

@@ -24,6 +24,7 @@
 
 #define TABLE_MAX_SLOTS_PER_KEY 4 /* Slots are merged if the table has more per key. */
 #define TABLE_BATCH_KEYS 32       /* how many keys are prefetched together */
+#define TABLE_PREFETCH_DEPTH 3    /* how many entries of a chain are prefetched */
 
 /* The recently used values of one kind, which are kept unpacked (packing.h). */
 typedef struct {
@@ -100,6 +101,9 @@ Entry **table_find_hashed(KeyTable *self, Py_hash_t hash, const void *key, size_
 
 /* Like table_find_hashed(), for a key that is a bytes object. */
 Entry **table_find(KeyTable *self, PyObject *key);
+
+/* Prefetch entries of the slots after `index`. Call this for each slot of a sequential pass. */
+void table_prefetch_ahead(const KeyTable *self, Py_ssize_t index);
 
 /* Set an entry's access clock from a time in Unix milliseconds, unless a forked child shares the
    memory. */

@@ -486,7 +486,7 @@ def test_checksum() -> None:
     assert write([(b"k", b"v")])[-8:] == crc64(without[:-8]).to_bytes(8, "little")
 
 
-@given(st.lists(st.binary(max_size=40), max_size=4))
+@given(st.lists(st.binary() | st.binary(min_size=32) | st.binary(min_size=100), max_size=4))
 def test_checksums_of_parts(parts: list[bytes]) -> None:
     assert crc64(b"123456789") == 0xE9C6D914C4B8D9CA  # as Redis's own test of its crc64.c
     found = 0
