@@ -17,7 +17,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from importlib import import_module
-from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
 from mypy_extensions import i64, mypyc_attr
@@ -338,7 +337,7 @@ def scan_requests_with_ends(
     before = len(requests)
     used = scan_requests(data, bulk_limit, requests)
     for at in range(before, len(requests)):
-        offset += wire_size(requests[at : at + 1])
+        offset += len(encode_request(requests[at]))
         ends.append(offset)
     return used
 
@@ -661,19 +660,6 @@ class RequestParser:
 
 
 MAX_FAST_DIGITS: Final = 10  # lengths with up to this many digits are parsed in a simple loop
-_BULK_SIZES: Final = [n + len(b"%d" % n) + 5 for n in range(CACHED_LENGTHS)]
-
-
-def wire_size(requests: list[list[bytes]]) -> int:
-    """Return the size of ``requests`` in bytes, encoded in canonical form."""
-    lengths = list(map(len, chain.from_iterable(requests)))
-    counts = list(map(len, requests))
-    try:
-        size = sum(map(_BULK_SIZES.__getitem__, lengths))
-        return size + sum(map(_BULK_SIZES.__getitem__, counts)) - sum(counts) - 2 * len(counts)
-    except IndexError:
-        size = sum(n + len(b"%d" % n) + 5 for n in lengths)
-        return size + sum(len(b"%d" % n) + 3 for n in counts)
 
 
 def _find_cr(data: bytes, start: i64) -> int:

@@ -26,6 +26,7 @@ from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.session import Session
 from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
+from sentrio.node.keyspace.key_table import PREFETCH_BATCH
 from sentrio.node.persistence.unsupported import SKIP_DIRECTIVE, describe_omission
 from sentrio.node.protocol.resp import Error
 from sentrio.node.rdb.omissions import Omissions
@@ -132,6 +133,8 @@ class StreamExecutor:
         count: i64 = 0
         try:
             for argv in requests:
+                if not count % PREFETCH_BATCH:
+                    self.session.db.table.prefetch_requests(requests, count)
                 count += 1
                 if argv:
                     self._execute(argv)
@@ -140,7 +143,7 @@ class StreamExecutor:
         finally:
             keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, False)
         if self.halted:
-            return self._advance(requests[:count], self._parser.end_of(count, requests))
+            return self._advance(requests[:count], self._parser.end_of(count))
         return self._advance(requests, self._parser.used)
 
     def take_frames(self) -> list[list[bytes]]:
@@ -234,7 +237,7 @@ class StreamExecutor:
             begun = len(requests) - 1
             while begun >= 0 and (not requests[begun] or requests[begun][0].lower() != MULTI):
                 begun -= 1
-            executed = parser.end_of(begun, requests) if begun >= 0 else 0
+            executed = parser.end_of(begun) if begun >= 0 else 0
         applied = b""
         if executed:
             applied = self._cut_frames(requests, executed) if self.frames else data[:executed]
@@ -254,7 +257,7 @@ class StreamExecutor:
         start = 0
         for index, argv in enumerate(requests):
             if argv and argv[0] == FRAME and any(argv is frame for frame in self.frames):
-                parts.append(parser.data[start : parser.end_of(index, requests)])
-                start = parser.end_of(index + 1, requests)
+                parts.append(parser.data[start : parser.end_of(index)])
+                start = parser.end_of(index + 1)
         parts.append(parser.data[start:end])
         return b"".join(parts)

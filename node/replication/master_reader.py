@@ -24,6 +24,8 @@ from sentrio.node.replication.executor import StreamExecutor
 from sentrio.node.server.hub import Hub
 
 READ_BYTES: Final = 16 * 1024
+# A synchronous replica acknowledges each read, which costs both servers as much as many writes.
+SYNC_READ_BYTES: Final = 64 * 1024
 LARGE_READ_BYTES: Final = 1024 * 1024
 # Chunks that arrive at most this far apart count as a burst, during which reads are delayed.
 MAX_BURST_GAP_NS: Final = 500_000
@@ -118,7 +120,9 @@ class MasterReader:
     @property
     def read_size(self) -> int:
         """How many bytes to read at once."""
-        return LARGE_READ_BYTES if self._executor.buffered > READ_BYTES else READ_BYTES
+        if self._executor.buffered > READ_BYTES:
+            return LARGE_READ_BYTES
+        return SYNC_READ_BYTES if self.acknowledges_all else READ_BYTES
 
     @property
     def must_wait(self) -> bool:

@@ -3,9 +3,9 @@
 The end of a request is a replication offset. When everything up to that offset has been executed,
 and nothing after it, the data matches the offset even if the link breaks.
 
-Most chunks contain many small requests in canonical form. These requests are parsed in one pass,
-and their ends are computed from their lengths. If a chunk contains anything else (an inline
-command, an empty line), all of its requests are parsed one by one, as Redis does.
+Most chunks contain many small requests in canonical form. These requests are parsed in one pass. If
+a chunk contains anything else (an inline command, an empty line), all of its requests are parsed
+one by one, as Redis does.
 """
 
 # Compiled by mypyc.
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, take_requests, wire_size
+from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, take_requests_with_ends
 from sentrio.node.protocol.words import split_words
 
 # An empty line, which the receiver skips. A master sends it while it makes a snapshot, and a
@@ -41,9 +41,7 @@ class StreamParser:
         self._rest: list[bytes] = []
         self._rest_size = 0
         self._wanted = 0  # the incomplete request's minimum length; parsing waits for that much
-        # Where the returned requests end in `data`; None if the ends can be computed from the
-        # requests' lengths.
-        self._ends: list[int] | None = None
+        self._ends: list[int] = []  # where each of the returned requests ends in `data`
 
     @property
     def buffered(self) -> int:
@@ -66,10 +64,10 @@ class StreamParser:
             self._rest = []
             self._rest_size = 0
         self.data = data
-        self._ends = None
+        self._ends = []
         self._wanted = 0
         requests: list[list[bytes]] = []
-        used = take_requests(data, MAX_LOGGED_BULK_BYTES, requests)
+        used = take_requests_with_ends(data, MAX_LOGGED_BULK_BYTES, requests, self._ends, 0)
         if used < len(data) and _take_request(data, used)[1] >= 0:
             requests, self._ends = self._parse_exactly(data)
             used = self._ends[-1]
@@ -81,13 +79,9 @@ class StreamParser:
                 self._wanted = _min_request_size(self._rest[0])
         return requests
 
-    def end_of(self, count: int, requests: list[list[bytes]]) -> int:
-        """Return the offset in ``data`` after the first ``count`` of the parsed ``requests``."""
-        if count == 0:
-            return 0
-        if self._ends is not None:
-            return self._ends[count - 1]
-        return wire_size(requests[:count])
+    def end_of(self, count: int) -> int:
+        """Return the offset in ``data`` after the first ``count`` of the returned requests."""
+        return self._ends[count - 1] if count else 0
 
     def _parse_exactly(self, data: bytes) -> tuple[list[list[bytes]], list[int]]:
         requests: list[list[bytes]] = []

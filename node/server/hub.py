@@ -34,9 +34,11 @@ import socket
 import traceback
 from collections import deque
 from collections.abc import Callable
+from itertools import islice
 from typing import Final
 
 from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.meter import MIN_LARGE_REQUEST_BYTES
 from sentrio.node.engine.session import CLASS_REPLICA, GATE_IMPORT, GATE_LARGE, LARGE_REPLY, Session
 from sentrio.node.keyspace.key_table import PREFETCH_BATCH
 from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_error
@@ -50,6 +52,9 @@ from sentrio.node.system.poller import READABLE, WRITABLE
 from sentrio.node.system.wire import SocketWire, Wire
 
 READ_SIZE: Final = 16 * 1024  # Redis's PROTO_IOBUF_LEN
+# Each read from a router ends with a write to the log and a round trip to the replicas. This is
+# the longest read that cannot complete a large request without GATE_LARGE.
+ROUTER_READ_SIZE: Final = MIN_LARGE_REQUEST_BYTES - READ_SIZE
 # The size of the first read of a request that is probably large. The rest of the request is read
 # directly into its final buffer.
 FIRST_READ_SIZE: Final = 1024
@@ -514,7 +519,7 @@ class Hub:
             return
         if connection.backlog and session.blocked is None:
             return  # the backlog must be executed first
-        size = READ_SIZE
+        size = READ_SIZE if session.stream is None else ROUTER_READ_SIZE
         if parser.unauthenticated:
             size = UNAUTHENTICATED_READ_SIZE
         elif parser.argument is not None or parser.size >= READ_SIZE:
@@ -758,6 +763,8 @@ class Hub:
         until = max(self._turn_end, engine.ended_ns + MIN_SHARE_NS)
         executed = 0
         while backlog and session.blocked is None and not session.closing and not session.killed:
+            if not executed % PREFETCH_BATCH and len(backlog) > 1:
+                session.db.table.prefetch_requests(list(islice(backlog, PREFETCH_BATCH)), 0)
             argv = connection.pop_backlog()
             if connection.input_ended:
                 engine.execute_half_closed(session, argv)

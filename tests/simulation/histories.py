@@ -59,7 +59,7 @@ class Lineage:
         requests = self._parser.feed(data)
         self.length += len(data)
         for i, argv in enumerate(requests):
-            end = self._parsed + self._parser.end_of(i + 1, requests)
+            end = self._parsed + self._parser.end_of(i + 1)
             command = argv[0].lower()
             if command == b"multi":
                 assert self._unit is None

@@ -13,7 +13,6 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import replace
-from itertools import accumulate
 from pathlib import Path
 from typing import IO, Final
 
@@ -39,7 +38,6 @@ from sentrio.node.client.codec import Request
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 from sentrio.node.module_api.metadata import INITIAL, LOG_NAME, Revision, replay_change
-from sentrio.node.protocol.resp import wire_size
 from sentrio.node.replication.stream import StreamParser
 
 SEGMENT_BYTES: Final = 64 << 20
@@ -260,11 +258,7 @@ class ReplicationFeed(ChangeSource):
         if self._requests is None:
             self._requests = self._parser.feed(self.queue.take(ROUND_BYTES))
         requests = self._requests
-        ends = list(accumulate(wire_size([argv]) for argv in requests))
-        # If the computed sizes do not add up, some request was not in canonical RESP. In that case,
-        # ask the parser where each request ends.
-        if ends and ends[-1] != self._parser.used:
-            ends = [self._parser.end_of(count + 1, requests) for count in range(len(requests))]
+        ends = [self._parser.end_of(count + 1) for count in range(len(requests))]
         database = self._database
         definitions: list[list[bytes]] = []
         commands: list[

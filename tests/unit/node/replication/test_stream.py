@@ -57,7 +57,7 @@ def test_parser_returns_every_request_and_its_end_offset(
         whole = [argv for argv in requests if argv]
         for n in range(1, len(requests) + 1):
             before = len([argv for argv in requests[:n] if argv])
-            end = position + parser.end_of(n, requests)
+            end = position + parser.end_of(n)
             assert end <= ends[len(got) + before]
             if n < len(requests):
                 assert end > position
