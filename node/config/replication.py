@@ -58,6 +58,14 @@ MASTERS: Final[list[Directive]] = [
         "Size of the replication backlog, which allows partial resyncs.",
         clamp=(16 * 1024, INT64_MAX),
     ),
+    Memory(
+        "repl-log-size",
+        0,
+        0,
+        INT64_MAX,
+        "Size of all incremental AOF files up to which rewritten ones are kept, so that replicas "
+        "can catch up from disk; 0 for 1 GB plus 1.5 times the base file.",
+    ),
     Integer(
         "repl-backlog-ttl",
         3600,

@@ -16,7 +16,7 @@ from sentrio.node.protocol.resp import encode_request
 
 Reader = Callable[[bytes], None]
 
-# The pseudo database index of a message (PUBLISH), which changes no data and goes only to replicas.
+# The pseudo database index of a message (PUBLISH), which changes no data.
 MESSAGE: Final = -1
 # Bits that are added to a change's database index when a script logs the change only for replicas,
 # or only for the append-only file.
@@ -40,6 +40,7 @@ class CommandLog:
     __slots__ = (
         "readers",
         "message_readers",
+        "file_reader",
         "selected",
         "is_held",
         "held",
@@ -50,6 +51,9 @@ class CommandLog:
     def __init__(self) -> None:
         self.readers: list[Reader] = []  # functions that take the encoded commands
         self.message_readers: list[Reader] = []  # the subset of `readers` that also gets PUBLISH
+        # The append-only file's reader. It gets the messages that replicas get, so that the file
+        # equals the replication stream.
+        self.file_reader: Reader | None = None
         # The database that the log has last selected. -1: the next command needs a SELECT.
         self.selected = -1
         # While `is_held` is set, commands accumulate in `held` until :meth:`release` logs them.
@@ -103,12 +107,19 @@ class CommandLog:
     def append(self, commands: list[tuple[int, list[bytes]]], *, atomic: bool = True) -> None:
         """Log (database, request) pairs. With ``atomic``, several are logged as a transaction.
 
-        Only ``message_readers``, which are the replicas, get a request whose database is MESSAGE.
+        A request whose database is MESSAGE is passed on as by :meth:`append_message`.
         """
         if self.is_held:
             self.held.extend(commands)
         else:
             self._write(commands, atomic)
+
+    def append_message(self, wire: bytes) -> None:
+        """Pass encoded requests that change no data to the replicas, if any, and to the file."""
+        for reader in self.message_readers:
+            reader(wire)
+        if self.message_readers and self.file_reader is not None:
+            self.file_reader(wire)
 
     def release(self) -> None:
         """Log the commands that have accumulated in ``held`` as one transaction."""
@@ -120,10 +131,8 @@ class CommandLog:
         if not self.readers or not commands:
             return
         db, argv = commands[0]
-        if len(commands) == 1 and (db == MESSAGE or db == self.selected):
-            wire = encode_request(argv)
-            for reader in self.message_readers if db == MESSAGE else self.readers:
-                reader(wire)
+        if len(commands) == 1 and db == MESSAGE:
+            self.append_message(encode_request(argv))
             return
         for db, _ in commands:
             if not 0 <= db < REPLICAS_ONLY:
@@ -138,7 +147,9 @@ class CommandLog:
         to_file = []
         to_replicas = []
         for db, argv in commands:
-            if db != MESSAGE and not db & REPLICAS_ONLY:
+            if db == MESSAGE and self.file_reader is not None:
+                to_file.append((db, argv))
+            elif db != MESSAGE and not db & REPLICAS_ONLY:
                 to_file.append((db & ~FILE_ONLY, argv))
             if db == MESSAGE or not db & FILE_ONLY:
                 to_replicas.append((db if db == MESSAGE else db & ~REPLICAS_ONLY, argv))

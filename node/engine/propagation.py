@@ -142,14 +142,16 @@ class Propagation(KeyspaceObserver):
         else:
             self._log.append_one(db, argv)
 
-    def log_message(self, argv: list[bytes]) -> None:
+    def log_message(self, argv: list[bytes], *, skips_file: bool = False) -> None:
         """Send a request to replicas although it changes no data (PUBLISH).
 
         With `sync-replication`, a master that does not know yet whether it is still the real master
         sends nothing. Its log must not grow, because it may be compared with other nodes' logs.
+        ``skips_file`` keeps the request out of the append-only file.
         """
         if self._log.message_readers and not self._keyspace.expiry_inhibitors & UNCONFIRMED_MASTER:
-            self._deletions.append((MESSAGE, argv))
+            db = max(self._log.selected, 0) | REPLICAS_ONLY if skips_file else MESSAGE
+            self._deletions.append((db, argv))
             self._keyspace.pending = True
 
     # Units: transactions and scripts.

@@ -10,7 +10,7 @@ A rewrite keeps the size of the log proportional to the dataset, not to the numb
 1. The server adds a new incremental file to the manifest, and appends to it from now on.
 2. A forked child writes the data as of the fork to a temporary file.
 3. When the child succeeds, that file becomes the new base. The manifest is replaced in one step,
-   and the files that the base supersedes are removed.
+   and the files that the base supersedes are removed, or kept for replicas (:mod:`aof_stream`).
 
 So the manifest on disk lists a complete log at every moment.
 
@@ -26,6 +26,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -39,12 +40,19 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.persistence.aof_directory import AofDirectory
 from sentrio.node.persistence.aof_loader import AofLoader
-from sentrio.node.persistence.aof_manifest import AofManifest, temporary_incremental_name
-from sentrio.node.persistence.aof_position import ReplicationPosition
+from sentrio.node.persistence.aof_manifest import (
+    INDEX_SUFFIX,
+    TEMPORARY_PREFIX,
+    AofManifest,
+    temporary_incremental_name,
+)
+from sentrio.node.persistence.aof_position import Checkpoint, PositionAnnotator, ReplicationPosition
 from sentrio.node.persistence.aof_rewriter import write_base
+from sentrio.node.persistence.aof_stream import AofStream
 from sentrio.node.persistence.aof_writer import ALWAYS, NEVER, POLICIES, SECOND_NS, AofWriter
 from sentrio.node.persistence.child import KIND_REWRITE, ChildExit, ForkChild
 from sentrio.node.persistence.damage import DamagedFile
+from sentrio.node.persistence.lineage import Position
 from sentrio.node.persistence.loading import Loading
 from sentrio.node.persistence.mass_insertion import MassInsertion
 from sentrio.node.persistence.misconf import reject_writes
@@ -70,6 +78,11 @@ WAIT_REWRITE: Final = 2  # the AOF is enabled, but its first base has not been w
 REWRITE_LIMIT_FAILURES: Final = 3
 MAX_REWRITE_DELAY_MINUTES: Final = 60
 
+MIN_LOG_BYTES: Final = 1 << 30
+"""The default of ``repl-log-size`` for an empty base file."""
+MIN_FREE_BYTES: Final = 256 << 20
+"""Superseded files must leave this much of the disk free, besides room for the next rewrite."""
+
 TIMESTAMP_DIRECTIVES: Final = ("aof-timestamp-enabled", "sync-replication")
 """If any of these directives is enabled, the batches in the AOF get timestamps."""
 
@@ -79,6 +92,20 @@ REWRITE_FAILED: Final = (
     b"ERR Can't execute an AOF background rewriting. Please check the server logs for more "
     b"information."
 )
+
+
+@dataclass(frozen=True, slots=True)
+class LoadedPosition:
+    """The place in the replication stream of data that were loaded from files.
+
+    ``failures`` counts the master's commands that had failed here, and ``selected`` is the stream's
+    database. Replication may resume from this place only if it ``is_exact``.
+    """
+
+    lineage: list[Position]
+    failures: int
+    selected: int
+    is_exact: bool
 
 
 class AppendOnlyFile(Component):
@@ -108,6 +135,8 @@ class AppendOnlyFile(Component):
         self.directory = AofDirectory(
             server.files, server.clock, server.log, self._name, self._config.text("appenddirname")
         )
+        self.stream = AofStream(server.files, self.directory)
+        self._retention_ns = 0  # when the superseded files are next checked against their limits
         # OFF, ON or WAIT_REWRITE.
         self.state = OFF
         self._rewrite_done = trio.Event()  # set at the end of the next rewrite, successful or not
@@ -121,6 +150,8 @@ class AppendOnlyFile(Component):
             self.engine.observers.report_stall,
             end,
             position,
+            PositionAnnotator(position, self.engine.command_log),
+            on_checkpoint=self._index_checkpoint,
             on_change=self._guard_writes,
             on_recovery=self._rewrite_after_recovery,
         )
@@ -128,10 +159,8 @@ class AppendOnlyFile(Component):
         self.writer.on_progress.append(self._record_length)
         self.was_missing = False  # the AOF was enabled at startup, but no AOF existed on disk
         self.engine.command_log.file_buffers.append(lambda: self.writer.buffered)
-        # Callbacks that run after loading at startup, if the AOF records its replication position.
-        # Each callback gets the replication ID, the offset, and the number of replicated commands
-        # that had failed on this server.
-        self.on_position: list[Callable[[bytes, int, int], None]] = []
+        # Callbacks that run after loading, if the AOF records its replication position.
+        self.on_position: list[Callable[[LoadedPosition], None]] = []
         # A function that exits the process at once, without sending pending replies.
         self.end = end
         self.scheduled = False  # a rewrite starts as soon as no child is running
@@ -221,12 +250,51 @@ class AppendOnlyFile(Component):
         finally:
             self._nursery = self.writer.thread = None
 
+    # The replication stream in the log.
+
+    @property
+    def stream_start(self) -> int:
+        """The replication offset from which on the files have the whole stream, or -1."""
+        starts = (self.stream.start, self.writer.annotations.start)
+        return max(starts) if self.state == ON and min(starts) >= 0 else -1
+
+    def holds(self, offset: int) -> bool:
+        """Return whether the files have the stream from ``offset`` on, up to the write buffer."""
+        return 0 <= self.stream_start <= offset and not self.writer.error
+
+    def append_stream(self, wire: bytes) -> None:
+        """On a replica, log executed bytes of the stream. Call this before the offset advances."""
+        if self.writer.is_open:
+            self.writer.annotate()
+            self.writer.buffer.append(wire)
+            self.engine.command_log.selected = -1
+
+    def _index_checkpoint(self, offset: int, at: int) -> None:
+        if self.state == ON:
+            self.stream.add_checkpoint(offset, at)
+
+    async def find_stream_end(self) -> Checkpoint | None:
+        """Return where the stream ends in the closed log, or None if that is in doubt.
+
+        A torn or damaged part of the log may follow that end.
+        """
+        return (await self._open_stream())[0]
+
+    async def _open_stream(self) -> tuple[Checkpoint | None, int]:
+        directory, base = self.directory, self.directory.manifest.base
+        with contextlib.suppress(OSError):
+            # The recorded length shows whether someone has replaced the base or the manifest.
+            if base is None or directory.synced.get(base.name) == directory.file_size(base.name):
+                return await self.stream.open()
+        return None, 0
+
     # Receiving changes from the command log.
 
     def _attach(self) -> None:
         if self._reader not in self.engine.command_log.readers:
             self.engine.command_log.attach(self._reader)
             self._server.hub.barriers.add(BARRIER_AOF, self.writer.end_batch)
+        self._guard_writes()
         self._update_group_commit()
 
     def set_group_commit(self, is_wanted: bool) -> None:
@@ -247,6 +315,7 @@ class AppendOnlyFile(Component):
             self.engine.command_log.detach(self._reader)
             self._server.hub.barriers.remove(BARRIER_AOF)
         self._server.hub.group_commit = False
+        self.engine.command_log.file_reader = None
 
     # Loading at start.
 
@@ -273,6 +342,8 @@ class AppendOnlyFile(Component):
             if not self._loading.admit_damage(damage):
                 raise
             damaged = directory.abandon()
+            self.stream.segments.clear()
+            self.writer.annotations.resume([], -1)
         self._open_at_start()
         for path in damaged:
             set_aside(path, self._files, self._clock.wall(), self._log.warning)
@@ -283,6 +354,7 @@ class AppendOnlyFile(Component):
         directory = self.directory
         started = self._clock.monotonic_ns()
         directory.upgrade_single_file()
+        directory.remove(self.snapshot_path)
         manifest = directory.manifest
         if manifest.is_empty:
             self.was_missing = True
@@ -290,13 +362,35 @@ class AppendOnlyFile(Component):
         loader = AofLoader(self.engine, self._loading, self._files, self._log, directory)
         try:
             await loader.load(self._config.boolean("aof-load-truncated"))
-        finally:
-            if loader.position is not None:
-                for notify in self.on_position:
-                    notify(*loader.position)
+        except DamagedFile:
+            self._report_position(loader, None)
+            raise
+        end, unaccounted = await self._open_stream()
+        self._report_position(loader, None if unaccounted else end)
         self.base_size = directory.file_size(manifest.base.name) if manifest.base else 0
         taken = (self._clock.monotonic_ns() - started) / 1e9
         self._log.notice(f"DB loaded from append only file: {taken:.3f} seconds")
+
+    def _report_position(self, loader: AofLoader, end: Checkpoint | None) -> None:
+        if loader.position is None:
+            return
+        replid, offset, failures = loader.position
+        if end is None or end.lineage[0] != (replid, offset):
+            end = Checkpoint([Position(replid, offset)], -1)
+            self.stream.segments.clear()
+            self._log.notice(
+                "Replication cannot resume from the append-only file: it is damaged, or was last "
+                "written without replication or by another program or version."
+            )
+        self.writer.annotations.resume(end.lineage, end.start)
+        for notify in self.on_position:
+            notify(LoadedPosition(end.lineage, failures, loader.selected, end.start >= 0))
+
+    async def reload(self) -> None:
+        """Load and open the log that :meth:`stop` has closed. Raises LoadFailed."""
+        self.directory.read()
+        await self._replay()
+        self._open_at_start()
 
     def _open_at_start(self) -> None:
         """Open the last incremental file, or create a new log. Raises LoadFailed."""
@@ -326,9 +420,10 @@ class AppendOnlyFile(Component):
             raise LoadFailed
         log.notice(f"{'Opening' if existed else 'Creating'} AOF incr file {name} on server start")
         self.writer.size = sum(directory.file_size(file.name) for file in manifest.files)
+        self.state = ON
         self.writer.open(descriptor, offset)
         self._open_path = directory.path_of(name)
-        self.state = ON
+        self.writer.flush(force=True)
         if offset:
             self.writer.sync_now()  # the previous process may have left unsynced data
         self._attach()
@@ -408,10 +503,8 @@ class AppendOnlyFile(Component):
         self._log.notice(f"Background append only file rewriting started by pid {pid}")
         self.scheduled = False
         # The new base file has the data as of the fork, so every later change must be logged.
-        # Resetting `selected` makes the new incremental file begin with a SELECT.
         if self.state != OFF:
             self._attach()
-            self.engine.command_log.selected = -1
         return True
 
     def _fail(self) -> None:
@@ -428,6 +521,7 @@ class AppendOnlyFile(Component):
         else:
             manifest = self.directory.manifest.copy()
             name = manifest.add_incremental().name
+            self.directory.remove(self.directory.path_of(name + INDEX_SUFFIX))
         try:
             # Open the file in append mode. Otherwise, after a short write has been truncated, the
             # next write would leave a hole.
@@ -446,19 +540,35 @@ class AppendOnlyFile(Component):
             if not self.directory.persist(manifest):
                 files.close(descriptor)
                 return False
+        self.engine.command_log.selected = -1  # each file is loaded with database 0 selected
         self.writer.open(descriptor, 0)
+        self.writer.flush(force=True)
         self._open_path = self.directory.path_of(name)
         if manifest is not None and self._config.boolean("sync-replication"):
-            # The new base file will not record the replication offset, so write it to the new
-            # incremental file. After a crash, that offset shows which of the shard's nodes has the
-            # most data.
-            self.writer.annotate()
+            # The new base file will not record the replication offset, but the new incremental file
+            # does. After a crash, that offset shows which of the shard's nodes has the most data.
             self.writer.make_durable()
         return True
 
     def _remove_history(self) -> None:
+        """Remove the superseded files, except those that replicas may need and the limits allow."""
+        stream = self.stream
+        if stream.list_history():
+            try:
+                stream.release(self.stream_start, self._find_history_limit())
+            except OSError:
+                del stream.segments[: len(stream.list_history())]
         if not self._config.boolean("aof-disable-auto-gc"):
-            self.directory.remove_history(self.writer.remove)
+            self.directory.remove_history(self.writer.remove, stream.list_history())
+
+    def _find_history_limit(self) -> int:
+        """Return how many bytes of superseded files may be kept. Raises OSError."""
+        directory, size = self.directory, self.writer.size
+        current = sum(directory.file_size(file.name) for file in directory.manifest.incremental)
+        limit = self._config.integer("repl-log-size") or MIN_LOG_BYTES + (size - current) * 3 // 2
+        superseded = sum(directory.file_size(file.name) for file in directory.manifest.history)
+        room = self._files.free_space(directory.path) + superseded - size - MIN_FREE_BYTES
+        return 0 if self.writer.write_error else min(limit - current, room)
 
     def _temporary_base(self, pid: int) -> str:
         return f"temp-rewriteaof-bg-{pid}.aof"
@@ -493,14 +603,8 @@ class AppendOnlyFile(Component):
             log.notice("Background AOF rewrite ended before it was killed; its result is discarded")
         elif end.ok:
             log.notice("Background AOF rewrite terminated with success")
-            if self._install_base(end.pid):
-                self.last_ok = True
-                self.failures = 0
-                self._remove_history()
+            if self._install_base(self._temporary_base(end.pid)):
                 log.notice("Background AOF rewrite finished successfully")
-                if self.state == WAIT_REWRITE:
-                    self.state = ON
-                self.writer.confirm_rewrite(self._fork_position)
             else:
                 self._fail()
         elif not end.signal:
@@ -520,13 +624,12 @@ class AppendOnlyFile(Component):
         self._rewrite_done.set()
         self._rewrite_done = trio.Event()
 
-    def _install_base(self, pid: int) -> bool:
-        """Make the child's file the base of the log; return False, and log why, if that failed."""
+    def _install_base(self, temp_name: str) -> bool:
+        """Make a file in ``dir`` the base of the log; return False, and log why, if that failed."""
         files = self._files
         log = self._log
         manifest = self.directory.manifest.copy()
         base = manifest.add_base(snapshot=self._snapshot_base)
-        temp_name = self._temporary_base(pid)
         try:
             files.rename(
                 self.directory.path_in_parent(temp_name), self.directory.path_of(base.name)
@@ -565,7 +668,40 @@ class AppendOnlyFile(Component):
         if self.state != OFF:
             size = self.directory.file_size(base.name)
             self.writer.size = self.base_size = size + self.writer.offset
+        self.last_ok = True
+        self.failures = 0
+        if self.state != ON:
+            self.stream.segments.clear()
+        if self.state == WAIT_REWRITE:
+            self.state = ON
+            self.writer.annotations.is_due = True  # the temporary file had no index
+            self.writer.annotate()
+        self._remove_history()
+        self.writer.confirm_rewrite(self._fork_position)
         return True
+
+    @property
+    def snapshot_path(self) -> str:
+        """Where a replica stores its master's snapshot for :meth:`adopt_snapshot`."""
+        name = f"{TEMPORARY_PREFIX}{self.directory.dirname}-{self._name}.rdb"
+        return self.directory.path_in_parent(name)
+
+    def adopt_snapshot(self) -> bool:
+        """Enable the log, with the synced snapshot that has just been loaded as its base.
+
+        On failure, log why and return False. The log on disk is then still the previous one.
+        """
+        self._kill_child()
+        self.state = WAIT_REWRITE
+        self._snapshot_base = True
+        if self.directory.create() and self._begin_incremental():
+            self._attach()
+            self.writer.sync_now()
+            self._fork_position = self.writer.mark()
+            if not self.writer.error and self._install_base(self.snapshot_path):
+                return True
+        self.stop()
+        return False
 
     # Enabling and disabling the AOF.
 
@@ -688,13 +824,16 @@ class AppendOnlyFile(Component):
 
     def tick(self, now_ns: int) -> None:
         """Flush changes that were logged outside client batches, and start a rewrite if due."""
-        if self.writer.annotations.is_outdated:
+        if not self.writer.error:
             self.writer.annotate()
         self.keep_alive(now_ns)
+        if self.writer.measure_sync_ms() >= 1000:
+            return  # the disk is slow, and changing the manifest would block this thread
+        if self.state == ON and now_ns >= self._retention_ns and self.stream.list_history():
+            self._retention_ns = now_ns + SECOND_NS
+            self._remove_history()
         if self._child.running or self._server.loading or not self.engine.propagation.can_snapshot:
             return
-        if self.writer.measure_sync_ms() >= 1000:
-            return  # the disk is slow, and a rewrite would block this thread with an fsync
         if self.scheduled:
             if not self._is_rate_limited(now_ns):
                 self.rewrite()
@@ -750,6 +889,9 @@ class AppendOnlyFile(Component):
         elif self._guarding and not wanted:
             self.engine.guards.remove(self.guard)
         self._guarding = wanted
+        # Messages are not refused, so they would pile up in the buffer of a failing disk.
+        log = self.engine.command_log
+        log.file_reader = self._reader if self._reader in log.readers and not wanted else None
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse writes with MISCONF. Refuse PING too, so that monitoring notices."""

@@ -16,6 +16,7 @@ from typing import Final
 
 from sentrio.node.persistence.aof_lengths import SyncedLengths
 from sentrio.node.persistence.aof_manifest import (
+    INDEX_SUFFIX,
     AofManifest,
     ManifestError,
     format_manifest,
@@ -183,6 +184,10 @@ class AofDirectory:
         if self.manifest.is_empty:
             path = self.path_of(manifest_name(self.name))
             set_aside(path, self._files, self._clock.wall(), self._log.warning)
+        for file in self.manifest.history:
+            self.remove(self.path_of(file.name))
+        for file in [*self.manifest.history, *self.manifest.incremental]:
+            self.remove(self.path_of(file.name + INDEX_SUFFIX))
         old = self._list_files(self.manifest, with_first_base=True)
         self.manifest = manifest = AofManifest(self.name)
         manifest.base_sequence = manifest.incremental_sequence = max(old.values(), default=0)
@@ -214,17 +219,18 @@ class AofDirectory:
         self.lengths.write(self.path, manifest)
         return True
 
-    def remove_history(self, remove: Callable[[str], None]) -> None:
-        """Remove superseded files by calling ``remove`` with the path of each."""
-        manifest = self.manifest
-        if not manifest.history:
+    def remove_history(self, remove: Callable[[str], None], kept: list[str]) -> None:
+        """Call ``remove`` with the path of each superseded file whose name is not in ``kept``."""
+        unwanted = [file for file in self.manifest.history if file.name not in kept]
+        if not unwanted:
             return
-        manifest = manifest.copy()
-        for file in manifest.history:
+        manifest = self.manifest.copy()
+        for file in unwanted:
             self._log.notice(f"Removing the history file {file.name} in the background")
+            self.remove(self.path_of(file.name + INDEX_SUFFIX))
             with contextlib.suppress(OSError):
                 remove(self.path_of(file.name))
-        manifest.history.clear()
+            manifest.history.remove(file)
         self.persist(manifest)
 
     def upgrade_single_file(self) -> None:

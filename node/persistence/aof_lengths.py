@@ -125,6 +125,10 @@ class SyncedLengths:
         except OSError as error:
             self._warn(f"Can't write {self._name}{SUFFIX}: {explain(error)}")
 
+    def forget(self) -> None:
+        """Make the next :meth:`write` record no length for the last file, so that it may shrink."""
+        self._length = 0
+
     def close(self) -> None:
         """Close the file until the next :meth:`write`."""
         if self._descriptor >= 0:

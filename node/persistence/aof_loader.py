@@ -56,6 +56,7 @@ class AofLoader:
         # The replication position of the data loaded so far: the replication ID, the offset, and
         # the number of replicated commands that had failed on this server. None if unknown.
         self.position: tuple[bytes, int, int] | None = None
+        self.selected = 0  # the database that is selected at that position
         self._omissions = Omissions()  # what the files contain and cannot be carried over
         self._loaded_bytes = 0  # bytes of the files that have been loaded completely
         # Each file's size in bytes, by name; None: it is missing.
@@ -212,6 +213,8 @@ class AofLoader:
             files.close(descriptor)
         if not replay.in_transaction:
             replay.valid_up_to = parser.offset
+        if replay.valid_up_to:
+            self.selected = replay.selected
         if start := parser.position or self.position:
             loaded = replay.valid_up_to - parser.comment_bytes - (0 if parser.position else skipped)
             self.position = (start[0], start[1] + loaded, start[2])

@@ -4,7 +4,7 @@ The log of Redis 7 is a directory with three kinds of files:
 
 - the *base*, at most one: the data as of the last rewrite, as a snapshot or as commands;
 - *incremental* files: the changes since, in order. Each rewrite begins another one;
-- *history* files: superseded by a rewrite, and still to be removed.
+- *history* files: superseded by a rewrite, and not loaded. Replicas may still read them.
 
 The manifest has a line for each::
 
@@ -27,6 +27,7 @@ HISTORY: Final = "h"
 INCREMENTAL: Final = "i"
 
 MANIFEST_SUFFIX: Final = ".manifest"
+INDEX_SUFFIX: Final = ".index"
 TEMPORARY_PREFIX: Final = "temp-"
 MAX_LINE_BYTES: Final = 1022
 """The maximum line length without the line ending. Redis reads lines into a 1024-byte buffer."""

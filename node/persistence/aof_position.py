@@ -1,22 +1,57 @@
-"""Annotations that record the replication offset at which an append-only file ends.
+"""Annotations that relate an append-only file to the replication stream.
 
-A restarted master needs this offset to find out whether a replica has more data. The line
-``#REPL:<replication ID>:<offset>`` gives the position at that point in the file. The commands after
-the line are the same bytes as in the replication stream, so they advance the offset by their
-length, while comments do not. Another line is needed only where the file and the stream differ, for
-example after a ping or a published message. Redis and Valkey skip lines that begin with ``#``.
+Apart from comments, the incremental files of a replicating server are the stream, byte for byte.
+Occasionally a batch is *annotated*, in comments that Redis and Valkey skip::
 
-On a replica where commands of the master have failed, the line ends with ``:<number of failures>``.
+    #STREAM:<size>
+    <that many bytes of the stream, then commands that are not in the stream>
+    #REPL:<replication ID>:<offset>[:<failures>] <start> <ancestors>
 
-A server that has never had a master or a replica writes no annotations.
+The last line is a *checkpoint*. It gives the position of the data at that point, and later batches
+advance the offset by their size. ``failures`` counts the master's commands that have failed on a
+replica, and :mod:`.lineage` explains the ancestors. The files have the whole stream from the offset
+``start`` on.
+
+The writer compares each batch with the stream. If they differ, for example after a client's write
+to a replica, the batch is annotated with the size 0, and ``start`` advances to its end.
+
+A #REPL line without the last two fields is not a checkpoint. It shows which of two servers has more
+data, but no server resumes from it. A server that has never replicated writes no annotations.
 """
+
+# Compiled by mypyc.
 
 from __future__ import annotations
 
 import re
 from typing import Final, Protocol
 
-_LINE: Final = re.compile(rb"#REPL:([0-9a-f]{40}):([0-9]{1,18})(?::([0-9]{1,18}))?\r?")
+from sentrio.node.engine.command_log import CommandLog
+from sentrio.node.persistence.lineage import (
+    Position,
+    find_common_offset,
+    format_lineage,
+    parse_lineage,
+)
+from sentrio.node.protocol.resp import encode_request
+
+CHECKPOINT_INTERVAL_BYTES: Final = 4 << 20
+"""How much a reader of the stream may have to skip, since it begins at a checkpoint."""
+
+_STREAM_TAG: Final = b"#STREAM:"
+_LINE: Final = re.compile(
+    rb"#REPL:([0-9a-f]{40}):([0-9]{1,18})(?::([0-9]{1,18}))?(?: ([0-9]{1,18}) ([0-9a-f:,]*))?\r?"
+)
+
+
+class Checkpoint:
+    """The lineage of the data at a point in the log, which has the stream from ``start`` on."""
+
+    __slots__ = ("lineage", "start")
+
+    def __init__(self, lineage: list[Position], start: int) -> None:
+        self.lineage = lineage
+        self.start = start
 
 
 def parse_position(line: bytes) -> tuple[bytes, int, int] | None:
@@ -29,8 +64,31 @@ def parse_position(line: bytes) -> tuple[bytes, int, int] | None:
     return None if found is None else (found[1], int(found[2]), int(found[3] or 0))
 
 
+def split_batch(batch: bytes) -> tuple[bytes, Checkpoint | None]:
+    """Return the bytes of the stream in a batch, and the checkpoint after them, if there is one.
+
+    Raises ValueError if the batch is annotated without a checkpoint.
+    """
+    if batch.startswith(b"#TS:"):
+        batch = batch[batch.index(b"\n") + 1 :]
+    if not batch.startswith(_STREAM_TAG):
+        return batch, None
+    first = batch.index(b"\n") + 1
+    found = _LINE.fullmatch(batch, batch.rindex(b"#"), len(batch) - 1)
+    if found is None or found[4] is None:
+        raise ValueError("the log stops following the replication stream")
+    lineage = [Position(found[1], int(found[2])), *parse_lineage(found[5].decode())]
+    size = int(batch[len(_STREAM_TAG) : first])
+    return batch[first : first + size], Checkpoint(lineage, int(found[4]))
+
+
 class ReplicationPosition(Protocol):
-    """The current replication ID and offset of the server's data."""
+    """The place of the server's data in the replication stream."""
+
+    ancestors: list[Position]
+    failures: int  # how many commands replicated from the master have failed on this server
+    is_provisional: bool  # the data are not known to match the position exactly
+    selected: int  # the database that the stream of this server's master has selected
 
     @property
     def counted_id(self) -> bytes:
@@ -40,46 +98,103 @@ class ReplicationPosition(Protocol):
     def offset(self) -> int:
         """The replication offset."""
 
-    @property
-    def failures(self) -> int:
-        """How many commands replicated from the master have failed on this server."""
+    def ends_with(self, data: bytes) -> bool:
+        """Return whether these are the latest bytes of the stream."""
 
 
 class PositionAnnotator:
-    """Decides when the open AOF file needs a #REPL line with the replication position."""
+    """Annotates the batches that need it. Its fields say what a reader of the log would find.
 
-    __slots__ = ("_position", "_id", "_offset", "_failures")
+    ``start`` is -1 unless the last annotation was a checkpoint. ``is_due`` is set while the next
+    batch must get a checkpoint at which readers can begin, as in a new file.
+    """
 
-    def __init__(self, position: ReplicationPosition) -> None:
+    __slots__ = (
+        "start",
+        "offset",
+        "is_due",
+        "_position",
+        "_command_log",
+        "_id",
+        "_ancestors",
+        "_failures",
+        "_distance",
+    )
+
+    def __init__(self, position: ReplicationPosition, command_log: CommandLog) -> None:
+        self.start = -1
+        self.offset = 0
+        self.is_due = True
         self._position = position
-        # The position that a reader of the file would compute. The ID is empty if there is none.
-        self._id = b""
-        self._offset = 0
+        self._command_log = command_log
+        self._id = b""  # empty if the log has no position
+        self._ancestors: list[Position] = []
         self._failures = 0
+        self._distance = 0  # bytes logged since the last checkpoint that was due
 
     @property
     def is_outdated(self) -> bool:
-        """Whether the file lacks the current replication ID or count of failed master commands."""
-        replid = self._position.counted_id
-        return replid != b"" and (replid != self._id or self._position.failures != self._failures)
+        """Whether the log lacks the current position, or the count of failed master commands."""
+        position = self._position
+        if position.counted_id != self._id:
+            return True
+        is_behind = position.offset != self.offset or position.failures != self._failures
+        return self._id != b"" and (is_behind or self.is_due)
 
-    def reset(self) -> None:
-        """Make the next write include a #REPL line. Called when a new file is opened."""
-        self._id = b""
+    def resume(self, lineage: list[Position], start: int) -> None:
+        """Continue a log that ends with this lineage, which is empty for a new log."""
+        self._id, self.offset = lineage[0] if lineage else (b"", 0)
+        self._ancestors = lineage[1:]
+        self.start = start
+        self.is_due = True
 
-    def next_annotation(self, size: int, offset: int) -> bytes:
-        """Return the #REPL line to write after a batch, or b"" if none is needed.
-
-        The batch has ``size`` bytes, and ends at the replication offset ``offset``.
-        """
-        replid = self._position.counted_id
-        is_implied = replid == self._id and offset == self._offset + size
-        self._id = replid
-        self._offset = offset
+    def annotate(self, batch: bytes) -> tuple[bytes, bool]:
+        """Return what to write for the latest commands, and whether readers should begin there."""
+        position = self._position
+        replid, offset = position.counted_id, position.offset
         if not replid:
-            return b""
-        failures = self._position.failures
-        if is_implied and failures == self._failures:
-            return b""
-        self._failures = failures
-        return b"#REPL:%b:%d%b\r\n" % (replid, offset, b":%d" % failures if failures else b"")
+            return self._end_position(batch) if self._id else batch, False
+        is_stream = offset == self.offset + len(batch) and position.ends_with(batch)
+        self._distance += len(batch)
+        is_due = self.is_due or self._distance >= CHECKPOINT_INTERVAL_BYTES
+        if is_stream and replid == self._id and position.failures == self._failures and not is_due:
+            self.offset = offset
+            return batch, False
+        before = [Position(self._id, self.offset), *self._ancestors]
+        common = find_common_offset(before, [Position(replid, offset), *position.ancestors])
+        is_stream = is_stream and self.start >= 0 and common == self.offset
+        is_due = is_due or self.start < 0
+        if not is_stream:
+            self.start = -1 if position.is_provisional else offset
+        self._id, self.offset = replid, offset
+        self._ancestors, self._failures = position.ancestors, position.failures
+        if is_due:
+            self.is_due = False
+            self._distance = 0
+        return self._wrap(batch, len(batch) if is_stream else 0), is_due and self.start >= 0
+
+    def _end_position(self, batch: bytes) -> bytes:
+        self.start = -1
+        self.offset += len(batch)
+        annotated = self._wrap(batch, 0)
+        self._id = b""
+        return annotated
+
+    def _wrap(self, batch: bytes, stream_bytes: int) -> bytes:
+        line = b"#REPL:%b:%d" % (self._id, self.offset)
+        if self._failures:
+            line += b":%d" % self._failures
+        if self.start >= 0:
+            ancestors = format_lineage(self._ancestors).encode()
+            line = b"%b%b %d %b" % (self._select_stream_db(), line, self.start, ancestors)
+        return b"%b%d\r\n%b%b\r\n" % (_STREAM_TAG, stream_bytes, batch, line)
+
+    def _select_stream_db(self) -> bytes:
+        """Return the SELECT after which the file can continue with the bytes of the stream."""
+        log = self._command_log
+        db = self._position.selected
+        if log.selected >= 0 and log.message_readers:
+            db = log.selected  # this server writes the stream itself
+        elif log.selected >= 0:
+            log.selected = db
+        return encode_request([b"SELECT", b"%d" % db])

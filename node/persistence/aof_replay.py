@@ -11,7 +11,7 @@ import traceback
 from typing import Final
 
 from sentrio.node.engine.arguments import arity_error
-from sentrio.node.engine.command import MODULE, Command
+from sentrio.node.engine.command import MODULE, WRITE, Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.key_table import PREFETCH_BATCH
@@ -25,6 +25,8 @@ from sentrio.node.rdb.omissions import Omissions
 
 MULTI: Final = b"multi"
 EXEC: Final = b"exec"
+# These requests are logged only because they are part of the replication stream.
+MESSAGES: Final = frozenset((b"ping", b"replconf", b"publish", b"spublish", b"cluster|failover"))
 
 
 class ReplayError(Exception):
@@ -60,6 +62,11 @@ class AofReplay:
     def in_transaction(self) -> bool:
         """Return whether a transaction is open."""
         return self._transaction is not None
+
+    @property
+    def selected(self) -> int:
+        """The database that the log has selected."""
+        return self._session.db.index
 
     def begin(self) -> None:
         """Reset the offset and the selected database for the next file."""
@@ -129,6 +136,8 @@ class AofReplay:
         return description != ""
 
     def _execute(self, command: Command, argv: list[bytes], end: int) -> None:
+        if not command.flags & WRITE and command.name in MESSAGES:
+            return
         engine = self._engine
         session = self._session
         session.running = command

@@ -72,6 +72,7 @@ class AofWriter:
     report_stall   (latency event, nanoseconds): called when writing or syncing blocked the server
     exit_process   exits immediately with the given code; a test double may return
     position       the current replication ID and offset
+    on_checkpoint  (replication offset, file offset): called for a checkpoint to index
     on_change      called when `error` may have changed
     on_recovery    called when a sync succeeds after a failed one. A rewrite is then needed
     """
@@ -88,6 +89,7 @@ class AofWriter:
         "changed_ns",
         "write_error",
         "sync_error",
+        "_on_checkpoint",
         "_on_change",
         "_on_recovery",
         "on_progress",
@@ -133,6 +135,8 @@ class AofWriter:
         report_stall: Callable[[bytes, int], None],
         exit_process: Callable[[int], object],
         position: ReplicationPosition,
+        annotations: PositionAnnotator,
+        on_checkpoint: Callable[[int, int], None],
         on_change: Callable[[], None],
         on_recovery: Callable[[], None],
     ) -> None:
@@ -160,7 +164,7 @@ class AofWriter:
         self.sync_error = ""  # why the last sync failed; empty after a success
         # Called when `durable` has grown, and when the log is disabled.
         self.on_progress: list[Callable[[], None]] = []
-        self.annotations = PositionAnnotator(position)
+        self.annotations = annotations
         # Bytes synced since the server started, across all files. Never exceeds `_written`.
         self.durable = 0
         self.descriptor = -1  # the open file; -1: none
@@ -171,6 +175,7 @@ class AofWriter:
         self._report_stall = report_stall
         self._exit_process = exit_process
         self._position = position
+        self._on_checkpoint = on_checkpoint
         self._on_change = on_change
         self._on_recovery = on_recovery
         # Monotonic times, in nanoseconds.
@@ -266,10 +271,11 @@ class AofWriter:
         """
         self._retire()
         self.descriptor = descriptor
-        self.annotations.reset()
+        self.annotations.is_due = True
         self._timestamp = 0
         self.offset = self.synced = offset
         self._last_sync_ns = self._clock.monotonic_ns()
+        self.annotate()
 
     def close(self) -> None:
         """Stop writing. Buffered changes are dropped, so call :meth:`flush` first."""
@@ -278,6 +284,7 @@ class AofWriter:
             self._retire()
         self.offset = self.synced = 0
         self.drop()
+        self.annotations.resume([], -1)
         self._postponed_ns = 0
         # Invalidate the positions recorded so far. The next AOF begins with its own base file, and
         # may belong to another replication history.
@@ -367,9 +374,9 @@ class AofWriter:
     # Writing.
 
     def annotate(self) -> None:
-        """Make the next flush record the replication offset, even if no change is buffered."""
-        if self.is_open and len(self.buffer) == self._sealed and self._position.counted_id:
-            self.buffer.append(b"")
+        """End the current batch, and record the replication position if the log lacks it."""
+        if self.is_open and (len(self.buffer) > self._sealed or self.annotations.is_outdated):
+            self._seal()
 
     def end_batch(self) -> None:
         """Flush, unless ``is_delayed`` is set. The hub calls this before it sends replies."""
@@ -440,7 +447,9 @@ class AofWriter:
         sealed = self._sealed
         batch = b"".join(buffer[sealed:] if sealed else buffer)
         del buffer[sealed:]
-        batch += self.annotations.next_annotation(len(batch), self._position.offset)
+        batch, is_indexed = self.annotations.annotate(batch)
+        if is_indexed:
+            self._on_checkpoint(self.annotations.offset, self.offset + self.buffered)
         if not batch:
             return
         if self.writes_timestamps:

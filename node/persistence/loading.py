@@ -45,6 +45,7 @@ READ_CHUNK_BYTES: Final = 64 << 10
 
 YIELD_INTERVAL_NS: Final = 4_000_000  # how long to load before other tasks run
 PROGRESS_INTERVAL_NS: Final = 5_000_000_000  # the time between two progress log lines
+DRAIN_BUDGET: Final = 1000  # the number of values freed between two trio checkpoints
 MEGABYTE: Final = 1 << 20
 
 LOADING_ERROR: Final = Error(b"LOADING Redis is loading the dataset in memory")
@@ -119,6 +120,7 @@ class Loading(Component):
         self._server.async_loading = serving
         if not serving:
             self.engine.keyspace.inhibit_expiry(LOADING_DATA, True)
+        self.engine.guards.remove(self.guard)
         self.engine.guards.add(STAGE_LOADING, self.guard)
         # Make the connection loop (the hub) poll its sockets without blocking, so that waiting for
         # clients does not slow down loading.
@@ -135,6 +137,16 @@ class Loading(Component):
         self._snapshots.reset_changes()
         self.engine.keyspace.report_loaded()
         self._server.warmup.is_starting = False
+
+    async def clear(self) -> None:
+        """Delete everything that files can hold, and free it before other data are loaded."""
+        keyspace = self.engine.keyspace
+        keyspace.flush(keyspace.databases)
+        keyspace.libraries = []
+        for state in keyspace.logged_states.values():
+            state.restore(b"")
+        while not keyspace.trash.drain(DRAIN_BUDGET):
+            await trio.lowlevel.checkpoint()
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Reply with LOADING to the commands that are not allowed while the data is loading."""

@@ -1,4 +1,4 @@
-"""The backlog: the most recent part of the replication stream, kept for partial resyncs.
+"""The backlog: the most recent part of the replication stream, in memory.
 
 A position is the number of bytes of the stream before it. So ``end`` is Redis's
 ``master_repl_offset``, and a replica that has everything up to ``end`` sends PSYNC with the offset
@@ -81,6 +81,18 @@ class Backlog:
             parts.append(block)
             taken += len(block)
         return b"".join(parts)
+
+    def ends_with(self, data: bytes) -> bool:
+        """Return whether the backlog's last bytes are ``data``."""
+        if self._tail and self._tail[-1] == data:
+            return True
+        start = position = self.end - len(data)
+        while self.start <= position < self.end:
+            chunk = self.read(position, len(data))
+            if not data.startswith(chunk, position - start):
+                return False
+            position += len(chunk)
+        return position == self.end
 
     def trim(self, needed: int) -> None:
         """Free the oldest blocks that exceed ``size`` and that no replica still needs.

@@ -11,7 +11,7 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from sentrio.node.replication.history import Position
+from sentrio.node.persistence.lineage import Position
 
 BEHIND: Final = b"BEHIND This master has restarted without data that one of its replicas has"
 FOREIGN: Final = b"BEHIND This master has never had the replica's history"

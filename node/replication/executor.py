@@ -65,6 +65,7 @@ class StreamExecutor:
         "session",
         "halted",
         "frames",
+        "log_verbatim",
         "_engine",
         "_end",
         "_on_failure",
@@ -92,6 +93,9 @@ class StreamExecutor:
         # The SYNCFRAME requests that have arrived. They are the master's control messages
         # (`sync/frames.py`), and do not count towards the replication offset.
         self.frames: list[list[bytes]] = []
+        # If set, this function logs the executed bytes, in place of the commands' effects. It is
+        # reset by a request that could not be loaded from a file again.
+        self.log_verbatim: Callable[[bytes], None] | None = None
         self._engine = engine
         self._end = end
         self._on_failure = on_failure
@@ -125,6 +129,21 @@ class StreamExecutor:
         requests = self._parser.feed(data)
         if not requests:
             return b""
+        if not self._parser.is_canonical:
+            self.log_verbatim = None
+        log = self._engine.command_log
+        log.is_held = self.log_verbatim is not None
+        try:
+            applied = self._execute_all(requests)
+            if applied and self.log_verbatim is not None:
+                log.held = []
+                self.log_verbatim(applied)
+            return applied
+        finally:
+            log.is_held = False
+            log.release()
+
+    def _execute_all(self, requests: list[list[bytes]]) -> bytes:
         engine = self._engine
         keyspace = engine.keyspace
         engine.begin_batch()
@@ -202,6 +221,7 @@ class StreamExecutor:
         Stop executing the stream, or exit the process, if ``propagation-error-behavior`` says so.
         A command that ``skip-unsupported-data`` covers does not count as failed.
         """
+        self.log_verbatim = None
         omission = describe_omission(name, error.text)
         if omission and self._engine.config.boolean(SKIP_DIRECTIVE):
             if self._omissions.add(omission):

@@ -8,22 +8,31 @@ A replica that lags after a resync is sent the backlog in chunks, and gets the n
 its output buffer is empty. So the data that several lagging replicas need are in memory only once.
 An archiver (a client that copies the stream for backups) is always served in this way, a few times
 per second, so it adds no work to a batch.
+
+If the append-only file has the stream, memory holds at most MAX_LAG_BYTES for a replica. One that
+is further behind is fed from disk (:mod:`.disk_feed`).
 """
 
 # Compiled by mypyc.
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.replication.replica import CATCHING_UP, ONLINE, Replica
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
+    from sentrio.node.persistence.aof import AppendOnlyFile
     from sentrio.node.replication.history import History
     from sentrio.node.replication.role import Role
 
-# Bytes of the backlog, or of a snapshot's file, that are queued for a replica at once.
+# Bytes of a snapshot's file that are queued for a replica at once.
 CHUNK_BYTES: Final = 64 * 1024
+# Bytes of the backlog that are queued at once. A replica catches up only if that is more than the
+# clients write between two chunks.
+CATCH_UP_BYTES: Final = 1 << 20
+MAX_LAG_BYTES: Final = 16 << 20
 # Bytes by which the backlog may grow before it is trimmed again.
 TRIM_SLACK_BYTES: Final = 64 * 1024
 UNLIMITED: Final = 1 << 62
@@ -32,7 +41,7 @@ UNLIMITED: Final = 1 << 62
 class Feed:
     """Sends the replication stream to all replicas of this server."""
 
-    def __init__(self, engine: Engine, role: Role, history: History) -> None:
+    def __init__(self, engine: Engine, role: Role, history: History, aof: AppendOnlyFile) -> None:
         # Clients whose PSYNC or SYNC was accepted, by session ID, in the order of these requests.
         self.replicas: dict[int, Replica] = {}
         # The replicas in the state ONLINE. After flush(), their positions equal the replication
@@ -40,11 +49,15 @@ class Feed:
         self.online: list[Replica] = []
         # Bytes that may be queued for one replica: the hard limit of client-output-buffer-limit.
         self.limit = UNLIMITED
+        self.max_lag = MAX_LAG_BYTES  # lower if the output buffer limits demand it
+        # Called with a replica whose position is older than the backlog.
+        self.read_disk: Callable[[Replica], None] = Replica.kill
         self.output_bytes = 0  # bytes queued since CONFIG RESETSTAT, snapshots included
         self.is_delayed = False  # new data wait for more (`sync/commit_delay.py`)
         self._engine = engine
         self._role = role
         self._history = history
+        self._aof = aof
         # Whether append() is attached to the command log, as on a master that has a backlog.
         self._reading_log = False
         # `_pending` has the data that were appended to the backlog, but are not yet queued for the
@@ -68,6 +81,12 @@ class Feed:
         elif self._reading_log and not wanted:
             log.detach(self.append)
         self._reading_log = wanted
+        self._aof.writer.annotate()  # the file has a new stream only from its first checkpoint on
+
+    def holds(self, position: int) -> bool:
+        """Return whether the stream can be sent from ``position`` on, from memory or from disk."""
+        backlog = self._history.backlog
+        return backlog is not None and (backlog.holds(position) or self._aof.holds(position))
 
     def append(self, wire: bytes) -> None:
         """Append to the stream: logged requests on a master, the master's stream on a replica."""
@@ -81,14 +100,15 @@ class Feed:
                 if session.wake is not None:
                     session.wake()  # make the hub (the event loop) run, so that it calls flush()
             self._pending.append(wire)
-        backlog.append(wire)
+        # Trim first, because the append-only file may not have been given `wire` yet.
         if backlog.end - backlog.start > self._trim_threshold:
             self.trim()
+        backlog.append(wire)
 
     def append_control(self, wire: bytes) -> None:
-        """Append requests that change no data (PING, REPLCONF GETACK)."""
+        """On a master, append requests that change no data (PING, REPLCONF GETACK)."""
         start = self._history.offset
-        self.append(wire)
+        self._engine.command_log.append_message(wire)
         if start != self._control_end:
             self._control_start = start
         self._control_end = self._history.offset
@@ -122,14 +142,29 @@ class Feed:
                 # already been sent that part from the backlog.
                 self.send(replica, data[replica.position - start :])
             replica.position = end
+            if replica.session.out_size > self.max_lag and self._aof.holds(end):
+                self.online = [each for each in self.online if each is not replica]
+                self._await_drain(replica)
 
     def trim(self) -> None:
         """Free the part of the backlog that is beyond its size and that no replica needs."""
         backlog = self._history.backlog
         if backlog is not None:
-            lagging = [each.position for each in self.replicas.values() if each.needs_backlog]
-            backlog.trim(min(lagging, default=backlog.end))
+            needed = backlog.end - self._aof.writer.buffered
+            for replica in self.replicas.values():
+                if self.measure_lag(replica):
+                    needed = min(needed, replica.position)
+            backlog.trim(needed)
             self._trim_threshold = max(len(backlog), backlog.size) + TRIM_SLACK_BYTES
+
+    def measure_lag(self, replica: Replica) -> int:
+        """Return how many bytes the backlog must keep for a replica."""
+        backlog = self._history.backlog
+        if backlog is None or not replica.needs_backlog:
+            return 0
+        if backlog.end - replica.position > self.max_lag and self._aof.holds(replica.position):
+            return 0
+        return backlog.end - max(replica.position, backlog.start)
 
     def measure(self) -> tuple[int, int]:
         """Return the backlog's memory in bytes: up to ``repl-backlog-size``, and the excess."""
@@ -146,22 +181,25 @@ class Feed:
 
     @property
     def chunk_size(self) -> int:
-        """How many bytes may be queued for a lagging replica at once."""
+        """How many bytes of a snapshot may be queued for a replica at once."""
         return min(CHUNK_BYTES, self.limit // 2)
 
     def begin(self, replica: Replica) -> None:
         """Start streaming to a replica that has all data up to ``replica.position``."""
-        replica.state = CATCHING_UP
         replica.session.last_read_ms = self._engine.keyspace.now
-        replica.session.on_drained = lambda: self._catch_up(replica)
+        self._await_drain(replica)
         self._catch_up(replica)
+
+    def _await_drain(self, replica: Replica) -> None:
+        replica.state = CATCHING_UP
+        replica.session.on_drained = lambda: self._catch_up(replica)
 
     def serve_archiver(self, replica: Replica) -> None:
         """Send the stream up to the current offset to an archiver (a backup client)."""
         self.trim()  # otherwise the backlog would keep a burst of writes until the next burst
         replica.requested = self._history.offset
-        if not replica.unsent:
-            self._catch_up(replica)
+        if replica.state == CATCHING_UP and not replica.unsent and replica.session.on_drained:
+            replica.session.on_drained()
 
     def _catch_up(self, replica: Replica) -> None:
         """Send more of the backlog. Called when the replica's output buffer is empty."""
@@ -169,14 +207,15 @@ class Feed:
         if replica.state != CATCHING_UP:
             return
         if backlog is None or not backlog.holds(replica.position):
-            replica.kill()  # the replica's position is no longer in the backlog
+            self.read_disk(replica)
             return
         if replica.is_archiver and replica.position >= replica.requested:
             return
-        data = backlog.read(replica.position, self.chunk_size)
+        data = backlog.read(replica.position, min(CATCH_UP_BYTES, self.max_lag))
         if data:
             replica.position += len(data)
             self.send(replica, data)
+        if replica.position < backlog.end or replica.is_archiver:
             return
         replica.state = ONLINE
         replica.session.on_drained = None

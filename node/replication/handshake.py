@@ -10,7 +10,9 @@ Theory of operation:
 3. With synchronous replication, the replica introduces itself (:mod:`.sync.introduction`). If the
    master does not replicate synchronously, the replica may report its position before an automatic
    resync (:mod:`.claim`), and stops if the reply is BEHIND.
-4. The replica sends PSYNC with its replication ID and offset, or ``PSYNC ... FAILOVER`` if the
+4. A replica with an append-only file asks where its log parts from the master's
+   (:mod:`.divergence`), and stops if it has to truncate its log.
+5. The replica sends PSYNC with its replication ID and offset, or ``PSYNC ... FAILOVER`` if the
    other server is to become the master.
 
 The reply to PSYNC is one of these:
@@ -29,12 +31,14 @@ in replication.c of Redis.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
-from sentrio.node.consensus.codec import decode
+from sentrio.node.consensus.codec import decode, encode
+from sentrio.node.persistence.lineage import Position, parse_lineage
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.claim import Claim
+from sentrio.node.replication.divergence import FULL_COPY, LINEAGE, LogSummary, Verdict
 from sentrio.node.replication.history import ID_LENGTH
 from sentrio.node.replication.sync.introduction import ASYNC, OPTION
 from sentrio.node.replication.sync.protocol.record import Record
@@ -49,6 +53,7 @@ _HARMLESS: Final = (
 _TRANSIENT: Final = (b"-BUSY", b"-LOADING", b"-NOMASTERLINK")
 _IDENTITY: Final = "CLUSTER MYID"
 _CLAIM: Final = "REPLCONF history"
+_LINEAGE: Final = "REPLCONF lineage"
 _INTRODUCTION: Final = "REPLCONF in-sync"
 
 
@@ -69,6 +74,7 @@ class ReplicaInfo:
     claim: Claim | None = None
     introduction: bytes = b""
     compares: bool = False  # whether to request SCRUB frames, which carry checksums of the data
+    log: LogSummary | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,9 +82,11 @@ class Continue:
     """A partial resync: the stream continues at the replica's offset.
 
     ``id`` is the master's current replication ID, which may differ from the replica's.
+    ``lineage`` is the master's, if known.
     """
 
     id: bytes
+    lineage: list[Position] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,10 +94,12 @@ class FullResync:
     """A full resync: a snapshot follows, with the replication ID ``id`` and the ``offset``.
 
     After SYNC, the ID and the offset are unknown: ``id`` is empty and ``offset`` is -1.
+    ``lineage`` is the master's, if known.
     """
 
     id: bytes
     offset: int
+    lineage: list[Position] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +114,14 @@ class Behind:
     """The master has restarted, and lacks data that the replica has reported."""
 
 
-Outcome = Continue | FullResync | HandshakeFailure | Behind
+@dataclass(frozen=True, slots=True)
+class Truncate:
+    """The replica must drop its changes after ``offset``, and can then resync partially."""
+
+    offset: int
+
+
+Outcome = Continue | Truncate | FullResync | HandshakeFailure | Behind
 
 
 class ReplicaHandshake:
@@ -118,6 +135,7 @@ class ReplicaHandshake:
         "outcome",
         "psync_sent",
         "record",
+        "verdict",
         "is_approved",
         "is_denied",
         "log_lines",
@@ -139,6 +157,7 @@ class ReplicaHandshake:
         # The shard's record, which lists its master and in-sync replicas. Set only if the master
         # replicates synchronously.
         self.record: Record | None = None
+        self.verdict: Verdict | None = None  # only a Sentrio master gives one
         # True if the master has confirmed that it has all of the replica's data.
         self.is_approved = False
         self.is_denied = False  # the password is missing or wrong
@@ -165,6 +184,8 @@ class ReplicaHandshake:
             self.is_denied = request != "PING"
         if request == "PSYNC":
             return self._handle_psync_reply(line)
+        if request == _LINEAGE:
+            return self._handle_verdict(line)
         if request == "PING":
             awaits_claims = self._info.claim is not None and line.startswith(b"-LOADING")
             if not line.startswith((b"+", *_HARMLESS)) and not awaits_claims:
@@ -188,7 +209,7 @@ class ReplicaHandshake:
             return encode_request([b"REPLCONF", OPTION, self._info.introduction])
         claim = self._info.claim
         if claim is None or self.is_approved or request == _CLAIM:
-            return self._send_psync()
+            return self._send_lineage()
         # Report this replica's position only after the node ID has been checked. If the report
         # reached the wrong node, that node might conclude that it has lost data, and stop serving
         # clients.
@@ -256,6 +277,32 @@ class ReplicaHandshake:
             self._outstanding.append(_IDENTITY)
         return b"".join(requests)
 
+    def _send_lineage(self) -> bytes:
+        if self._info.log is None:
+            return self._send_psync()
+        self._outstanding.append(_LINEAGE)
+        # The target of a failover is not the master yet, so it cannot judge this server's log.
+        summary = LogSummary() if self._failover else self._info.log
+        return encode_request([b"REPLCONF", LINEAGE, encode(summary)])
+
+    def _handle_verdict(self, line: bytes) -> bytes:
+        if line.startswith(_TRANSIENT) and not self._failover:
+            self.outcome = _transient_failure(line)
+            return b""
+        try:
+            verdict = self.verdict = decode(Verdict, line[1:])
+        except ValueError:
+            return self._send_psync()  # the master does not know the option
+        if verdict.offset == FULL_COPY:
+            if self._id and not self._failover:
+                self.log_lines.append(f"A full resync is needed: {verdict.reason}.")
+        elif verdict.offset < self._position:
+            self.outcome = Truncate(verdict.offset)
+            return b""
+        else:
+            self._id = parse_lineage(verdict.lineage)[0].id  # the master may not know this one's
+        return self._send_psync()
+
     def _send_psync(self) -> bytes:
         self.psync_sent = True
         self._outstanding.append("PSYNC")
@@ -271,18 +318,19 @@ class ReplicaHandshake:
 
     def _handle_psync_reply(self, line: bytes) -> bytes:
         words = line.split(b" ")
+        lineage = [] if self.verdict is None else parse_lineage(self.verdict.lineage)
         if words[0] == b"+FULLRESYNC":
             if len(words) != 3 or not _is_id(words[1]) or not words[2].isdigit():
                 self.outcome = HandshakeFailure("Master replied with wrong +FULLRESYNC syntax.")
                 return b""
             self.log_lines.append(f"Full resync from master: {_show(words[1])}:{_show(words[2])}")
-            self.outcome = FullResync(words[1].lower(), int(words[2]))
+            self.outcome = FullResync(words[1].lower(), int(words[2]), lineage)
         elif words[0] == b"+CONTINUE":
             if not self._id or (len(words) > 1 and not _is_id(words[1])):
                 self.outcome = HandshakeFailure("Master replied with wrong +CONTINUE syntax.")
                 return b""
             self.log_lines.append("Successful partial resynchronization with master.")
-            self.outcome = Continue(words[1].lower() if len(words) > 1 else self._id)
+            self.outcome = Continue(words[1].lower() if len(words) > 1 else self._id, lineage)
         elif line.startswith(_TRANSIENT):
             self.outcome = _transient_failure(line)
         else:

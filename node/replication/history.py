@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from sentrio.node.persistence.lineage import Position, find_common_offset, merge_ancestors
 from sentrio.node.replication.backlog import Backlog
 
 NO_ID: Final = b"0" * 40
@@ -31,19 +32,6 @@ def read_failures(aux: dict[bytes, bytes]) -> int:
     return int(failures) if failures.isdigit() else 0
 
 
-class Position:
-    """The first ``offset`` bytes of the history with the replication ID ``id``."""
-
-    __slots__ = ("id", "offset")
-
-    def __init__(self, id: bytes, offset: int) -> None:
-        self.id = id
-        self.offset = offset
-
-    def __str__(self) -> str:
-        return f"{self.id.decode()}:{self.offset}"
-
-
 class History:
     """The replication IDs and offset of this server, and its backlog.
 
@@ -54,14 +42,14 @@ class History:
     >>> backlog.append(b"abc")
     >>> history.fork()
     >>> backlog.append(b"de")
-    >>> history.can_continue(b"old", 3), history.can_continue(b"old", 4)
+    >>> history.includes(Position(b"old", 3)), history.includes(Position(b"old", 4))
     (True, False)
     """
 
     __slots__ = (
         "id",
-        "second_id",
-        "second_offset",
+        "ancestors",
+        "selected",
         "backlog",
         "loaded",
         "is_provisional",
@@ -78,17 +66,17 @@ class History:
         # exactly the result of the first `offset` bytes of that history. Without a backlog, changes
         # do not advance the offset.
         self.id = generate_id()
-        # The previous replication ID (``master_replid2``), and the offset up to which that history
-        # equals the current history. They are NO_ID and -1 if there is no previous history.
-        self.second_id = NO_ID
-        self.second_offset = -1
+        # Earlier replication IDs, newest first, with the offset up to which each history equals the
+        # current one. The list is replaced, never changed in place.
+        self.ancestors: list[Position] = []
+        self.selected = 0  # the database that the stream of this server's master has selected
         # The backlog is None while no replica may need it, as on a master that has never had a
         # replica. Nothing is streamed then, so the offset does not change.
         self.backlog: Backlog | None = None
         # The position of the data that were loaded at startup; None if the files recorded none.
         self.loaded: Position | None = None
-        # True while this replica still has the data that it loaded at startup, under a newly
-        # generated `id` that no other server knows.
+        # True while this replica still has data whose position in its files was not exact, under a
+        # newly generated `id` that no other server knows.
         self.is_provisional = False
         # True if this replica has none of its master's data, because it has not received them yet
         # or has deleted them for a full resync. Promoting the replica would lose everything.
@@ -115,6 +103,20 @@ class History:
     def offset(self) -> int:
         """How many bytes of the history the data include (``master_repl_offset``)."""
         return self._offset if self.backlog is None else self.backlog.end
+
+    @property
+    def lineage(self) -> list[Position]:
+        """The current position, followed by the ancestors."""
+        return [Position(self.id, self.offset), *self.ancestors]
+
+    @property
+    def second(self) -> Position:
+        """The latest ancestor (``master_replid2``), or NO_ID and -1 if there is none."""
+        return self.ancestors[0] if self.ancestors else Position(NO_ID, -1)
+
+    def ends_with(self, data: bytes) -> bool:
+        """Return whether these are the latest bytes of the stream."""
+        return self.backlog is not None and self.backlog.ends_with(data)
 
     @property
     def is_blank(self) -> bool:
@@ -148,25 +150,18 @@ class History:
             self.start_new_history()
 
     def start_new_history(self) -> None:
-        """Take a new replication ID and forget the previous one, so that replicas resync fully."""
+        """Take a new replication ID and forget the ancestors, so that replicas resync fully."""
         self._change_id(self._generate_id())
-        self.forget_second()
-
-    def forget_second(self) -> None:
-        """Forget the previous replication ID, so that no replica can resync partially with it."""
-        self.second_id = NO_ID
-        self.second_offset = -1
+        self.ancestors = []
 
     def fork(self) -> None:
         """Take a new replication ID, and keep the old one as secondary (``shiftReplicationId``)."""
-        self.second_id = self.id
-        self.second_offset = self.offset
-        self._change_id(self._generate_id())
+        self.rename(self._generate_id())
 
     def join(self, id: bytes, offset: int) -> None:
         """Adopt a master's replication ID and offset after a full resync."""
         self._change_id(id)
-        self.forget_second()
+        self.ancestors = []
         self._offset = offset
         if self.backlog is not None:
             self.backlog = Backlog(self.backlog.size, offset)
@@ -174,9 +169,17 @@ class History:
     def rename(self, id: bytes) -> None:
         """Adopt the ID by which the master now knows this history (``+CONTINUE <id>``)."""
         if id != self.id:
-            self.second_id = self.id
-            self.second_offset = self.offset
+            end = self.offset
+            self.ancestors = merge_ancestors(
+                [Position(old, min(offset, end)) for old, offset in self.lineage if old != id]
+            )
             self._change_id(id)
+
+    def inherit(self, lineage: list[Position]) -> None:
+        """Add the ancestors in another lineage, if that lineage has the same replication ID."""
+        if lineage and lineage[0].id == self.id:
+            own = self.ancestors
+            self.ancestors = merge_ancestors([*own[:1], *lineage[1:], *own[1:]])
 
     def _change_id(self, id: bytes) -> None:
         self._former = [self.id, *self._former][:MAX_FORMER_IDS]
@@ -194,11 +197,6 @@ class History:
         is_loaded = self.loaded is not None and id == self.loaded.id
         return id == self.id or (id in self._former and not is_loaded)
 
-    def can_continue(self, id: bytes, position: int) -> bool:
-        """Return whether a partial resync is possible from ``position`` in the history ``id``.
-
-        ``position`` is the offset in the replica's PSYNC minus one.
-        """
-        if id != self.id and (id != self.second_id or position > self.second_offset):
-            return False
-        return self.backlog is not None and self.backlog.holds(position)
+    def includes(self, position: Position) -> bool:
+        """Return whether this server's stream begins with the stream up to ``position``."""
+        return 0 <= find_common_offset([position], self.lineage) == position.offset

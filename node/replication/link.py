@@ -19,6 +19,7 @@ If a command of the master fails here, the data probably differ. With ``propagat
 resync``, the connection is then closed, and a full resync is requested after a backoff. The backoff
 doubles each time, since a command that this server does not know may soon arrive again.
 
+A replica with changes that its master lacks truncates its log, and reloads (:mod:`.divergence`).
 A resync is refused if the master has restarted without this replica's data (:mod:`.safeguard`).
 
 The replica acknowledges its offset once a second, and on request (:mod:`.ack_sender`). If the
@@ -33,7 +34,7 @@ from __future__ import annotations
 import contextlib
 import socket
 import traceback
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -46,7 +47,9 @@ from sentrio.node.config.syntax import encode
 from sentrio.node.engine.information import Fields
 from sentrio.node.engine.session import Session
 from sentrio.node.persistence.aof import OFF
+from sentrio.node.persistence.lineage import Position
 from sentrio.node.replication.ack_sender import AckSender
+from sentrio.node.replication.divergence import LogSummary, describe_truncation, summarize
 from sentrio.node.replication.executor import RESYNC, StreamExecutor, propagation_error_behavior
 from sentrio.node.replication.failover import DENIED, REJECTED, UNWRITABLE
 from sentrio.node.replication.handshake import (
@@ -56,12 +59,13 @@ from sentrio.node.replication.handshake import (
     Outcome,
     ReplicaHandshake,
     ReplicaInfo,
+    Truncate,
 )
-from sentrio.node.replication.history import Position
 from sentrio.node.replication.master_reader import READ_BYTES, Halted, MasterReader
 from sentrio.node.replication.stream import StreamError
 from sentrio.node.replication.transfer import Transfer, TransferError
 from sentrio.node.server.hub import format_address
+from sentrio.node.server.server import LoadFailed
 from sentrio.node.server.waiting import wait_for_script
 from sentrio.node.system.network import (
     CONNECT_TIMEOUT_SECONDS,
@@ -168,8 +172,8 @@ class MasterLink:
         self._loader = loader
         self._child = child
         self._membership = membership
-        # The stream's selected database at the current offset, while `session` is None.
-        self._selected = 0
+        self._truncate_at = -1  # the offset to return to before the next attempt; -1: none
+        self._reload_scope = trio.CancelScope()
         self._dirty = 0  # the keyspace's count of changes after the last chunk of the stream
         # The full resync that the current connection began with, if any.
         self._transfer: Transfer | None = None
@@ -200,11 +204,6 @@ class MasterLink:
     def position(self) -> int:
         """The offset to acknowledge while the stream is received, else -1."""
         return self._history.offset if self.session is not None else -1
-
-    @property
-    def stream_db(self) -> int:
-        """The stream's selected database at the current offset."""
-        return self._selected if self.session is None else self.session.db.index
 
     @property
     def connected(self) -> bool:
@@ -278,25 +277,16 @@ class MasterLink:
         self._end()
         if not self.host:
             self.resumable = True
-            self._selected = 0
         self.host = host
         self.port = port
         self.node_id = node_id
         self.state = CONNECT
         self._reconnect_now()
 
-    def resume(self, selected: int) -> None:
-        """Allow a partial resync from the offset of the data that were loaded at start.
-
-        ``selected`` is the stream's selected database at that offset.
-        """
-        if selected < len(self._engine.keyspace.databases):
-            self.resumable = True
-            self._selected = selected
-
     def leave(self) -> None:
         """Disconnect from the master, and stop following any master."""
         self._end()
+        self._reload_scope.cancel()
         self.abandon_data()
         self._history.lacks_data = False
         self.host = ""
@@ -353,7 +343,6 @@ class MasterLink:
         self._scope.cancel()
         session = self.session
         if session is not None:
-            self._selected = session.db.index
             self.session = None
             self._executor = None
             if self._reader is not None:
@@ -377,6 +366,8 @@ class MasterLink:
                 await self._wake.wait()
             with trio.CancelScope() as self._scope:
                 await self._connect(self.host, self.port)
+            if self._truncate_at >= 0:
+                await self._truncate_and_reload()
 
     def _is_due(self) -> bool:
         if self.state != CONNECT or self._server.loading or self._membership.sync.is_fenced:
@@ -522,6 +513,9 @@ class MasterLink:
         self.state = HANDSHAKE
         self._log.notice("Non blocking connect for SYNC fired the event.")
         outcome, rest = await self._handshake(stream)
+        if isinstance(outcome, Truncate):
+            await self._prepare_truncation(outcome.offset)
+            return
         failure: LinkLost | TransferError | None = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._ack_sender.run, stream)
@@ -541,9 +535,11 @@ class MasterLink:
         """
         history = self._history
         failover = self._failover
-        info = self._replica_info()
+        if self._membership.is_damaged:
+            self._forget_history()
         if self._history.failures and propagation_error_behavior(self._config) == RESYNC:
             self._forget_history()
+        info = self._replica_info()
         if self.resumable:
             history.open_backlog(self._config.integer("repl-backlog-size"))
             handshake = ReplicaHandshake(info, history.id, history.offset, failover.in_progress)
@@ -613,7 +609,15 @@ class MasterLink:
             self.safeguard.make_claim(),
             self._membership.introduce(self._failover.in_progress),
             compares=True,
+            log=self._summarize_log() if config.boolean("appendonly") else None,
         )
+
+    def _summarize_log(self) -> LogSummary:
+        aof = self._aof
+        aof.writer.annotate()
+        if not self.resumable:
+            return LogSummary()
+        return summarize(self._history.lineage, aof.stream_start, aof.stream.base_offset)
 
     async def _send(self, stream: trio.abc.Stream, data: bytes) -> None:
         try:
@@ -631,12 +635,15 @@ class MasterLink:
         else:
             assert isinstance(outcome, Continue)
             self._continue(outcome.id)
+            self._history.inherit(outcome.lineage)
             log.notice("MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization.")
         self._history.lacks_data = False
         session = self._open_session(stream)
         executor = self._executor = StreamExecutor(
             self._engine, session, self._aof.end, self._count_failure, self._compare
         )
+        if outcome.lineage:  # other products may send commands that depend on when they run
+            executor.log_verbatim = self._aof.append_stream
         if isinstance(outcome, FullResync):
             self._ack_sender.send_first_ack()
             self.restart_aof()
@@ -707,7 +714,9 @@ class MasterLink:
 
     def _feed_replicas(self, wire: bytes) -> None:
         """Append executed bytes of the stream to the backlog, for this server's own replicas."""
+        assert self.session is not None
         self._master_side.feed(wire)
+        self._history.selected = self.session.db.index
         dirty = self._engine.keyspace.dirty
         if dirty != self._dirty:
             self._dirty = dirty
@@ -717,10 +726,51 @@ class MasterLink:
         self._reader_halted.set()
 
     def restart_aof(self) -> None:
-        """Restart the append-only file, which a full resync has stopped."""
+        """Restart the append-only file, if a resync has left it stopped."""
         if self._config.boolean("appendonly") and self._aof.state == OFF:
             self._log.notice("MASTER <-> REPLICA sync: Starting AOF with a successful sync")
             self._aof.start()
+
+    async def _prepare_truncation(self, offset: int) -> None:
+        """Stop using the data, which have changes that the master lacks. Raises LinkLost."""
+        await wait_for_script(self._engine)
+        if not self._aof.holds(offset):
+            self._forget_history()
+            raise LinkLost("A full resync is needed: the append-only file cannot be truncated.")
+        self._log.notice(describe_truncation(self._history.offset, offset))
+        self._membership.discard_data()
+        self._aof.stop()
+        self.abandon_data()
+        self._master_side.disconnect_all()
+        self._loader.enter()
+        self._truncate_at = offset
+        self._reload_scope = trio.CancelScope()
+
+    async def _truncate_and_reload(self) -> None:
+        """Truncate the log and load it again. If that fails, a full resync follows.
+
+        The files are useful with any master of the shard, so only a promotion cancels this work.
+        """
+        offset, self._truncate_at = self._truncate_at, -1
+        with self._reload_scope:
+            try:
+                await self._aof.stream.truncate(offset)
+                await self._loader.clear()
+                await self._aof.reload()
+            except (OSError, ValueError, LoadFailed) as error:
+                self._log.warning(
+                    f"A full resync is needed: truncating the log has failed. {error}"
+                )
+                self.abandon_data()
+        if self._reload_scope.cancel_called or self._aof.state == OFF:
+            if self._aof.state != OFF:
+                self._aof.stop()
+            await self._loader.clear()
+            self._history.start_new_history()
+        self._loader.leave()
+        if not self.host:
+            self.restart_aof()
+        self._reconnect_now()
 
     async def _full_resync(
         self, stream: trio.abc.Stream, outcome: FullResync, rest: bytes
@@ -733,7 +783,17 @@ class MasterLink:
         async def receive() -> bytes:
             return await self._receive(stream)
 
-        transfer = self._transfer = Transfer(
+        transfer = self._transfer = self.make_transfer(outcome, receive)
+        await transfer.run(rest)
+        self.safeguard.protect(Position(outcome.id, outcome.offset))
+        self.resumable = bool(outcome.id)
+        return transfer.rest
+
+    def make_transfer(
+        self, outcome: FullResync, receive: Callable[[], Awaitable[bytes]]
+    ) -> Transfer:
+        """Return a transfer that replaces the data with the snapshot that ``receive`` yields."""
+        return Transfer(
             self._server,
             self._history,
             self._master_side,
@@ -744,12 +804,6 @@ class MasterLink:
             receive,
             self.abandon_data,
         )
-        await transfer.run(rest)
-        self._selected = transfer.stream_db
-        self.safeguard.protect(Position(outcome.id, outcome.offset))
-        self.resumable = bool(outcome.id)
-        self._history.failures = transfer.failures
-        return transfer.rest
 
     def _count_failure(self) -> None:
         self._history.failures += 1
@@ -793,7 +847,7 @@ class MasterLink:
         engine = self._engine
         session = self.session = engine.open_session()
         session.from_master = True
-        session.db = engine.keyspace.databases[self._selected]
+        session.db = engine.keyspace.databases[self._history.selected]
         session.socket.address = f"{self.host}:{self.port}".encode()
         sock = socket_of(stream)
         if sock is not None:

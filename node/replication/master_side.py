@@ -1,6 +1,6 @@
 """The master's side of replication: accepts replicas, and synchronizes them.
 
-A replica that can resync partially is fed from the backlog at once (:mod:`.feed`). Any other
+A replica that can resync partially is fed from the log at once (:mod:`.feed`). Any other
 replica gets a snapshot first (:mod:`.synchronizer`). The output limit bounds all data queued for a
 replica, including the data that the backlog keeps only for that replica. A replica that is silent
 for ``repl-timeout`` seconds is disconnected.
@@ -17,6 +17,7 @@ import socket
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, cut_at_nul, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
@@ -29,13 +30,20 @@ from sentrio.node.engine.session import (
     REPLY_NEVER,
     Session,
 )
+from sentrio.node.persistence.lineage import (
+    Position,
+    format_lineage,
+)
+from sentrio.node.persistence.loading import LOADING_ERROR
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import parse_integer
-from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, encode_request
+from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, Status, encode_request
 from sentrio.node.protocol.words import split_words
 from sentrio.node.replication.acknowledgements import Acknowledgements
 from sentrio.node.replication.claim import parse_claim
-from sentrio.node.replication.feed import UNLIMITED, Feed
+from sentrio.node.replication.disk_feed import DiskFeed
+from sentrio.node.replication.divergence import LINEAGE, LogSummary, Verdict, compare
+from sentrio.node.replication.feed import MAX_LAG_BYTES, UNLIMITED, Feed
 from sentrio.node.replication.replica import (
     ONLINE,
     STATE_NAMES,
@@ -99,6 +107,7 @@ class MasterSide(Component):
         control: ReplicationControl,
     ) -> None:
         super().__init__(server.engine)
+        self._server = server
         self._role = role
         self._history = history
         self._config = server.config
@@ -108,10 +117,12 @@ class MasterSide(Component):
         self._restart = restart
         self._control = control
         self._feed = feed
+        self._aof = aof
         self._sync = sync
         self.members = SyncMasterSide(sync, role)
         self._synchronizer = Synchronizer(server, role, history, self._feed, child, snapshots)
-        # A separate component, which must be installed in the server along with this component.
+        # Separate components, which must be installed in the server along with this component.
+        self.disk_feed = DiskFeed(server, history, feed, aof.stream)
         self.acknowledgements = Acknowledgements(server, role, history, self._feed, aof)
         # Counters since CONFIG RESETSTAT.
         self.full_syncs = 0
@@ -150,6 +161,9 @@ class MasterSide(Component):
             self._feed.trim()
         hard, self._soft_limit, seconds = config.output_buffer_limits()["slave"]
         self._feed.limit = hard or UNLIMITED
+        self._feed.max_lag = min(
+            each // 4 + 1 for each in (hard, self._soft_limit, 4 * MAX_LAG_BYTES) if each
+        )
         self._soft_ms = seconds * 1000
 
     def groups(self) -> Sequence[Group]:
@@ -228,11 +242,35 @@ class MasterSide(Component):
                 return NO_REPLY
             if option == OPTION and len(argv) == 3 and ctx.client_class != CLASS_REPLICA:
                 return self.members.introduce(self._replica_of(ctx), argv)
+            if option == LINEAGE and len(argv) == 3:
+                return self._compare_logs(self._replica_of(ctx), argv[2])
             if option in (b"archive-age", b"archiver-skew", b"restore"):
                 self._apply_backup_option(ctx, option, args.take())
             else:
                 self._configure_replica(ctx, option, args.previous(), args.take())
         return OK
+
+    def _compare_logs(self, replica: Replica, text: bytes) -> Reply:
+        """Answer ``REPLCONF lineage`` (:mod:`.divergence`). Raises ReplyError."""
+        try:
+            summary = decode(LogSummary, text)
+        except ValueError as error:
+            raise ReplyError(f"ERR REPLCONF lineage is malformed: {error}".encode()) from None
+        if self._server.loading:
+            raise ReplyError(LOADING_ERROR.text)
+        replica.snapshot_options.valkey = False  # Redis must be able to load the replica's base
+        lineage, in_sync = self._history.lineage, self._sync.in_sync
+
+        def holds(offset: int) -> bool:
+            # The backlog would not last while the replica loads a truncated log.
+            return (self._feed.holds if offset == summary.offset else self._aof.holds)(offset)
+
+        offset, reason = compare(summary, lineage, holds)
+        if offset < summary.offset:
+            self._check_source(replica)
+            self.members.check_resync(replica, discards_data=True)
+        record = in_sync.record if in_sync and self._aof.holds(self._history.offset) else None
+        return Status(encode(Verdict(format_lineage(lineage), offset, reason, record)))
 
     def _apply_backup_option(self, ctx: Session, option: bytes, value: bytes) -> None:
         """Apply one option that `backup --follow` or `restore` has sent. Raises ReplyError."""
@@ -400,37 +438,42 @@ class MasterSide(Component):
 
     def _check_request(self, ctx: Session) -> None:
         """Refuse a PSYNC or SYNC that cannot be served now. Raises ReplyError."""
-        if self._role.is_replica and not self._control.is_connected:
-            raise ReplyError(NO_LINK)
+        replica = self._replica_of(ctx)
+        self._check_source(replica)
         if ctx.out or ctx.out_size:
             raise ReplyError(PENDING_OUTPUT)
-        replica = self._replica_of(ctx)
-        self._restart.admit(replica.name)
-        self.members.check_resync(replica, is_full=False)
         if replica.snapshot_options.filtered and not replica.capa_eof:
             raise ReplyError(NEEDS_MARK)
+
+    def _check_source(self, replica: Replica) -> None:
+        """Raise ReplyError if this server's data may be outdated."""
+        if self._role.is_replica and not self._control.is_connected:
+            raise ReplyError(NO_LINK)
+        self._restart.admit(replica.name)
+        self.members.check_resync(replica, discards_data=False)
 
     def _can_continue(self, replica: Replica, id: bytes, position: int) -> bool:
         """Return whether a partial resync is possible; log why if it is not."""
         history = self._history
         log = self._log
         wanted = id.lower()
-        if history.can_continue(wanted, position):
+        if history.includes(Position(wanted, position)) and self._feed.holds(position):
             return True
         name = replica.name
-        if wanted not in (history.id, history.second_id):
+        ends = dict(history.lineage)
+        if wanted not in ends:
             if id.startswith(b"?"):
                 log.notice(f"Full resync requested by replica {name}")
             else:
                 log.notice(
                     "Partial resynchronization not accepted: Replication ID mismatch (Replica "
                     f"asked for '{id.decode(errors='backslashreplace')}', my replication IDs are "
-                    f"'{history.id.decode()}' and '{history.second_id.decode()}')"
+                    f"'{history.id.decode()}' and '{history.second.id.decode()}')"
                 )
-        elif wanted != history.id and position > history.second_offset:
+        elif wanted != history.id and position > ends[wanted]:
             log.notice(
                 "Partial resynchronization not accepted: Requested offset for second ID was "
-                f"{position + 1}, but I can reply up to {history.second_offset + 1}"
+                f"{position + 1}, but I can reply up to {ends[wanted] + 1}"
             )
         else:
             log.notice(
@@ -488,7 +531,7 @@ class MasterSide(Component):
 
     def _synchronize(self, replica: Replica) -> None:
         """Start a full resync. Raises ReplyError."""
-        self.members.check_resync(replica, is_full=True)
+        self.members.check_resync(replica, discards_data=True)
         log = self._log
         history = self._history
         self.full_syncs += 1
@@ -498,7 +541,7 @@ class MasterSide(Component):
             self._feed.follow_log()
             log.notice(
                 "Replication backlog created, my new replication IDs are "
-                f"'{history.id.decode()}' and '{history.second_id.decode()}'"
+                f"'{history.id.decode()}' and '{history.second.id.decode()}'"
             )
         self._synchronizer.admit(replica)
 
@@ -512,6 +555,7 @@ class MasterSide(Component):
             return
         self._log.notice(f"Connection with replica {replica.name} lost.")
         self._feed.remove(replica)
+        self.disk_feed.remove(replica)
         self._synchronizer.remove(replica)
         replica.state = UNKNOWN
         session.on_drained = None
@@ -548,10 +592,8 @@ class MasterSide(Component):
 
         The event loop (hub) enforces these limits only on data already queued for the connection.
         """
-        if not replica.needs_backlog:
-            return
         session = replica.session
-        kept = self._history.offset - replica.position
+        kept = self._feed.measure_lag(replica)
         now = self.engine.keyspace.now
         if not self._soft_limit or kept < self._soft_limit:
             replica.lagging_since = 0
@@ -595,6 +637,7 @@ class MasterSide(Component):
             elif replica.unsent and now - replica.session.active > limit:
                 self._log.warning(f"Disconnecting timedout replica (full sync): {replica.name}")
                 replica.disconnect()
+        feed.trim()
         self._drop_backlog(now_ns)
 
     def _drop_backlog(self, now_ns: int) -> None:

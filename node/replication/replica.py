@@ -17,7 +17,7 @@ WAIT_BGSAVE_START: Final = 1  # the replica waits for a snapshot to be started
 WAIT_BGSAVE_END: Final = 2  # the snapshot is being written to a file, or streamed to the replica
 SEND_BULK: Final = 3  # the snapshot's file is being sent to the replica
 WAIT_FIRST_ACK: Final = 4  # the snapshot was streamed; the first REPLCONF ACK starts the stream
-CATCHING_UP: Final = 5  # the replica is being sent the backlog
+CATCHING_UP: Final = 5  # the replica is being sent the backlog, or the log on disk
 ONLINE: Final = 6  # the replica is sent new data with each batch
 STATE_NAMES: Final = (
     *("unknown", "wait_bgsave", "wait_bgsave", "send_bulk"),
@@ -86,11 +86,11 @@ class Replica:
 
     def __init__(self, session: Session) -> None:
         self.session = session  # the client's session; its ID identifies the replica
-        # The state, from UNKNOWN to ONLINE. It only advances, until the replica is disconnected.
+        # The state, from UNKNOWN to ONLINE. Only a slow replica goes back, to CATCHING_UP.
         self.state = UNKNOWN
         # The offset up to which data has been queued for the replica, which never exceeds the
-        # master's offset. It is valid from WAIT_BGSAVE_END on. The backlog keeps everything after
-        # the lowest position of any replica.
+        # master's offset. It is valid from WAIT_BGSAVE_END on. The backlog or the append-only
+        # file keeps everything after the lowest position of any replica.
         self.position = 0
         # The offset that the replica last acknowledged or resumed from, or -1. It never decreases.
         self.offset = -1
@@ -128,7 +128,7 @@ class Replica:
 
     @property
     def needs_backlog(self) -> bool:
-        """Whether the backlog must keep everything after ``position`` for this replica."""
+        """Whether this replica has yet to be sent the stream after ``position``."""
         return WAIT_BGSAVE_END <= self.state <= CATCHING_UP and not self.snapshot_only
 
     @property

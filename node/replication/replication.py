@@ -17,17 +17,20 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import CLASS_REPLICA, Session
+from sentrio.node.persistence.aof import LoadedPosition
 from sentrio.node.persistence.aof_writer import EVERY_SECOND
+from sentrio.node.persistence.lineage import Position
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.replication.failover import NONE as NO_FAILOVER
 from sentrio.node.replication.failover import Failover
 from sentrio.node.replication.feed import Feed
-from sentrio.node.replication.history import FAILURES, ID_LENGTH, History, Position, read_failures
+from sentrio.node.replication.history import FAILURES, ID_LENGTH, History, read_failures
 from sentrio.node.replication.link import MasterLink
 from sentrio.node.replication.loss_bound import LossBound
 from sentrio.node.replication.master_side import MasterSide
+from sentrio.node.replication.rejoin import Rejoin
 from sentrio.node.replication.replica_restrictions import ReplicaRestrictions, redirect_to
 from sentrio.node.replication.restart import Restart
 from sentrio.node.replication.role import Role
@@ -80,7 +83,7 @@ class Replication(Component):
         supervision = Supervision(server, role, pubsub)
         # Keeps a restarted master from serving its data while a replica has newer data.
         self.restart = restart = Restart(server, role, history, supervision, self)
-        self._feed = feed = Feed(self.engine, role, history)
+        self._feed = feed = Feed(self.engine, role, history, aof)
         self.sync = sync = SyncReplication(server, role, history, feed, aof, pause, restart, self)
         # Serves this server's replicas, on a master and on a replica.
         self.master_side = master_side = MasterSide(
@@ -98,6 +101,7 @@ class Replication(Component):
         self.parts: Sequence[Component] = (
             master_side,
             master_side.acknowledgements,
+            master_side.disk_feed,
             failover,
             Shutdown(server, role, history, master_side, pause),
             ReplicaRestrictions(server, role, self.link, failover),
@@ -112,7 +116,8 @@ class Replication(Component):
         snapshots.replication_aux_sources.append(self._snapshot_aux_fields)
         loading.on_header.append(self._restore_from_aux)
         loading.on_damage.append(self._note_damage)
-        aof.on_position.append(self._restore_position)
+        loading.sources.insert(0, Rejoin(server, loading, aof, self).load)
+        aof.on_position.append(self.restore_position)
         aof.writer.on_progress.append(self._on_aof_progress)
 
     def _on_aof_progress(self) -> None:
@@ -164,10 +169,9 @@ class Replication(Component):
             return {}  # after a restart, a position would make the data pass for the master's
         if self.history.backlog is None:
             return {b"repl-offset": b"%d" % self.history.offset} if self.history.offset else {}
-        # A master can record database 0, because its stream after the snapshot begins with SELECT.
-        selected = self.link.stream_db if self.is_replica else 0
         aux = {
-            b"repl-stream-db": b"%d" % selected,
+            # A master's own stream after the snapshot begins with SELECT.
+            b"repl-stream-db": b"%d" % self.history.selected,
             b"repl-id": self.history.id,
             b"repl-offset": b"%d" % self.history.offset,
         }
@@ -176,40 +180,41 @@ class Replication(Component):
         return aux
 
     def _restore_from_aux(self, aux: dict[bytes, bytes]) -> None:
-        """Adopt the replication ID and offset of the snapshot loaded at startup, if it has any.
+        """Adopt the replication ID and offset of the snapshot loaded at startup, if it has any."""
+        replid, offset = aux.get(b"repl-id", b""), aux.get(b"repl-offset", b"")
+        if offset.isdigit():
+            number = aux.get(b"repl-stream-db", b"")
+            selected = int(number) if number.isdigit() else 0
+            has_id = len(replid) == ID_LENGTH
+            is_exact = has_id and selected < len(self.engine.keyspace.databases)
+            position = Position(replid if has_id else self.history.id, int(offset))
+            self.restore_position(
+                LoadedPosition([position], read_failures(aux), selected, is_exact)
+            )
 
-        A replica requests a partial resync from that position. A master begins a new history that
-        continues the snapshot's history (``loadDataFromDisk``).
+    def restore_position(self, loaded: LoadedPosition) -> None:
+        """Continue from the position of data that were loaded from files.
+
+        If the position is exact, a replica requests a partial resync from there. A master begins a
+        new history that continues the old one (``loadDataFromDisk``), because replicas may have
+        received more of the old history than the files have.
         """
-        known = aux.get(b"repl-id", b"")
-        offset = aux.get(b"repl-offset", b"")
-        if not offset.isdigit():
-            return
         history = self.history
-        if len(known) != ID_LENGTH:
-            self._restore_position(history.id, int(offset), 0)
-            return
-        self._restore_position(known, int(offset), read_failures(aux))
-        history.join(known, int(offset))
-        size = self._config.integer("repl-backlog-size")
+        position = history.loaded = loaded.lineage[0]
+        history.join(position.id if loaded.is_exact else history.id, position.offset)
         if self.is_replica:
-            selected = aux.get(b"repl-stream-db", b"")
-            self.link.resume(int(selected) if selected.isdigit() else 0)
-        else:
-            history.fork()
-        history.open_backlog(size)
-        self.master_side.role_changed()
-
-    def _restore_position(self, id: bytes, offset: int, failures: int) -> None:
-        """Record the position of the data loaded at startup, and continue from its offset."""
-        history = self.history
-        history.loaded = Position(id, offset)
-        history.join(history.id, offset)
-        if self.is_replica:
-            self.link.safeguard.protect(history.loaded)
-            self.history.is_provisional = True
-            self.history.lacks_data = False
-            self.history.failures = failures
+            self.link.safeguard.protect(position)
+            self.link.resumable = loaded.is_exact and not loaded.failures
+            history.is_provisional = not loaded.is_exact
+            history.lacks_data = False
+            history.failures = loaded.failures
+        if loaded.is_exact:
+            history.inherit(loaded.lineage)
+            history.selected = loaded.selected
+            if not self.is_replica:
+                history.fork()
+            history.open_backlog(self._config.integer("repl-backlog-size"))
+            self.master_side.role_changed()
 
     def _note_damage(self, damage: DamagedFile) -> bool:
         """Return whether this node may start with damaged files, relying on other nodes' data."""
@@ -264,6 +269,7 @@ class Replication(Component):
         def check() -> None:
             if has_written or engine.keyspace.dirty != dirty:
                 self.link.resumable = False
+                self.history.start_new_history()
 
         engine.propagation.call_after_unit(check)
 
@@ -286,8 +292,8 @@ class Replication(Component):
         history = self.history
         history.fork()
         self._log.notice(
-            f"Setting secondary replication ID to {history.second_id.decode()}, valid up to "
-            f"offset: {history.second_offset + 1}. New replication ID is {history.id.decode()}"
+            f"Setting secondary replication ID to {history.second.id.decode()}, valid up to "
+            f"offset: {history.second.offset + 1}. New replication ID is {history.id.decode()}"
         )
         # The replicas learn the new ID when they reconnect.
         self.master_side.disconnect_all()
@@ -460,6 +466,7 @@ class Replication(Component):
             history.id,
             history.offset,
             history.backlog,
+            self._aof.stream_start,
             self.failover.state,
             self._config.snapshot,
         )
@@ -467,6 +474,7 @@ class Replication(Component):
     def _collect(self) -> Fields:
         history = self.history
         backlog = history.backlog
+        start = self._aof.stream_start
         link = self.link
         fields: Fields = [("role", "slave" if self.is_replica else "master")]
         if self.is_replica:
@@ -476,13 +484,14 @@ class Replication(Component):
             *self.master_side.describe_replicas(),
             ("master_failover_state", self.failover.state),
             ("master_replid", history.id.decode()),
-            ("master_replid2", history.second_id.decode()),
+            ("master_replid2", history.second.id.decode()),
             ("master_repl_offset", history.offset),
-            ("second_repl_offset", history.second_offset + 1 if history.second_offset >= 0 else -1),
+            ("second_repl_offset", history.second.offset + 1 if history.second.offset >= 0 else -1),
             ("repl_backlog_active", int(backlog is not None)),
             ("repl_backlog_size", self._config.integer("repl-backlog-size")),
             ("repl_backlog_first_byte_offset", 0 if backlog is None else backlog.start + 1),
             ("repl_backlog_histlen", 0 if backlog is None else len(backlog)),
+            *([("repl_log_first_byte_offset", start + 1)] if start >= 0 else []),
             *self.master_side.describe_archive(),
         ]
 

@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.persistence.lineage import Position
 from sentrio.node.replication.claim import Claim
 from sentrio.node.replication.handshake import Behind, FullResync, ReplicaHandshake
-from sentrio.node.replication.history import Position
 
 if TYPE_CHECKING:
     from sentrio.node.replication.supervision import Supervision
@@ -33,8 +33,7 @@ class Safeguard:
 
     def __init__(self, supervision: Supervision, clock: Clock, log: Log) -> None:
         # The replication ID of the data (empty if there is none), and the offset after the last
-        # change. The replication offset may be higher because of pings and published messages,
-        # which no file records.
+        # change. The replication offset may be higher because of pings and published messages.
         self.id = b""
         self.offset = 0
         self.is_refusing = False  # whether the last handshake showed that the master lacks data

@@ -48,6 +48,11 @@ class StreamParser:
         """The number of bytes buffered for an incomplete request."""
         return self._rest_size
 
+    @property
+    def is_canonical(self) -> bool:
+        """Whether the last requests were all arrays in canonical form, as in an AOF."""
+        return self._ends is None
+
     def feed(self, data: bytes) -> list[list[bytes]]:
         """Return the requests that are complete.
 

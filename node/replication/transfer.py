@@ -3,8 +3,9 @@
 There are three ways (``repl-diskless-load``):
 
 - By a file (``disabled``): the snapshot is written to a file while clients read the old data. Then
-  the file replaces ``dbfilename``, and is loaded as at start. If the snapshot of another product
-  cannot be loaded, the old data and the old file remain (:mod:`.snapshot_check`).
+  the file is loaded, and becomes the base of the append-only file, or else ``dbfilename``. If the
+  snapshot of another product cannot be loaded, the old data and the old files remain
+  (:mod:`.snapshot_check`).
 - In place (``on-empty-db``, if there are no keys): the snapshot is loaded from the socket.
 - Aside (``swapdb``): the snapshot is loaded from the socket into a second keyspace, which replaces
   the old one when it is complete. If that fails, the old data remain. Clients can read the old data
@@ -25,8 +26,9 @@ import trio
 from sentrio.node.persistence.aof import OFF
 from sentrio.node.persistence.child import KIND_SNAPSHOT
 from sentrio.node.persistence.dataset import DatasetError, RecordInserter
+from sentrio.node.persistence.loading import DRAIN_BUDGET
 from sentrio.node.persistence.unsupported import SKIP_DIRECTIVE
-from sentrio.node.rdb.format import RdbError
+from sentrio.node.rdb.format import CHECKSUM_FIELD, RdbError
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.replication.history import read_failures
 from sentrio.node.replication.payload import Payload, PayloadError
@@ -46,8 +48,6 @@ if TYPE_CHECKING:
 FSYNC_INTERVAL_BYTES: Final = 8 << 20
 """Bytes between two syncs of the file (REPL_MAX_WRITTEN_BEFORE_FSYNC)."""
 
-DRAIN_BUDGET: Final = 1000  # the number of values freed between two trio checkpoints
-
 
 class TransferError(Exception):
     """The full resync has failed, and the reason has been logged."""
@@ -63,8 +63,6 @@ class Transfer:
     __slots__ = (
         "payload",
         "loading",
-        "stream_db",
-        "failures",
         "rest",
         "_server",
         "_config",
@@ -98,9 +96,6 @@ class Transfer:
         # Data is being loaded or deleted, and nothing is read from the connection. The link must
         # then send keepalives, and must not time out.
         self.loading = False
-        self.stream_db = 0  # the database that is selected when the replication stream begins
-        # If the snapshot comes from a replica, how many of its master's commands had failed there.
-        self.failures = 0
         self.rest = b""  # after run(): the bytes of the replication stream already received
         self._server = server
         self._config = server.config
@@ -118,11 +113,11 @@ class Transfer:
         # Set while the old data has been deleted, and the new data is incomplete.
         self._is_incomplete = False
 
-    async def run(self, data: bytes) -> None:
+    async def run(self, data: bytes, *, needs_file: bool = False) -> None:
         """Fetch and load the snapshot; ``data`` is what has already been received.
 
-        Raises TransferError. Whatever the outcome, the server is not loading afterwards, and has
-        the new data, the old data, or no data.
+        ``needs_file`` overrides ``repl-diskless-load``. Raises TransferError. Whatever the outcome,
+        the server then has the new data, the old data, or no data.
         """
         payload = self.payload
         log = self._log
@@ -130,7 +125,7 @@ class Transfer:
             chunk = payload.feed(data) if data else b""
             while not payload.begun:
                 chunk = payload.feed(await self._receive())
-            direct = self._loads_directly()
+            direct = not needs_file and self._loads_directly()
             target = "parser" if direct else "disk"
             if payload.streamed:
                 log.notice(
@@ -169,8 +164,10 @@ class Transfer:
     async def _load_by_file(self, chunk: bytes) -> None:
         log = self._log
         files = self._files
-        name = self._config.text("dbfilename")
+        is_base = self._config.boolean("appendonly")
         temp_name = f"temp-{int(self._server.clock.wall())}.{os.getpid()}.rdb"
+        if is_base:
+            temp_name = self._aof.snapshot_path
         try:
             sink = FileWriter(files, temp_name, FSYNC_INTERVAL_BYTES)
         except OSError as error:
@@ -188,20 +185,34 @@ class Transfer:
                     "its temp file to avoid any race"
                 )
                 self._child.kill()
-            try:
-                files.rename(temp_name, name)
-                files.sync_folder(self._config.text("dir"))
-            except OSError as error:
-                log.warning(
-                    f"Failed trying to rename the temp DB into {name} in MASTER <-> REPLICA "
-                    f"synchronization: {explain(error)}"
-                )
-                raise TransferError from None
-        except BaseException:
+            await (self._load_as_base if is_base else self._load_as_dump)(temp_name)
+        finally:
             sink.abandon()
             with contextlib.suppress(OSError):
                 files.remove(temp_name)
-            raise
+
+    async def _load_as_base(self, path: str) -> None:
+        await self._flush_old_data()
+        reader = await self._load_file(path)
+        config = self._config
+        if config.boolean("appendonly") and self._aof.adopt_snapshot():
+            # Another product's snapshot may have a format that only Sentrio and that product read.
+            if CHECKSUM_FIELD not in reader.aux or not config.boolean("aof-use-rdb-preamble"):
+                self._aof.schedule()
+
+    async def _load_as_dump(self, temp_name: str) -> None:
+        log = self._log
+        files = self._files
+        name = self._config.text("dbfilename")
+        try:
+            files.rename(temp_name, name)
+            files.sync_folder(self._config.text("dir"))
+        except OSError as error:
+            log.warning(
+                f"Failed trying to rename the temp DB into {name} in MASTER <-> REPLICA "
+                f"synchronization: {explain(error)}"
+            )
+            raise TransferError from None
         await self._flush_old_data()
         await self._load_file(name)
         if self._config.boolean("rdb-del-sync-files") and not self._persists():
@@ -237,7 +248,7 @@ class Transfer:
             )
             raise TransferError from None
 
-    async def _load_file(self, name: str) -> None:
+    async def _load_file(self, name: str) -> RdbReader:
         loader = self._loader
         files = self._files
         reader, inserter = loader.open_reader(keep_expired=True)
@@ -260,6 +271,7 @@ class Transfer:
                 files.close(descriptor)
             loader.leave()
             self.loading = False
+        return reader
 
     def _persists(self) -> bool:
         config = self._config
@@ -297,8 +309,8 @@ class Transfer:
                 keyspace.discard_all(fresh)
                 raise
             await wait_for_script(self._server.engine)
-            self._leave()
             self._stop_aof()
+            self._leave()
             self._master_side.disconnect_all()
             log.notice("MASTER <-> REPLICA sync: Swapping active DB with loaded DB")
             keyspace.replace_all(fresh)
@@ -356,8 +368,8 @@ class Transfer:
         """Delete the old data, and disconnect this server's own replicas."""
         keyspace = self._keyspace
         await wait_for_script(self._server.engine)
-        self._leave()
         self._stop_aof()
+        self._leave()
         self._master_side.disconnect_all()
         self._history.drop_backlog()
         self._log.notice("MASTER <-> REPLICA sync: Flushing old data")
@@ -383,13 +395,15 @@ class Transfer:
         self._loader.finish_file(reader, inserter)
         self._is_incomplete = False
         selected = reader.aux.get(b"repl-stream-db", b"")
-        if selected.isdigit() and int(selected) < len(self._keyspace.databases):
-            self.stream_db = int(selected)
-        self.failures = read_failures(reader.aux)
+        is_valid = selected.isdigit() and int(selected) < len(self._keyspace.databases)
         history = self._history
+        history.selected = int(selected) if is_valid else 0
+        history.failures = read_failures(reader.aux)
+        history.lacks_data = False
         outcome = self._outcome
         if outcome.id:
             history.join(outcome.id, outcome.offset)
+            history.inherit(outcome.lineage)
         else:
             history.start_new_history()
         history.open_backlog(self._config.integer("repl-backlog-size"))

@@ -107,6 +107,13 @@ class Files:
         """Read up to ``size`` bytes. Return ``b""`` at the end of the file."""
         return os.read(descriptor, size)
 
+    def read_at(self, descriptor: int, size: int, offset: int) -> bytes:
+        """Read ``size`` bytes from ``offset`` on, or fewer if the file ends before."""
+        data = b""
+        while part := os.pread(descriptor, size - len(data), offset + len(data)):
+            data += part
+        return data
+
     def drop_cache(self, descriptor: int) -> None:
         """Drop the file's synced pages from the page cache, so that reads go to the disk.
 
@@ -205,6 +212,11 @@ class Files:
             return Path(path).stat().st_size
         except FileNotFoundError:
             return None
+
+    def free_space(self, path: str) -> int:
+        """Return how many more bytes can be written to the file system that has ``path``."""
+        status = os.statvfs(path)
+        return status.f_bavail * status.f_frsize
 
     def is_folder(self, path: str) -> bool:
         """Return whether ``path`` is a folder."""

@@ -345,6 +345,9 @@ class DiskFiles(Files):
         file.at += len(data)
         return data
 
+    def read_at(self, descriptor: int, size: int, offset: int) -> bytes:
+        return bytes(self._opened(descriptor).file.content[offset : offset + size])
+
     def write(self, descriptor: int, data: bytes | memoryview) -> int:
         taken = bytes(data)
         opened = self._open.get(descriptor)
@@ -496,6 +499,9 @@ class DiskFiles(Files):
     def length(self, path: str) -> int | None:
         file = self.disk.names.get(self._place(path))
         return None if file is None else len(file.content)
+
+    def free_space(self, path: str) -> int:
+        return self.disk.room
 
     def is_folder(self, path: str) -> bool:
         return self._place(path) in self.disk.folders

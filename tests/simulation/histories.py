@@ -201,12 +201,12 @@ class Histories:
             raise Broken(f"{machine.name} replicates a history that no master has ever had")
         parent: Lineage | None = None
         start = history.offset
-        if history.second_id != NO_ID:
-            parent = self.known.get(history.second_id)
+        if history.second.id != NO_ID:
+            parent = self.known.get(history.second.id)
             said = self._said.get(machine.name)
             if parent is not None:
                 self._check_branch(machine, parent, said)
-                start = history.second_offset
+                start = history.second.offset
         elif machine.name in self._said and self._said[machine.name][0] == machine.run_number:
             machine.note("begins a history that continues none")
         model = Model.read(machine.engine.keyspace)
@@ -224,7 +224,7 @@ class Histories:
     ) -> None:
         """Check the point at which a new history continues another one."""
         history = machine.history
-        end = history.second_offset
+        end = history.second.offset
         if said is not None and said[0] == machine.run_number and said[1:] != (parent.id, end):
             raise Broken(
                 f"{machine.name} continues {parent.name} at {end}, but was at {said[2]} of "

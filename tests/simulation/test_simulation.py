@@ -106,8 +106,7 @@ def test_a_seed_gives_the_same_trace_each_time(world: str) -> None:
 
 def _keep_id(history: History) -> None:
     """Promote a replica without a new history."""
-    history.second_id = history.id
-    history.second_offset = history.offset
+    history.ancestors = history.lineage
 
 
 def _count_sent(acknowledgements: Acknowledgements, aim: WaitCondition) -> int:

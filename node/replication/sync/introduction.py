@@ -18,7 +18,7 @@ from sentrio.node.replication.sync.protocol.record import InSyncMember, Record
 OPTION: Final = b"in-sync"
 ASYNC: Final = b"ASYNC"
 NOT_MASTER: Final = b"LOADING This server is not the recorded master of its shard. Try again later."
-STILL_MEMBER: Final = b"LOADING The replica must leave the in-sync set before a full resync."
+STILL_MEMBER: Final = b"LOADING The replica must leave the in-sync set before it discards data."
 
 
 @dataclass(frozen=True, slots=True)

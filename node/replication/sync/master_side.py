@@ -86,8 +86,11 @@ class SyncMasterSide:
         self._sync.poke()
         return Status(encode(in_sync.record))
 
-    def check_resync(self, replica: Replica, *, is_full: bool) -> None:
-        """Raise ReplyError unless this server's data may be sent to a replica now."""
+    def check_resync(self, replica: Replica, *, discards_data: bool) -> None:
+        """Raise ReplyError unless this server's data may be sent to a replica now.
+
+        ``discards_data`` means that the replica would truncate its log, or take a full copy.
+        """
         sync = self._sync
         machine = sync.active_machine
         if sync.in_sync is None:
@@ -99,7 +102,7 @@ class SyncMasterSide:
             # The replica was told ASYNC before this node became the shard's master. It must repeat
             # REPLCONF in-sync, or it would never join the in-sync set.
             raise ReplyError(NOT_MASTER)
-        elif is_full and replica.progress is not None:
+        elif discards_data and replica.progress is not None:
             is_admitted = sync.in_sync.admit_full_resync(replica.progress)
             sync.poke()
             if not is_admitted:

@@ -53,6 +53,11 @@ class SyncReplicaSide:
         """Whether the master may be waiting for each chunk of its stream to be acknowledged."""
         return self.sync.machine is not None and self.sync.machine.is_linked
 
+    @property
+    def is_damaged(self) -> bool:
+        """Whether the node has found damage in its files, and has not had a full copy since."""
+        return self.sync.machine is not None and self.sync.machine.state.damage != ""
+
     def introduce(self, is_handover: bool) -> bytes:
         """Return the value of ``REPLCONF in-sync``, or b"" without synchronous replication."""
         machine = self.sync.active_machine
@@ -87,7 +92,7 @@ class SyncReplicaSide:
             return machine.admit_master(record, sync.now())
 
     def discard_data(self) -> None:
-        """Note that a full resync is about to replace the data."""
+        """Note that the data are about to be replaced, or to lose their latest changes."""
         if machine := self.sync.active_machine:
             with self.sync.event():
                 machine.discard_data(self.sync.now())
@@ -152,7 +157,7 @@ class SyncReplicaSide:
         config = self._config
         if machine is None or not machine.is_linked or self._history.failures:
             return False
-        # After a full resync, do not join the in-sync set until the append-only file has been
+        # After a diskless load, do not join the in-sync set until the append-only file has been
         # rewritten, because the file still has the old data.
         if config.boolean("appendonly") and self._aof.state != ON and not machine.is_member:
             return False

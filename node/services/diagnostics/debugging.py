@@ -383,7 +383,7 @@ class Debugging(Component):
     # Subcommands that inspect or change the data.
 
     def _replicate(self, ctx: Session, argv: list[bytes]) -> Reply:
-        self.engine.propagation.log_message(argv[2:])
+        self.engine.propagation.log_message(argv[2:], skips_file=True)
         return OK
 
     def _skip_checksums(self, ctx: Session, argv: list[bytes]) -> Reply:

@@ -107,6 +107,22 @@ class SavedState:
         """Clear the flags of each :class:`SavedRun`, since the files may have lost its data."""
         self.runs = tuple(SavedRun(run.id) for run in self.runs)
 
+    def is_superseded_by(self, record: Record | None) -> bool:
+        """Return whether a master's record shows that the shard does not rely on these files."""
+        own = self.record
+        if own is None or record is None or record.find_node(self.node) is not None:
+            return False
+        is_same_shard = record.shard == own.shard and not set(own.voters).isdisjoint(record.voters)
+        return is_same_shard and record.epoch >= own.epoch
+
+    def supersede(self, record: Record, id: str) -> None:
+        """Adopt such a record before the files change. ``id`` is its master's replication ID."""
+        self.record = record
+        self.shutdown = None
+        self.min_offset = 0
+        self.disown_data()
+        self.note_history(id, record.master_epoch)
+
     def note_damage(self, damage: str) -> None:
         """Note that the files have lost data. ``damage`` describes the loss."""
         self.damage = damage

@@ -223,7 +223,7 @@ def test_a_read_error_within_a_file_leaves_the_position_unknown(
 
     made = LoggedNode(*ACCEPT, load=False)
     positions: list[int] = []
-    made.aof.on_position.append(lambda _id, offset, _failures: positions.append(offset))
+    made.aof.on_position.append(lambda at: positions.append(at.lineage[0].offset))
     if not is_readable:
         made.files.fail("read", errno.EIO, at=20, times=1)
     made.load()

@@ -525,7 +525,7 @@ async def test_partial_resync_adopts_a_new_replication_id(
         await master.say(b"+CONTINUE %b\r\n%b" % (OTHER_ID, INCR))
         await wait_until(lambda: replica.counter == 1)
         history = replica.replication.history
-        assert (history.id, history.second_id, history.second_offset) == (OTHER_ID, ID, 10)
+        assert (history.id, history.second.id, history.second.offset) == (OTHER_ID, ID, 10)
         assert f"Master replication ID changed to {OTHER_ID.decode()}" in replica.log
 
 
@@ -570,7 +570,7 @@ async def test_promotion_when_the_master_has_just_answered(
             await master.read()
         assert replica.link.state == "none"
         assert replica.link.session is None
-        assert (history.id, history.second_id) == (own, ID)
+        assert (history.id, history.second.id) == (own, ID)
         assert own != OTHER_ID
         assert replica.counter == 7
         assert replica.client("INCR", "counter") == 8

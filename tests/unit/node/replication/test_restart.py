@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from sentrio.node.engine.proxies import HELLO_CHANNEL
+from sentrio.node.persistence.lineage import Position
 from sentrio.node.replication import restart
 from sentrio.node.replication.claim import BEHIND, FOREIGN, Claim, parse_claim
-from sentrio.node.replication.history import Position
 from tests.support.clients.wire import OK, Error
 from tests.support.engine.faulty import FaultyFiles
 from tests.support.engine.inprocess import LocalServer
