@@ -19,6 +19,7 @@ from typing import Final, TextIO, cast
 import trio
 
 from sentrio.cluster.router import composition as router
+from sentrio.cluster.transactions.shard.component import ShardTransactions
 from sentrio.node.config import Config
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
@@ -38,6 +39,7 @@ from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
 from tests.workload.deployment import Monitored
 from tests.workload.platform import NODE_OPTIONS, Broken, Contents, Program, compare_data
+from tests.workload.rejoins import RejoinWorkload
 from tests.workload.rounds import Workload, draw_deployment
 from tests.workload.search_rounds import SearchWorkload, SyncSearchWorkload
 from tests.workload.series_rounds import SeriesWorkload, SyncSeriesWorkload
@@ -222,11 +224,14 @@ class Simulation:
 class Watch:
     """Compares the data of nodes at equal offsets, while clients write.
 
-    Most differences would be gone by the end of a round: the keys expire or are overwritten.
+    Most differences would be gone by the end of a round: the keys expire or are overwritten. After
+    each resync, every offset is sampled until the replica has been compared.
     """
 
     def __init__(self) -> None:
         self.comparisons = 0
+        self.rejoins = 0
+        self._links: dict[Node, Session | None] = {}  # of each node at its last comparison
         self._offsets: dict[Node, int] = {}
         self._seen: dict[tuple[bytes, int], tuple[str, dict[str, object]]] = {}
 
@@ -237,14 +242,26 @@ class Watch:
         if not node.has_history or node.engine.suspension.is_active:
             return
         self._offsets[node] = offset
-        if zlib.crc32(b"%d" % offset) % SAMPLE:
+        if zlib.crc32(b"%d" % offset) % SAMPLE and not any(
+            self._has_rejoined(each) and each.history.id == node.history.id
+            for each in self._offsets
+        ):
             return
         node.keyspace.hide_uncommitted()  # as a snapshot does
         data = describe_data(node.keyspace)
+        for part in node.engine.components:
+            if isinstance(part, ShardTransactions):
+                data["prepared transactions"] = sorted(part.participant.prepared)
         name, expected = self._seen.setdefault((node.history.id, offset), (node.name, data))
         if expected is not data:
             self.comparisons += 1
             compare_data(f"{name} and {node.name} differ at offset {offset}", expected, data)
+            if name != node.name and self._has_rejoined(node):
+                self.rejoins += 1
+                self._links[node] = node.link.session
+
+    def _has_rejoined(self, node: Node) -> bool:
+        return node.up and node.link.session not in (None, self._links.get(node))
 
 
 def run_everything(
@@ -308,6 +325,13 @@ def run_kills(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
     return run_workload(seed, echo, lambda on: KillWorkload(on, seed))
 
 
+def run_rejoins(
+    seed: int, echo: TextIO | None, plan: Sequence[Sequence[str]] = ()
+) -> tuple[Trace, dict[str, int]]:
+    """Restart nodes that load slowly, and catch up from their masters' files."""
+    return run_workload(seed, echo, lambda on: RejoinWorkload(on, seed), plan)
+
+
 def run_series(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
     """Like :func:`run_synchronous`, with time series. Odd seeds have one asynchronous master."""
     if seed % 2:
@@ -349,6 +373,7 @@ def run_workload(
         for process in simulation.processes:
             if isinstance(process, Node) and process.slow_reads:
                 counts["slow reads"] += process.slow_reads
+        counts["rejoins compared"] = simulation.watch.rejoins
         return {**counts, "offsets compared": simulation.watch.comparisons}
 
     return simulate(seed, echo, work)

@@ -171,6 +171,7 @@ class Machine(Process):
     ) -> None:
         super().__init__(name, timeline, network, draw, note, directives)
         self.full_syncs = 0  # that its nodes have begun
+        self.truncations = 0  # of changes that the master lacked
         self.takeovers = 0  # of a master's role, at the request of the master (FAILOVER)
         self.slow_reads = 0  # for which its nodes have tried to fork
         self.read_pace: float | None = None  # see `SimulatedReadChild`
@@ -234,7 +235,12 @@ class Machine(Process):
         """A value that changes when the log may have lost earlier writes."""
         if self.server is None:
             return (self.run_number,)
-        return self.run_number, self.full_syncs, self.child.forks, self.log_file.state
+        return (
+            self.run_number,
+            self.full_syncs + self.truncations,
+            self.child.forks,
+            self.log_file.state,
+        )
 
     def keeps(self, word: bytes) -> bool:
         """Return whether the word is permanently on disk, in a log."""
@@ -262,6 +268,8 @@ class Machine(Process):
     def _hear_log(self, message: str) -> None:
         if message.startswith("Full resync from master"):
             self.full_syncs += 1  # counted here, as it may end within the same step
+        elif "Truncating the log at offset" in message:
+            self.truncations += 1
         elif message.startswith("MASTER MODE enabled (failover request"):
             self.takeovers += 1
         self.note(message)

@@ -183,8 +183,8 @@ class ReplicationWorld:
         return self.primary
 
     def state_of(self, machine: Machine) -> tuple[int, int]:
-        """Return a value that changes when the machine may lose data: by a restart or full sync."""
-        return machine.run_number, machine.full_syncs
+        """Return a value that changes when the machine may lose data: by a restart or a resync."""
+        return machine.run_number, machine.full_syncs + machine.truncations
 
     def begin_write(self, token: Token, machine: Machine) -> None:
         self._waiting[token] = Write(token, machine, self.machines)
@@ -555,6 +555,7 @@ class ReplicationWorld:
         for machine in self.machines:
             primary = machine.replication.master_side
             self._count("full syncs", primary.full_syncs)
+            self._count("truncations", machine.truncations)
             self._count("partial syncs", primary.partial_syncs)
         self._count("takeovers", self.takeovers.seen)
         took = CONVERGENCE - (limit - self.timeline.now)
