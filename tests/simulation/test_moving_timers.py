@@ -13,6 +13,7 @@ import trio
 from sentrio.cluster.protocol.slot_moves import GRANTED
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import SLOTS
 from tests.simulation.two_shards import SLOT, TwoShards, get_machine, run_scenario
@@ -81,3 +82,27 @@ def test_timers_fire_once_after_a_slow_handover(is_aborted: bool) -> None:
         assert cluster.find_home() is (cluster.first if is_aborted else cluster.second)
 
     run_scenario(scenario, EVENTS)
+
+
+@pytest.mark.parametrize("victim", [0, 1], ids=["source", "target"])
+def test_keys_expire_on_one_node_if_a_master_dies_in_the_handover(victim: int) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        source, target = masters = cluster.first[0], cluster.second[0]
+        moves = get_machine(target).slot_moves
+        words = ("SLOTSRANGE", SLOT, SLOT, "NODE", await cluster.identify(target))
+        timers = [("SET", b"{b}%d" % n, "", "PX", 1000 + 50 * n) for n in range(TIMERS)]
+        await cluster.ask(source, *timers)
+        await cluster.call(source, "CLUSTER", "MIGRATESLOTS", *words)
+        await cluster.when(
+            target,
+            lambda: any(move.state == GRANTED for move in moves.all),
+            lambda: masters[victim].crash(power=False),
+        ).wait()
+        await trio.sleep(5)
+        cluster.repair()
+        await cluster.verify()
+        await trio.sleep(1)
+        reports = [parse_info(await cluster.call(node, "INFO", "stats")) for node in cluster.nodes]
+        assert sum(int(report["expired_keys"]) for report in reports) == TIMERS
+
+    run_scenario(scenario)

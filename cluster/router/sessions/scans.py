@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from sentrio.cluster.member.scan_order import find_cursor_slot
 from sentrio.cluster.router.call import Call
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.encoded import read_items, read_text, write_items
-from sentrio.cluster.router.upstream.request import Receiver, Request
 from sentrio.node.engine.options import scan_options
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Reply, ReplyError
@@ -24,7 +24,7 @@ def route_scan(client: Client, call: Call) -> Reply:
     return NO_REPLY
 
 
-class _Page(Receiver):
+class _Page:
     """Collects a page from as many masters as it takes to examine COUNT keys.
 
     As on one server, a single call thus returns all keys if they are fewer than COUNT.
@@ -50,24 +50,23 @@ class _Page(Receiver):
         if count != self._count:
             argv += [b"COUNT", b"%d" % count]
         self._requests += 1
-        request = dispatcher.make(argv, find_cursor_slot(cursor), True, self._client)
-        request.receiver = self
-        dispatcher.send(dispatcher.shared, request)
+        take = partial(self._take, cursor)
+        dispatcher.ask(dispatcher.shared, argv, find_cursor_slot(cursor), take, sender=self._client)
 
-    def take(self, request: Request, wire: bytes) -> None:
+    def _take(self, start: bytes, wire: bytes) -> None:
         if wire[0] != ERROR:
             encoded_cursor, elements = read_items(wire)
             cursor, keys = read_text(encoded_cursor), read_items(elements)
             self._keys += keys
-            self._remaining -= len(keys) if self._is_short(request, cursor) else MAX_REQUEST_KEYS
+            self._remaining -= len(keys) if self._is_short(start, cursor) else MAX_REQUEST_KEYS
             if cursor != b"0" and self._remaining > 0 and self._requests < MAX_REQUESTS:
                 self.fetch(cursor)
                 return
             wire = write_items([encoded_cursor, write_items(self._keys)])
         self._batch.fulfill(self._index, wire)
 
-    def _is_short(self, request: Request, cursor: bytes) -> bool:
+    def _is_short(self, start: bytes, cursor: bytes) -> bool:
         """Return whether a node has stopped at another's slot, or is still sorting a large one."""
         owners = self._client.dispatcher.slots.owners
-        is_foreign = owners[find_cursor_slot(cursor)] is not owners[request.slot]
-        return is_foreign or cursor == request.argv[1]
+        is_foreign = owners[find_cursor_slot(cursor)] is not owners[find_cursor_slot(start)]
+        return is_foreign or cursor == start
