@@ -64,7 +64,7 @@ MASTERS: Final[list[Directive]] = [
         0,
         INT64_MAX,
         "Size of all incremental AOF files up to which rewritten ones are kept, so that replicas "
-        "can catch up from disk; 0 for 1 GB plus 1.5 times the base file.",
+        "can catch up from disk; 0 keeps at least 1 GB plus half the size of the base file.",
     ),
     Integer(
         "repl-backlog-ttl",

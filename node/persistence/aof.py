@@ -79,7 +79,7 @@ REWRITE_LIMIT_FAILURES: Final = 3
 MAX_REWRITE_DELAY_MINUTES: Final = 60
 
 MIN_LOG_BYTES: Final = 1 << 30
-"""The default of ``repl-log-size`` for an empty base file."""
+"""How much of the stream ``repl-log-size 0`` keeps, besides half the size of the base file."""
 MIN_FREE_BYTES: Final = 256 << 20
 """Superseded files must leave this much of the disk free, besides room for the next rewrite."""
 
@@ -565,9 +565,12 @@ class AppendOnlyFile(Component):
         """Return how many bytes of superseded files may be kept. Raises OSError."""
         directory, size = self.directory, self.writer.size
         current = sum(directory.file_size(file.name) for file in directory.manifest.incremental)
-        limit = self._config.integer("repl-log-size") or MIN_LOG_BYTES + (size - current) * 3 // 2
-        superseded = sum(directory.file_size(file.name) for file in directory.manifest.history)
-        room = self._files.free_space(directory.path) + superseded - size - MIN_FREE_BYTES
+        superseded = [directory.file_size(name) for name in self.stream.list_history()]
+        # Files are deleted whole, so the default has room for one more than it promises to keep.
+        default = MIN_LOG_BYTES + (size - current) // 2 + max(superseded)
+        limit = self._config.integer("repl-log-size") or default
+        history = sum(directory.file_size(file.name) for file in directory.manifest.history)
+        room = self._files.free_space(directory.path) + history - size - MIN_FREE_BYTES
         return 0 if self.writer.write_error else min(limit - current, room)
 
     def _temporary_base(self, pid: int) -> str:
