@@ -23,6 +23,7 @@ from sentrio.cluster.managed.open_slots import OpenSlots
 from sentrio.cluster.managed.sent_keys import SentKeys
 from sentrio.cluster.managed.sharing.libraries import SharedLibraries
 from sentrio.cluster.managed.sharing.settings import SharedSettings
+from sentrio.cluster.managed.slot_returns import SlotReturns
 from sentrio.cluster.managed.timings import MIN_REPORTED_NS, report_timing
 from sentrio.cluster.member.composition import install_member
 from sentrio.node.engine.component import Component
@@ -53,6 +54,7 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         cluster.transactions,
         SentKeys(engine, cluster, node.migration, cluster.departing, node.pubsub.routed),
         open_slots,
+        SlotReturns(server, cluster),
         CompletionCommands(engine, cluster, completions),
         SessionCommands(engine, node.tracking, cluster.transactions.workspace),
         CoverageCommand(engine, cluster),

@@ -69,6 +69,7 @@ GRANT_TIMEOUT_MS: Final = 5_000
 """How long a target waits for FAILOVER-GRANTED, and a paused source for REQUEST-FAILOVER."""
 ACK_INTERVAL_MS: Final = 1_000
 IN_SYNC: Final = "in-sync"
+HOMES: Final = "homes"
 
 
 class SlotMove:
@@ -100,6 +101,8 @@ class SlotMove:
         self.paused_at = 0  # when the source began to postpone writes; 0: it has not
         self.final_state = FAILED  # what follows CLEANING: FAILED or CANCELLED
         # The remaining fields are used only in a managed cluster.
+        self.is_automatic = False  # colocation has begun this export, not an operator
+        self.homes: dict[str, str] = {}  # an automatic import's part of `SlotTable.homes`
         self.source_shard = ""
         self.grant_epoch = 0  # the source's catalog epoch when it sent FAILOVER-GRANTED
         self.grant_offset = 0  # this node's replication offset when the move became GRANTED
@@ -315,11 +318,19 @@ class SlotMoves(ABC):
 
     # Starting a move.
 
-    def export(self, ranges: list[tuple[int, int]], target: ClusterNode, now: int) -> SlotMove:
+    def export(
+        self,
+        ranges: list[tuple[int, int]],
+        target: ClusterNode,
+        now: int,
+        *,
+        is_automatic: bool = False,
+    ) -> SlotMove:
         """Begin to export slots to ``target``. The caller has validated the ranges."""
         self._machine.now = now
         name = random_name(self._machine.random)
         move = SlotMove(name, True, ranges, self._machine.myself.name, target.name)
+        move.is_automatic = is_automatic
         self._add(move)
         self.driver.connect(move, target)
         return move

@@ -12,7 +12,7 @@ from sentrio.cluster.operator.deployment.encryption import open_network
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.mover import execute_moves
-from sentrio.cluster.operator.resharding.planning import Move
+from sentrio.cluster.placement.balancing import Move
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork

@@ -18,6 +18,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
+from tests.plugins.suites import long
 from tests.simulation.test_exactly_once import Scene, play
 from tests.simulation.two_shards import get_machine
 from tests.workload.resharding import move_slot
@@ -58,6 +59,38 @@ def test_hot_keys_end_up_on_one_shard() -> None:
         assert await client.call("MGET", "{a}", "{b}", "{c}") == [b"%d" % count] * 3
 
     play_colocating(scenario)
+
+
+@pytest.mark.parametrize("event", ["failover", long("restart"), long("reshard")])
+def test_a_filling_shard_gives_back_only_what_colocation_has_brought(event: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        await increment(client, 5, "{a}", "{b}", "{c}")
+        assert count_owners(scene, "{a}", "{b}", "{c}") == 1
+        scene.router.crash(power=False)
+        if event == "reshard":
+            for shard in (cluster.second, cluster.first):
+                await move_slot(cluster, key_slot(b"a"), shard, key_by_key=False)
+        victims = {"failover": [scene.master], "restart": cluster.first}.get(event, [])
+        for node in victims:
+            node.crash(power=False)
+        if event == "failover":
+            await cluster.wait_until(lambda: get_machine(scene.replica).myself.is_master)
+        for node in (scene.router, *victims):
+            node.start()
+        await cluster.order(scene.router, "DEL", "{b}queue")
+        for node in cluster.nodes:
+            await cluster.order(node, "CONFIG", "SET", "maxmemory", "2mb")
+        with scene.connect() as producer:
+            for _ in range(20 if event == "reshard" else 30):
+                for queue in ("{a}queue", "{b}queue"):
+                    await producer.call("RPUSH", queue, bytes(40_000))
+                await increment(producer, 0.2, "{a}", "{b}", "{c}")
+                await cluster.settle()  # a simulated fork may be very slow
+        assert count_owners(scene, "{a}", "{b}") == (1 if event == "reshard" else 2)
+        assert count_owners(scene, "{b}", "{c}") == 1
+
+    play(scenario, "repl-backlog-size 16kb", router_line="router-colocation-threshold 5")
 
 
 def test_a_script_returns_to_the_node_of_its_undeclared_keys() -> None:

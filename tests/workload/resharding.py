@@ -16,7 +16,12 @@ from sentrio.cluster.operator.deployment.slot_jobs import SlotJob
 from sentrio.cluster.operator.deployment.topology import Member
 from sentrio.cluster.operator.resharding.fixing import fix
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
-from sentrio.cluster.operator.resharding.reshaping import ReshardRequest, reshard
+from sentrio.cluster.operator.resharding.reshaping import (
+    RebalanceRequest,
+    ReshardRequest,
+    rebalance,
+    reshard,
+)
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply
 from tests.workload.deployment import Cluster, NotYet, Shard
@@ -88,6 +93,15 @@ async def move_slot(cluster: Cluster, slot: int, target: Shard, *, key_by_key: b
             raise NotYet(f"reshard: {problem}")
 
     await cluster.insist(attempt)
+
+
+async def rebalance_once(cluster: Cluster, request: RebalanceRequest) -> str:
+    """Run `sentrio cluster rebalance` once. Return its error, or "" if it has succeeded."""
+    platform = cluster.platform
+    display = _make_display(platform)
+    entry = Address(cluster.voter.host, platform.port)
+    with closing(NodePool(platform.connector, entry, cluster.credentials, 10)) as pool:
+        return await _try(rebalance(pool, request, MoveOptions(), display), display)
 
 
 async def recover_quorum(cluster: Cluster, *, accepts_loss: bool = False) -> str:

@@ -47,6 +47,7 @@ class OwnShard:
         # They are used only while `is_serving` is set.
         self.sent: dict[str, str] = {}
         self.fences: dict[str, str] = {}
+        self.homes: dict[str, str] = {}  # the current value of `SlotTable.homes`
         self._machine = machine
         self._state = machine.state
         # Slots, as bits, that a previous master may have given away. They are cleared when

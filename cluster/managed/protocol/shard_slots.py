@@ -39,6 +39,7 @@ class ShardSlots:
         self._driver = shard.driver
         self._view = view
         self._moves = moves
+        self._held = -1  # the slots, as bits, to which `OwnShard.homes` was last limited
 
     @property
     def is_waiting(self) -> bool:
@@ -77,6 +78,7 @@ class ShardSlots:
             or self._machine.driver.is_busy()
         ):
             return
+        self._prune_homes()
         old, new = self._shard.table, self._describe()
         if new == old:
             return
@@ -84,6 +86,17 @@ class ShardSlots:
         self._driver.append(new.encode() if old is None else new.encode_changes(old))
         if old is not None and (lost := (old.owned | old.offered) & new.stale):
             self._machine.driver.delete_keys(lost)
+
+    def _prune_homes(self) -> None:
+        """Forget the homes of the slots that have left, or whose import has failed."""
+        shard = self._shard
+        if not shard.homes:
+            self._held = -1
+            return
+        held = slot_bits(self._state.myself.slots) | shard.inherited_offer | self._moves.imported
+        if self._held & ~held:
+            shard.homes = {s: home for s, home in shard.homes.items() if held >> int(s) & 1}
+        self._held = held
 
     def _describe(self) -> SlotTable:
         state = self._state
@@ -95,6 +108,7 @@ class ShardSlots:
         table.migrating = {str(slot): node.name for slot, node in state.migrating.items()}
         table.importing = {str(slot): node.name for slot, node in state.importing.items()}
         table.sent, table.fences = dict(self._shard.sent), dict(self._shard.fences)
+        table.homes = dict(self._shard.homes)
         return table
 
     # Promotions.
@@ -125,6 +139,7 @@ class ShardSlots:
             self._shard.is_unverified = True
             self._reconcile(table)
         self._restore_open_slots(table)
+        self._shard.homes, self._held = dict(table.homes), -1
         if slot_bits(myself.slots) & ~had:
             machine.bump_epoch()
         self._moves.apply_pauses()

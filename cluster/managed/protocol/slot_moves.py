@@ -5,6 +5,8 @@ then sends ``CAPA in-sync <shard> <epoch> <catalog>`` and FAILOVER-GRANTED. The 
 keys, and has the catalog transfer the slots, unless the source's entry has a later *fence* than the
 grant's epoch. A source that has waited too long, or its successor, sets such a fence, and then
 reads the outcome from the catalog. `tests/models/catalog.pml` is a model of these rules.
+
+An automatic move begins with ``CAPA homes <shard> ...``, which names the home shard of each slot.
 """
 
 from __future__ import annotations
@@ -21,9 +23,11 @@ from sentrio.cluster.protocol.health import ClusterHealth
 from sentrio.cluster.protocol.manual_failover import ManualFailover
 from sentrio.cluster.protocol.slot_moves import (
     CLEANING,
+    CONNECTING,
     FAILED,
     FAILING_OVER,
     GRANTED,
+    HOMES,
     IN_SYNC,
     OBSERVED,
     PAUSED,
@@ -33,6 +37,7 @@ from sentrio.cluster.protocol.slot_moves import (
     SlotMoves,
 )
 from sentrio.cluster.protocol.state import slot_bits
+from sentrio.node.protocol.slots import iterate_slots
 from sentrio.node.replication.sync.protocol.timing import DECISION_TIMEOUT_MS
 
 NOT_WRITABLE: Final = "The {0} cannot commit the change. See sync_state in its INFO"
@@ -149,6 +154,13 @@ class ManagedMoves(SlotMoves):
         self.driver.withhold(self.withheld, refused)
         self.driver.pause((self.withheld | self._find_exported(PAUSED)) & ~refused)
 
+    def accepted(self, move: SlotMove, now: int) -> None:
+        if move.is_automatic and move.state == CONNECTING:
+            own = self._state.myself.shard
+            homes = [self._shard.homes.get(str(slot), own) for slot in iterate_slots(move.slots)]
+            self.driver.send_message(move, "CAPA", HOMES, *homes)
+        super().accepted(move, now)
+
     def fail(self, move: SlotMove, message: str, final_state: str = FAILED) -> None:
         if move.state != GRANTED:
             super().fail(move, message, final_state)
@@ -177,6 +189,8 @@ class ManagedMoves(SlotMoves):
         self.driver.send_message(move, "FAILOVER-GRANTED")
 
     def _use_grant(self, move: SlotMove) -> None:
+        own = self._state.myself.shard
+        self._shard.homes |= {slot: home for slot, home in move.homes.items() if home != own}
         self._shard.driver.confirm(partial(setattr, move, "is_prepared", True), is_durable=True)
 
     def _await_outcome(self, move: SlotMove) -> None:

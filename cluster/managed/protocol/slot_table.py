@@ -14,7 +14,7 @@ from typing import Final
 from sentrio.node.protocol.slots import format_slots, parse_slots
 
 SLOT_SETS: Final = ("owned", "offered", "stale")
-MAPS: Final = ("migrating", "importing", "sent", "fences")
+MAPS: Final = ("migrating", "importing", "sent", "fences", "homes")
 
 
 @dataclass(slots=True)
@@ -29,6 +29,7 @@ class SlotTable:
     importing   by slot, the ID of the source of a key-by-key move
     sent        the keys that MIGRATE may have copied to the target, each as "<database> <key>"
     fences      by source shard, the greatest fencing token that a MIGRATE from it has presented
+    homes       by slot that colocation has brought here, the shard that an operator gave it to
 
     >>> old, new = SlotTable("s", owned=0b0111), SlotTable("s", owned=0b1110, migrating={"1": "n"})
     >>> new.encode_changes(old)
@@ -46,6 +47,7 @@ class SlotTable:
     importing: dict[str, str] = field(default_factory=dict)
     sent: dict[str, str] = field(default_factory=dict)
     fences: dict[str, str] = field(default_factory=dict)
+    homes: dict[str, str] = field(default_factory=dict)
 
     @property
     def has_slots(self) -> bool:

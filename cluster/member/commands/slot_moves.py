@@ -11,6 +11,7 @@ from typing import Final
 from sentrio.cluster.member.authority import postpone
 from sentrio.cluster.member.commands.family import ClusterFamily
 from sentrio.cluster.protocol.slot_moves import (
+    HOMES,
     IN_SYNC,
     SUCCESS,
     MoveRefused,
@@ -62,11 +63,15 @@ class SlotMoveCommands(ClusterFamily):
         "[<start-slot:integer end-slot:integer> ...] NODE node-id:string> ...]",
     )
     def migrate(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Start the migrations, or none if any is invalid. Return OK without waiting for them."""
+        """Start the migrations, or none if any is invalid. Return OK without waiting for them.
+
+        A router appends AUTOMATIC, which lets the target give the slots back when it fills up.
+        """
         cluster = self._mode
         wanted: list[tuple[list[tuple[int, int]], ClusterNode]] = []
         taken = 0
-        args = ArgumentCursor(argv, 2)
+        is_automatic = argv[-1].upper() == b"AUTOMATIC"
+        args = ArgumentCursor(argv[:-1] if is_automatic else argv, 2)
         while args.remaining():
             ranges = _take_ranges(args)
             args.expect(b"node")
@@ -81,7 +86,9 @@ class SlotMoveCommands(ClusterFamily):
         if not cluster.changes.prepare(ctx):
             return postpone(ctx, argv)
         for ranges, node in wanted:
-            cluster.machine.slot_moves.export(ranges, node, cluster.now())
+            cluster.machine.slot_moves.export(
+                ranges, node, cluster.now(), is_automatic=is_automatic
+            )
         cluster.settle()
         return OK
 
@@ -188,6 +195,8 @@ class SlotMoveCommands(ClusterFamily):
             if move is not None and not move.is_export and len(words) == 4 and words[0] == IN_SYNC:
                 move.source_shard = words[1]
                 move.grant_epoch = parse_integer(argv[5]) or 0
+            elif move is not None and not move.is_export and words[:1] == [HOMES]:
+                move.homes = dict(zip(map(str, iterate_slots(move.slots)), words[1:], strict=False))
             return NO_REPLY
         if word == b"FINISH" and len(argv) == FINISH_LENGTH:
             raise ReplyError(b"ERR No such slot migration job")

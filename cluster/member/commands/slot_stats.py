@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.member.commands.family import ClusterFamily, parse_slot
 from sentrio.cluster.member.slot_keys import slot_index
 from sentrio.cluster.member.slot_stats import SlotStats
+from sentrio.cluster.placement.memory import MAX_SIZE_SAMPLES
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.cursor import ArgumentCursor
@@ -30,8 +31,6 @@ if TYPE_CHECKING:
 GROUP: Final = Group("cluster")
 
 SAMPLES: Final = 16  # keys sampled per database to estimate a slot's memory
-# The number of samples that one CLUSTER SLOT_MEMORY divides among all its slots.
-TOTAL_SAMPLES: Final = 32_768
 KEYS: Final = b"key-count"
 # The optional metrics in the order of the reply, each with the value of
 # `cluster-slot-stats-enabled` that enables it.
@@ -153,7 +152,7 @@ class SlotStatsCommand(ClusterFamily):
         slots = [parse_slot(word) for word in argv[2:]]
         # Take as many samples as the budget allows. One large key often accounts for most of a
         # slot's memory, and a small sample would miss that key.
-        return self._measure(b"memory-bytes", slots, max(TOTAL_SAMPLES // len(slots), SAMPLES))
+        return self._measure(b"memory-bytes", slots, max(MAX_SIZE_SAMPLES // len(slots), SAMPLES))
 
     def _measure(self, metric: bytes, slots: list[int], samples: int = SAMPLES) -> list[int]:
         """Return the value of one metric for each slot."""

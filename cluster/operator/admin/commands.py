@@ -478,6 +478,7 @@ def reshard(
         "sentrio cluster rebalance 7000 --use-empty-masters": "Give all masters the same share.",
         "sentrio cluster rebalance 7000 --weight 7002=2": "Give one of them twice as many slots.",
         "sentrio cluster rebalance 7000 --weight 7006=0": "Empty a master.",
+        "sentrio cluster rebalance 7000 --by memory": "Relieve a master that is nearly full.",
         "sentrio cluster rebalance 7000 --by load --dry-run": (
             "Measure the load of the slots, and show which ones should move."
         ),
@@ -495,7 +496,7 @@ def reshard(
 )
 @click.option(
     "--by",
-    type=click.Choice(["slots", "load", "keys", "cpu", "traffic"]),
+    type=click.Choice(["slots", "memory", "load", "keys", "cpu", "traffic"]),
     default="slots",
     show_default=True,
     help="The metric to balance. `load` is the mean of keys, processor time and traffic, as "
@@ -536,7 +537,8 @@ def rebalance(
 ) -> None:
     """Move slots until all shares match the weights.
 
-    With --by, masters share the load instead of the slots, and as few slots as possible move.
+    With --by, masters share the data or the load instead of the slots. No slot moves to a master
+    that lacks the memory for it.
     """
     from sentrio.cluster.operator.resharding import reshaping
 

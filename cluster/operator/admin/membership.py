@@ -42,10 +42,12 @@ from sentrio.cluster.operator.deployment.node_pool import (
 from sentrio.cluster.operator.deployment.ranges import format_ranges
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.cluster.operator.resharding.data_types import check_replica
+from sentrio.cluster.operator.resharding.memory import keep_within_memory
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.mover import execute_moves
-from sentrio.cluster.operator.resharding.planning import Move, plan_drain
+from sentrio.cluster.operator.resharding.planning import plan_drain
 from sentrio.cluster.operator.resharding.reshaping import show_moves
+from sentrio.cluster.placement.balancing import Move
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -519,7 +521,7 @@ async def del_node(
             )
         topology = await survey_healthy(pool)
         await find_master(topology, node_id)  # raises Refused if it does not answer
-        moves = plan_drain({m.id: m.me.slot_set for m in topology.masters()}, node_id)
+        moves = await _plan_removal(pool, topology, node_id, display)
         plan = await show_moves(pool, topology, moves, display)
     others = [m for m in topology.members.values() if m.id != node_id]
     if not others:
@@ -547,8 +549,7 @@ async def del_node(
         others = [m for m in topology.members.values() if m.id != node_id]
         orphans = topology.replicas_of(node_id)
         # A router may have moved hot slots to the node since the plan was made.
-        slots = {m.id: m.me.slot_set for m in topology.masters()}
-        moves = plan_drain(slots, node_id) if slots.get(node_id) else []
+        moves = await _plan_removal(pool, topology, node_id, display)
     member = topology.members.get(node_id)
     pool.entry = others[0].address
     for orphan in orphans:
@@ -575,6 +576,17 @@ async def del_node(
         display.warn(f"{topology.name(other_id)} does not answer, and so did not forget the node")
     display.good(f"{topology.name(node_id)} has been removed")
     return document
+
+
+async def _plan_removal(
+    pool: NodePool, topology: Topology, node_id: str, display: Display
+) -> list[Move]:
+    """Return the moves that take all slots off a node. Raises Refused."""
+    slots = {master.id: master.me.slot_set for master in topology.masters()}
+    if not slots.get(node_id):
+        return []
+    weights = {each: float(each != node_id) for each in slots}
+    return await keep_within_memory(pool, topology, plan_drain(slots, node_id), weights, display)
 
 
 def _find_line(topology: Topology, node_id: str) -> NodeLine:

@@ -89,6 +89,10 @@ def assess(survey: Survey) -> Health:
     ]
     problems.sort(key=lambda problem: -problem.level)
     problems += [
+        Problem(Severity.TRANSIENT, f"Master {address}: nearly full, while others have room", text)
+        for address, text in survey.overfull.items()
+    ]
+    problems += [
         Problem(Severity.TRANSIENT, f"Replica {node.address}: not in sync", "It is catching up.")
         for node in survey.nodes
         if node.is_catching_up

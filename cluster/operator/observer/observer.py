@@ -22,6 +22,7 @@ from sentrio.cluster.operator.observer.failovers import (
     FailoverDetector,
     Milestone,
 )
+from sentrio.cluster.operator.observer.full_shards import FullShards
 from sentrio.cluster.operator.observer.hello import HELLO_CHANNEL, HELLO_INTERVAL_SECONDS
 from sentrio.cluster.operator.observer.monitoring import read_masters
 from sentrio.cluster.operator.observer.nodes import PROBE_INTERVAL_SECONDS, NodeTracker
@@ -103,6 +104,7 @@ class DeploymentObserver:
         self._sentinels = SentinelTracker(
             self._pool, self._anonymous_pool, self._wake, self._emit, self._note_milestone
         )
+        self._full_shards = FullShards(self._pool, self._wake)
         self._watched_until = math.inf
         self._changed_at = -math.inf
         self._interval = PROBE_INTERVAL_SECONDS
@@ -121,9 +123,10 @@ class DeploymentObserver:
 
     @property
     def is_undecided(self) -> bool:
-        """Whether any server is shown as connecting or silent, but may still answer in time."""
+        """Whether a silent server may still answer in time, or a full shard is being examined."""
         probes = (*self._nodes.probes.values(), *self._sentinels.probes.values())
-        return any(probe.is_undecided(trio.current_time()) for probe in probes)
+        now = trio.current_time()
+        return self._full_shards.is_examining or any(probe.is_undecided(now) for probe in probes)
 
     def is_sentinel(self, address: Address) -> bool:
         """Return whether a sentinel has this address, even if no survey has listed it yet."""
@@ -354,7 +357,8 @@ class DeploymentObserver:
         for text in after.warnings:
             if text not in before.warnings:
                 self._emit(LogEvent(_now(), text, Severity.TRANSIENT))
-        self.survey = replace(after, events=tuple(self._events))
+        overfull = self._full_shards.list_remedies(after, self._nodes.probes, nursery)
+        self.survey = replace(after, events=tuple(self._events), overfull=overfull)
         self.has_surveyed.set()
         if on_survey is not None:
             on_survey(self.survey)

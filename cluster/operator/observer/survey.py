@@ -170,6 +170,8 @@ class Survey:
     # For each master that does not answer: whether it will be replaced, and if not, the remedy.
     predictions: Mapping[Address, str] = field(default_factory=dict)
     skews: tuple[str, ...] = ()  # the warnings about clocks that disagree
+    # For each master that is nearly full while others have room: the remedy.
+    overfull: Mapping[Address, str] = field(default_factory=dict)
 
     @property
     def masters(self) -> list[NodeStatus]:

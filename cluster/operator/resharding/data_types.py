@@ -18,7 +18,8 @@ from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.cluster.operator.resharding.mover import MAX_KEYS_SHOWN, format_typed_keys
-from sentrio.cluster.operator.resharding.planning import Move, group_by_route
+from sentrio.cluster.operator.resharding.planning import group_by_route
+from sentrio.cluster.placement.balancing import Move
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply

@@ -30,8 +30,8 @@ from sentrio.cluster.operator.resharding.atomic_moves import await_jobs
 from sentrio.cluster.operator.resharding.data_types import check_moves
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.mover import Mover, execute_moves
-from sentrio.cluster.operator.resharding.planning import Move
 from sentrio.cluster.operator.resharding.repair import Repair, plan_repairs, slots_to_examine
+from sentrio.cluster.placement.balancing import Move
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Request, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable

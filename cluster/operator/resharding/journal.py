@@ -15,7 +15,7 @@ from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import Any
 
-from sentrio.cluster.operator.resharding.planning import Move
+from sentrio.cluster.placement.balancing import Move
 from sentrio.node.system.replacement import read_file, replace_file
 
 

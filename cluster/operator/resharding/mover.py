@@ -55,12 +55,8 @@ from sentrio.cluster.operator.resharding.batches import (
 )
 from sentrio.cluster.operator.resharding.handover import await_claim, await_epoch
 from sentrio.cluster.operator.resharding.move_options import OWNER, STRAY, MoveOptions
-from sentrio.cluster.operator.resharding.planning import (
-    Move,
-    group_by_route,
-    remaining,
-    split_groups,
-)
+from sentrio.cluster.operator.resharding.planning import group_by_route, remaining, split_groups
+from sentrio.cluster.placement.balancing import Move
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request, Word
 from sentrio.node.client.connection import AsyncConnection

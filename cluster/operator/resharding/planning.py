@@ -10,21 +10,13 @@ from typing import Final
 from sortedcontainers import SortedList
 
 from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.placement.balancing import Move
 from sentrio.node.protocol.slots import SLOTS
 
 EPSILON: Final = 1e-9
 """Smaller shares of the load are treated as rounding errors."""
 
 Slots = Mapping[str, Collection[int]]
-
-
-@dataclass(frozen=True, slots=True)
-class Move:
-    """The move of one slot from one master to another."""
-
-    slot: int
-    source: str
-    target: str
 
 
 @dataclass(frozen=True, slots=True)

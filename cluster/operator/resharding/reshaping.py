@@ -28,10 +28,14 @@ from sentrio.cluster.operator.resharding.fixing import (
 )
 from sentrio.cluster.operator.resharding.journal import ReshardJournal
 from sentrio.cluster.operator.resharding.loads import measure_loads
+from sentrio.cluster.operator.resharding.memory import (
+    balance_memory,
+    check_relieved,
+    keep_within_memory,
+)
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.mover import MoveResult, execute_moves
 from sentrio.cluster.operator.resharding.planning import (
-    Move,
     compute_shares,
     exceeds_threshold,
     group_by_route,
@@ -43,11 +47,12 @@ from sentrio.cluster.operator.resharding.planning import (
     select_masters,
 )
 from sentrio.cluster.operator.resharding.repair import Repair, slots_to_examine
+from sentrio.cluster.placement.balancing import DEFAULT_THRESHOLD_PERCENT, Move
 
 T = TypeVar("T")
 
 BY_SLOTS: Final = "slots"
-DEFAULT_THRESHOLD_PERCENT: Final = 2.0
+BY_MEMORY: Final = "memory"
 DEFAULT_LOAD_THRESHOLD_PERCENT: Final = 10.0
 """The default imbalance that a rebalance by load tolerates. The load fluctuates, so correcting a
 smaller imbalance would have no lasting effect.
@@ -147,7 +152,7 @@ async def reshard(
 
 @dataclass(slots=True)
 class RebalanceRequest:
-    """The options of `rebalance`. ``by`` is `slots` or one of the measures in :mod:`.loads`.
+    """The options of `rebalance`. ``by`` is `slots`, `memory` or a measure of :mod:`.loads`.
 
     A ``threshold`` (percent) of None selects the default. ``seconds`` is how long the load is
     measured.
@@ -163,19 +168,26 @@ class RebalanceRequest:
 async def rebalance(
     pool: NodePool, request: RebalanceRequest, options: MoveOptions, display: Display
 ) -> dict[str, Any]:
-    """Move slots until each master has the share that its weight gives it.
+    """Move slots until each master has the share that its weight gives it, as memory allows.
 
     After an interruption, a second run moves the remaining slots.
     """
     topology, repairs = await survey_movable(pool, display)
     slots = current_slots(topology, repairs)
     given = {(await find_master(topology, name)).id: w for name, w in request.weights.items()}
-    if request.by == BY_SLOTS:
-        moves, balance = _plan_by_slots(topology, slots, given, request, display)
+    involved = select_masters(slots, given, request.use_empty)
+    if request.by == BY_MEMORY:
+        threshold = DEFAULT_THRESHOLD_PERCENT if request.threshold is None else request.threshold
+        moves, balance = await balance_memory(pool, topology, slots, involved, threshold, display)
     else:
-        involved = select_masters(slots, given, request.use_empty)
-        moves, balance = await _plan_by_load(pool, topology, slots, involved, request, display)
+        if request.by == BY_SLOTS:
+            moves, balance = _plan_by_slots(topology, slots, given, request, display)
+        else:
+            moves, balance = await _plan_by_load(pool, topology, slots, involved, request, display)
+        moves = await keep_within_memory(pool, topology, moves, involved, display)
     document = await _execute_plan(pool, topology, repairs, moves, options, display, _nothing)
+    if request.by == BY_MEMORY and not display.dry_run:
+        await check_relieved(pool)
     return {"by": request.by, "balance": balance, **document}
 
 

@@ -2,7 +2,8 @@
 
 Such transactions then run on one node, in one round trip. The idea comes from Clay (Serafini and
 others, 2016). A move is an ordinary atomic slot migration, so it is as safe as a move by an
-operator, and it does not depend on the router once it has begun.
+operator, and it does not depend on the router once it has begun. A master that fills up gives the
+slots back (`cluster/managed/slot_returns.py`).
 
 An operator's changes take priority. Slots move only if two surveys in a row have found the same
 layout, no other migration, and all shards serving.
@@ -17,8 +18,13 @@ from typing import Final
 
 import trio
 
+from sentrio.cluster.placement.colocation import (
+    EXPORT_INTERVAL_SECONDS_PER_GB,
+    MasterState,
+    choose_target,
+)
+from sentrio.cluster.placement.memory import ShardMemory
 from sentrio.cluster.protocol.slot_moves import FINAL, SUCCESS, combine_ranges
-from sentrio.cluster.router.administration.placement import MasterState, choose_target
 from sentrio.cluster.router.execution.affinity import (
     MAX_GROUP_SLOTS,
     Affinity,
@@ -37,10 +43,6 @@ from sentrio.node.protocol.slots import SLOTS
 WINDOW_SECONDS: Final = 1.0
 MAX_PAUSE_WINDOWS: Final = 60  # the longest backoff after attempts that move nothing
 MIN_STAY_SECONDS: Final = 300  # how long a slot stays in place after any migration
-# The minimum time between two exports from one master, per GB of its memory. The source of a
-# migration forks, and the fork stalls it for about 10 ms per GB. This interval keeps the stalls
-# below 0.1% of the time.
-EXPORT_INTERVAL_SECONDS_PER_GB: Final = 10
 MAX_REMEMBERED_GROUPS: Final = 64
 MAX_CANDIDATES: Final = 8  # the number of slot groups that one attempt considers
 
@@ -70,8 +72,8 @@ class _MasterReport:
     def summarize(self, earlier: _MasterReport) -> MasterState:
         """Return the master's state, with its load since ``earlier``."""
         now = self._read_clock()
-        used_memory = int(self.info["used_memory"])
-        interval = EXPORT_INTERVAL_SECONDS_PER_GB * used_memory / 1e9
+        memory = ShardMemory.from_info(self.info)
+        interval = EXPORT_INTERVAL_SECONDS_PER_GB * memory.used / 1e9
         arrived, may_export = 0, True
         for move in self.moves:
             age = now - move["last_update_time"]
@@ -84,9 +86,8 @@ class _MasterReport:
                 arrived |= combine_ranges([(int(first), int(last)) for first, last in bounds])
         elapsed = max(now - earlier._read_clock(), WINDOW_SECONDS)
         load = (self._read_processor_time() - earlier._read_processor_time()) / elapsed
-        max_memory = int(self.info["maxmemory"])
         line = self.line
-        return MasterState(line.id, line.slots, arrived, may_export, load, used_memory, max_memory)
+        return MasterState(line.id, line.slots, arrived, may_export, load, memory)
 
     def _read_clock(self) -> float:
         return int(self.info["server_time_usec"]) / 1e6
@@ -251,7 +252,7 @@ class Colocation:
     async def _move(self, source: UpstreamNode, slots: list[int], target_id: str) -> None:
         bounds = [str(slot) for slot in slots for _ in ("first", "last")]
         await self._call(
-            source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target_id
+            source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target_id, "AUTOMATIC"
         )
         self.moved_slots += len(slots)
         self._log.notice(

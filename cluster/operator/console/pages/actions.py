@@ -158,7 +158,7 @@ async def _plan_rebalance(visit: Visit) -> PendingAction:
     rehearsal.dry_run = True
     plan = await work(rehearsal)
     if not plan:
-        raise Refused("The masters already have equal shares of the slots.")
+        raise Refused("The masters already have equal shares of the slots, as memory allows.")
     slots, keys = (sum(move[name] for move in plan) for name in ("slots_count", "keys"))
     return PendingAction(
         f"Move {format_count(slots, 'slot')}, so that all masters have equal shares?",

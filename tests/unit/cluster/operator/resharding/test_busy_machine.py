@@ -14,7 +14,7 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.resharding.batches import ROUND_SECONDS
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.mover import Mover
-from sentrio.cluster.operator.resharding.planning import Move
+from sentrio.cluster.placement.balancing import Move
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection

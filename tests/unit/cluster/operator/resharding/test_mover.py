@@ -15,7 +15,7 @@ from sentrio.cluster.operator.deployment.retries import (
 )
 from sentrio.cluster.operator.resharding.journal import ReshardJournal
 from sentrio.cluster.operator.resharding.mover import successor
-from sentrio.cluster.operator.resharding.planning import Move
+from sentrio.cluster.placement.balancing import Move
 from sentrio.node.client.progress import format_seconds
 from sentrio.node.protocol.slots import key_slot
 from tests.unit.cluster.operator.deployment.drawn import Node, node_id, topology

@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.resharding.planning import (
-    Move,
     apportion,
     compute_shares,
     exceeds_threshold,
@@ -22,6 +21,7 @@ from sentrio.cluster.operator.resharding.planning import (
     select_masters,
     split_groups,
 )
+from sentrio.cluster.placement.balancing import Move
 
 COUNT = 60
 

@@ -13,7 +13,7 @@ from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.deployment.retries import Backoff
 from sentrio.cluster.operator.resharding import mover
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
-from sentrio.cluster.operator.resharding.planning import Move
+from sentrio.cluster.placement.balancing import Move
 from tests.unit.cluster.operator.deployment.drawn import Node, node_id, topology
 
 
