@@ -1,6 +1,6 @@
 # The part of install.sh for a host on which systemd runs the servers.
 # shellcheck shell=sh
-# shellcheck disable=SC2034,SC2154  # install.sh sets $source, $mode and $wait, and reads the rest.
+# shellcheck disable=SC2034,SC2154  # install.sh sets $source and $mode, and reads the rest.
 
 # Install $source as a release: build RELEASE
 build() {
