@@ -32,7 +32,7 @@ class NoRoom(Exception):
     """A slot of a shard that must be emptied fits on no other shard."""
 
 
-class Plan:
+class MovePlan:
     """Planned ``moves``, and the memory of all ``shards`` after them."""
 
     def __init__(self, shards: Shards, sizes: Mapping[int, int]) -> None:
@@ -72,7 +72,7 @@ def plan_by_memory(
     sizes: Mapping[int, int],
     weights: Mapping[str, float],
     threshold: float = DEFAULT_THRESHOLD_PERCENT,
-) -> Plan:
+) -> MovePlan:
     """Relieve each shard that exceeds its share of the data by over ``threshold`` percent.
 
     A share is proportional to the shard's limit times its weight. A shard with the weight 0 loses
@@ -83,7 +83,7 @@ def plan_by_memory(
     shares = {name: level * capacity[name] for name in shards}
     targets = [name for name in shards if shards[name].used < shares[name]]
     ceiling = compute_ceiling(shards)
-    plan = Plan(shards, sizes)
+    plan = MovePlan(shards, sizes)
 
     def has_surplus(name: str) -> bool:
         return not weights[name] or plan.shards[name].used > shares[name] * (1 + threshold / 100)
@@ -122,13 +122,13 @@ def may_overfill(shards: Shards, moves: Sequence[Move]) -> bool:
 
 def fit_moves(
     shards: Shards, moves: Sequence[Move], sizes: Mapping[int, int], drained: Collection[str]
-) -> Plan:
+) -> MovePlan:
     """Return a plan of the moves whose targets have room.
 
     The slots of the ``drained`` shards cannot stay, so they get other targets instead, and may fill
     these up to their limits. Raises NoRoom.
     """
-    plan = Plan(shards, sizes)
+    plan = MovePlan(shards, sizes)
     ceiling = compute_ceiling(shards)
     targets = [name for name in shards if name not in drained]
     # A full cache evicts keys wherever its slots are.

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from sentrio.cluster.placement.balancing import MIN_GAIN, Move, Plan
+from sentrio.cluster.placement.balancing import MIN_GAIN, Move, MovePlan
 from sentrio.cluster.placement.memory import ShardMemory, Shards, compute_ceiling
 
 MAX_MOVED_BYTES: Final = 256 << 20  # the most data that is moved to colocate one group
@@ -89,7 +89,7 @@ def _may_give(source: MasterState, group: int, target: MasterState) -> bool:
 def _may_take(
     target: MasterState, sizes: Mapping[int, int], masters: Sequence[MasterState]
 ) -> bool:
-    plan = Plan({master.node_id: master.memory for master in masters}, sizes)
+    plan = MovePlan({master.node_id: master.memory for master in masters}, sizes)
     for master in masters:
         for slot in sizes:
             if master is not target and master.slots >> slot & 1:
@@ -123,7 +123,7 @@ def plan_returns(
     still empty, unless the home would then be fuller than the source is now. If the home is that
     full, or is not in ``shards``, a large slot may go to the emptiest shard instead.
     """
-    plan = Plan(shards, sizes)
+    plan = MovePlan(shards, sizes)
     ceiling = min(compute_ceiling(shards), shards[source].usage)
     stranded = []
     for slot in sorted(homes, key=lambda slot: (-sizes[slot], slot)):

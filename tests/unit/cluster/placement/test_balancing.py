@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sentrio.cluster.placement.balancing import Move, NoRoom, Plan, fit_moves, plan_by_memory
+from sentrio.cluster.placement.balancing import Move, MovePlan, NoRoom, fit_moves, plan_by_memory
 from sentrio.cluster.placement.memory import ShardMemory, compute_ceiling, list_overfull
 
 
-def balance(contents: list[list[int]], limits: list[int], **weights: float) -> Plan:
+def balance(contents: list[list[int]], limits: list[int], **weights: float) -> MovePlan:
     """Plan for the shards a, b and c, given the sizes of their slots."""
     shards, slots, sizes = {}, {}, dict[int, int]()
     for name, held, limit in zip("abc", contents, limits, strict=True):
