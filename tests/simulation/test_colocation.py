@@ -12,6 +12,7 @@ from contextlib import closing
 import pytest
 import trio
 
+from sentrio.cluster.operator.deployment.colocation import LEASE_MS, suspend_colocation
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
@@ -91,6 +92,23 @@ def test_a_filling_shard_gives_back_only_what_colocation_has_brought(event: str)
         assert count_owners(scene, "{b}", "{c}") == 1
 
     play(scenario, "repl-backlog-size 16kb", router_line="router-colocation-threshold 5")
+
+
+def test_no_slots_move_until_a_tool_has_ended() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        platform = scene.simulation
+        entry = Address(scene.master.host, platform.port)
+        async with suspend_colocation(
+            NodePool(platform.connector, entry, scene.cluster.credentials, 1)
+        ):
+            await trio.sleep(LEASE_MS / 1000)
+            await increment(client, 5, "{a}", "{b}")
+        assert count_owners(scene, "{a}", "{b}") == 2
+        await trio.sleep(LEASE_MS / 1000)
+        await increment(client, 5, "{a}", "{b}")
+        assert count_owners(scene, "{a}", "{b}") == 1
+
+    play_colocating(scenario)
 
 
 def test_a_script_returns_to_the_node_of_its_undeclared_keys() -> None:

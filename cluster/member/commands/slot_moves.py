@@ -21,7 +21,7 @@ from sentrio.cluster.protocol.slot_moves import (
     parse_ranges,
 )
 from sentrio.cluster.protocol.state import ClusterNode
-from sentrio.node.engine.arguments import SYNTAX_ERROR
+from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import GATE_IMPORT, Session
@@ -33,6 +33,8 @@ GROUP: Final = Group("cluster")
 
 ADMIN: Final = "admin stale no_async_loading"
 NAME_LENGTH: Final = 40
+MAX_SUSPENSION_MS: Final = 3_600_000
+SUSPENDED: Final = b"TRYAGAIN Automatic moves are suspended by CLUSTER SUSPEND_COLOCATION"
 FINISH_LENGTH: Final = 9  # argument count of SYNCSLOTS FINISH, sent to replicas
 # Control messages between source and target. An out-of-order message fails the migration.
 MESSAGES: Final = (
@@ -42,7 +44,9 @@ MESSAGES: Final = (
 
 
 class SlotMoveCommands(ClusterFamily):
-    """MIGRATESLOTS, GETSLOTMIGRATIONS, CANCELSLOTMIGRATIONS and SYNCSLOTS."""
+    """MIGRATESLOTS, GETSLOTMIGRATIONS, CANCELSLOTMIGRATIONS, SYNCSLOTS and SUSPEND_COLOCATION."""
+
+    _suspended_until_ms = 0
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -71,6 +75,8 @@ class SlotMoveCommands(ClusterFamily):
         wanted: list[tuple[list[tuple[int, int]], ClusterNode]] = []
         taken = 0
         is_automatic = argv[-1].upper() == b"AUTOMATIC"
+        if is_automatic and cluster.now() < self._suspended_until_ms:
+            raise ReplyError(SUSPENDED)
         args = ArgumentCursor(argv[:-1] if is_automatic else argv, 2)
         while args.remaining():
             ranges = _take_ranges(args)
@@ -124,6 +130,21 @@ class SlotMoveCommands(ClusterFamily):
             raise ReplyError(b"ERR Slots are being manually migrated")
         for slot in iterate_slots(slots & moves.exported):
             raise ReplyError(b"ERR I am already migrating slot %d." % slot)
+
+    @GROUP.command(
+        "cluster|suspend_colocation",
+        3,
+        "admin noscript loading stale",
+        since="8.8.0",
+        complexity="O(1)",
+        summary="Keeps routers from moving this node's slots. Only Sentrio has this command.",
+        syntax="milliseconds:integer",
+    )
+    def suspend_colocation(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return OK. Moves that have begun continue, and a longer suspension stays in force."""
+        until_ms = self._mode.now() + bounded_integer(argv[2], 1, MAX_SUSPENSION_MS)
+        self._suspended_until_ms = max(self._suspended_until_ms, until_ms)
+        return OK
 
     @GROUP.command(
         "cluster|getslotmigrations",

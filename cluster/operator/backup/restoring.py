@@ -24,6 +24,7 @@ from sentrio.cluster.operator.backup.unsupported import (
 from sentrio.cluster.operator.backup.users import restore_users
 from sentrio.cluster.operator.backup.verification import TYPES, Contents, verify
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
+from sentrio.cluster.operator.deployment.colocation import suspend_colocation
 from sentrio.cluster.operator.deployment.errors import Failed, Refused, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.node.client.codec import Word, encode_requests
@@ -101,7 +102,8 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
     if question:
         display.confirm(question)
     began = trio.current_time()
-    created = await work.run()
+    async with suspend_colocation(pool):
+        created = await work.run()
     seconds = trio.current_time() - began
     if kept := work.reconciler.kept:
         display.warn(

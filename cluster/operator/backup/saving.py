@@ -33,6 +33,7 @@ from sentrio.cluster.operator.backup.servers import Servers
 from sentrio.cluster.operator.backup.snapshot import Snapshot
 from sentrio.cluster.operator.backup.users import collect_users, format_users
 from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.colocation import suspend_colocation
 from sentrio.cluster.operator.deployment.deadline import report_progress
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
@@ -79,7 +80,8 @@ async def back_up(pool: NodePool, request: BackupRequest, display: Display) -> d
     began = trio.current_time()
     with _claim(folder):
         attempt = partial(_attempt, pool, snapshotter, request, display)
-        manifest = await retry(attempt, request.stall_timeout, display, pool)
+        async with suspend_colocation(pool):
+            manifest = await retry(attempt, request.stall_timeout, display, pool)
     seconds = trio.current_time() - began
     size = sum(shard.file.size for shard in manifest.shards)
     summary = f"Saved {size} bytes as of {manifest.created} in {format_seconds(seconds)}"

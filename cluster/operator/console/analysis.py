@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -22,6 +22,7 @@ from sentrio.cluster.operator.console.keyspace import (
     ScanPosition,
     check_replies,
 )
+from sentrio.cluster.operator.deployment.colocation import suspend_colocation
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.observer.survey import NodeStatus
 from sentrio.node.client.codec import Reply, parse_pairs
@@ -85,11 +86,19 @@ class KeyAnalysis:
 
     def measure_memory(self, database: int) -> None:
         """Start a job that measures the memory of every key in a database. Raises Refused."""
-        self.slot.start("Measuring memory", partial(self._measure_memory, database))
+        self._start("Measuring memory", partial(self._measure_memory, database))
 
     def find_hot_keys(self, database: int) -> None:
         """Start a job that finds the most used keys. Raises Refused."""
-        self.slot.start("Finding hot keys", partial(self._find_hot_keys, database))
+        self._start("Finding hot keys", partial(self._find_hot_keys, database))
+
+    def _start(self, title: str, analyze: Callable[[BackgroundJob], Awaitable[None]]) -> None:
+        async def work(job: BackgroundJob) -> None:
+            entry = next((master.address for master in self._keyspace.masters), None)
+            async with suspend_colocation(self._keyspace.pool, entry):
+                await analyze(job)
+
+        self.slot.start(title, work)
 
     async def _measure_memory(self, database: int, job: BackgroundJob) -> None:
         self.biggest, self.database, self.is_complete = [], database, False

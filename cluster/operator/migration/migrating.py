@@ -22,6 +22,7 @@ from sentrio.cluster.operator.backup.loader import WritesLost
 from sentrio.cluster.operator.backup.preflight import find_conflicting_libraries
 from sentrio.cluster.operator.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.deployment.colocation import suspend_colocation
 from sentrio.cluster.operator.deployment.errors import Declined, Failed, Refused, find_failure
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.retries import Backoff
@@ -93,7 +94,8 @@ async def migrate(
             migration = _Migration(source, target, folder, request, display)
             try:
                 await migration.plan()
-                await (migration.check() if display.dry_run else migration.run())
+                async with suspend_colocation(source_pool), suspend_colocation(pool):
+                    await (migration.check() if display.dry_run else migration.run())
             finally:
                 is_unused = ledger.is_empty and not (folder / CUTOVER_MARKER).exists()
                 if is_unused or migration.document["done"]:

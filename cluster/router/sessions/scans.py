@@ -20,11 +20,11 @@ MAX_REQUESTS: Final = 256  # for one page
 def route_scan(client: Client, call: Call) -> Reply:
     """Fetch one page of a SCAN."""
     if client.try_fence(call, False):
-        _Page(client, call.argv).fetch(call.argv[1])
+        _ScanPage(client, call.argv).fetch(call.argv[1])
     return NO_REPLY
 
 
-class _Page:
+class _ScanPage:
     """Collects a page from as many masters as it takes to examine COUNT keys.
 
     As on one server, a single call thus returns all keys if they are fewer than COUNT.
