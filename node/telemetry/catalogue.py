@@ -419,6 +419,7 @@ REPLICATION: Final = [
     _gauge("repl_backlog_active", "repl_backlog_is_active", "1 if there is a replication backlog."),
     _gauge("repl_backlog_size", "replication_backlog_bytes", "Size of the replication backlog."),
     _gauge("repl_backlog_first_byte_offset", "", "Replication offset of the backlog's first byte."),
+    _gauge("repl_log_first_byte_offset", "", "Oldest replication offset in the append-only file."),
     _gauge(
         "repl_backlog_histlen",
         "repl_backlog_history_bytes",

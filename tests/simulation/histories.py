@@ -15,7 +15,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from sentrio.node.replication.history import NO_ID
+from sentrio.node.replication.backlog import Backlog
+from sentrio.node.replication.history import NO_ID, History
 from sentrio.node.replication.stream import StreamParser
 from tests.simulation.machine import Machine
 from tests.simulation.model import Model, fingerprint_of
@@ -78,6 +79,11 @@ class Lineage:
                 self.fingerprints[end] = self.model.fingerprint
         self._parsed += self._parser.used
 
+    def read_from(self, backlog: Backlog) -> None:
+        """Add the bytes in the master's backlog that are not known yet."""
+        while self.length < backlog.end:
+            self.extend(backlog.read(self.length, 1 << 20))
+
     def _apply(self, argv: list[bytes], end: int) -> None:
         self.model.apply(argv)
         for word in argv[2:]:
@@ -118,6 +124,7 @@ class Histories:
         # What each machine reported last: the number of its run, the replication ID and the offset.
         self._said: dict[str, tuple[int, bytes, int]] = {}
         self._seen: dict[str, tuple[object, ...]] = {}
+        self._masters: dict[str, tuple[History, Lineage]] = {}  # as of their last check
         self._moved = moved
         self.checks = 0
 
@@ -158,11 +165,17 @@ class Histories:
         if not machine.has_history:
             return
         history = machine.history
+        if last := self._masters.pop(machine.name, None):
+            # A master that has died in the middle of a step may have logged more than was seen.
+            old, written = last
+            if old is not history and old.id == written.id and old.backlog is not None:
+                written.read_from(old.backlog)
         lineage = self.known.get(history.id)
         if lineage is None:
             lineage = self._begin(machine)
         if not machine.is_replica:
             self._extend(machine, lineage)
+            self._masters[machine.name] = (history, lineage)
         self.checks += 1
         offset = history.offset
         expected = lineage.at(offset)
@@ -190,8 +203,7 @@ class Histories:
                 f"{machine.name} is the master of {lineage.name}, which has {lineage.length} "
                 f"bytes, but reports {backlog.end}"
             )
-        while lineage.length < backlog.end:
-            lineage.extend(backlog.read(lineage.length, 1 << 20))
+        lineage.read_from(backlog)
 
     def _begin(self, machine: Machine) -> Lineage:
         """Record a history that has not been seen before."""
