@@ -65,7 +65,7 @@ WORKDIR /data
 VOLUME /data
 EXPOSE 6379 16379 26379 9121
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=10s --timeout=10s --start-period=30s --retries=3 \
+HEALTHCHECK --interval=10s --timeout=10s --start-period=24h --retries=3 \
     CMD ["sentrio-container", "ready"]
 # tini forwards signals and reaps orphaned processes.
 ENTRYPOINT ["tini", "--", "sentrio-container"]

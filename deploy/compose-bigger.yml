@@ -26,7 +26,7 @@ x-server: &server
     interval: 10s
     timeout: 10s
     retries: 3
-    start_period: 30s
+    start_period: 24h  # ends with the first success, however long the data take to load
 
 x-node: &node
   <<: *server

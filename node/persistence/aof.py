@@ -46,7 +46,11 @@ from sentrio.node.persistence.aof_manifest import (
     AofManifest,
     temporary_incremental_name,
 )
-from sentrio.node.persistence.aof_position import Checkpoint, PositionAnnotator, ReplicationPosition
+from sentrio.node.persistence.aof_position import (
+    AofCheckpoint,
+    PositionAnnotator,
+    ReplicationPosition,
+)
 from sentrio.node.persistence.aof_rewriter import write_base
 from sentrio.node.persistence.aof_stream import AofStream
 from sentrio.node.persistence.aof_writer import ALWAYS, NEVER, POLICIES, SECOND_NS, AofWriter
@@ -273,14 +277,14 @@ class AppendOnlyFile(Component):
         if self.state == ON:
             self.stream.add_checkpoint(offset, at)
 
-    async def find_stream_end(self) -> Checkpoint | None:
-        """Return where the stream ends in the closed log, or None if that is in doubt.
+    async def find_stream_end(self) -> AofCheckpoint | None:
+        """Return where the stream ends in the closed log, or None if that is uncertain.
 
         A torn or damaged part of the log may follow that end.
         """
         return (await self._open_stream())[0]
 
-    async def _open_stream(self) -> tuple[Checkpoint | None, int]:
+    async def _open_stream(self) -> tuple[AofCheckpoint | None, int]:
         directory, base = self.directory, self.directory.manifest.base
         with contextlib.suppress(OSError):
             # The recorded length shows whether someone has replaced the base or the manifest.
@@ -371,12 +375,12 @@ class AppendOnlyFile(Component):
         taken = (self._clock.monotonic_ns() - started) / 1e9
         self._log.notice(f"DB loaded from append only file: {taken:.3f} seconds")
 
-    def _report_position(self, loader: AofLoader, end: Checkpoint | None) -> None:
+    def _report_position(self, loader: AofLoader, end: AofCheckpoint | None) -> None:
         if loader.position is None:
             return
         replid, offset, failures = loader.position
         if end is None or end.lineage[0] != (replid, offset):
-            end = Checkpoint([Position(replid, offset)], -1)
+            end = AofCheckpoint([Position(replid, offset)], -1)
             self.stream.segments.clear()
             self._log.notice(
                 "Replication cannot resume from the append-only file: it is damaged, or was last "

@@ -8,7 +8,7 @@ from typing import Final
 from zlib import crc32
 
 from sentrio.node.persistence.aof_checksums import BAD_CHECKSUM, BAD_HEADER, HEADER
-from sentrio.node.persistence.aof_position import Checkpoint, split_batch
+from sentrio.node.persistence.aof_position import AofCheckpoint, split_batch
 from sentrio.node.system.files import Files
 
 READ_BYTES: Final = 1 << 20
@@ -29,7 +29,7 @@ class AofCursor:
         self.path = path
         self.at = at
         self.offset = -1
-        self.checkpoint: Checkpoint | None = None
+        self.checkpoint: AofCheckpoint | None = None
         self.limit = UNLIMITED
         self.is_at_limit = False
         # What the last `read` has found: consecutive bytes of the stream that end at `offset`.

@@ -44,7 +44,7 @@ _LINE: Final = re.compile(
 )
 
 
-class Checkpoint:
+class AofCheckpoint:
     """The lineage of the data at a point in the log, which has the stream from ``start`` on."""
 
     __slots__ = ("lineage", "start")
@@ -64,7 +64,7 @@ def parse_position(line: bytes) -> tuple[bytes, int, int] | None:
     return None if found is None else (found[1], int(found[2]), int(found[3] or 0))
 
 
-def split_batch(batch: bytes) -> tuple[bytes, Checkpoint | None]:
+def split_batch(batch: bytes) -> tuple[bytes, AofCheckpoint | None]:
     """Return the bytes of the stream in a batch, and the checkpoint after them, if there is one.
 
     Raises ValueError if the batch is annotated without a checkpoint.
@@ -79,7 +79,7 @@ def split_batch(batch: bytes) -> tuple[bytes, Checkpoint | None]:
         raise ValueError("the log stops following the replication stream")
     lineage = [Position(found[1], int(found[2])), *parse_lineage(found[5].decode())]
     size = int(batch[len(_STREAM_TAG) : first])
-    return batch[first : first + size], Checkpoint(lineage, int(found[4]))
+    return batch[first : first + size], AofCheckpoint(lineage, int(found[4]))
 
 
 class ReplicationPosition(Protocol):

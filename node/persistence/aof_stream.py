@@ -23,7 +23,7 @@ import trio
 from sentrio.node.persistence.aof_cursor import READ_BYTES, AofCursor
 from sentrio.node.persistence.aof_directory import AofDirectory
 from sentrio.node.persistence.aof_manifest import INDEX_SUFFIX
-from sentrio.node.persistence.aof_position import Checkpoint
+from sentrio.node.persistence.aof_position import AofCheckpoint
 from sentrio.node.persistence.damage import MAX_BATCH_HEADER_BYTES
 from sentrio.node.persistence.lineage import Position
 from sentrio.node.system.files import Files
@@ -34,7 +34,7 @@ _INDEX_LINE: Final = re.compile(rb"([0-9]{1,18}) ([0-9]{1,18})\n")
 
 
 @dataclass(slots=True)
-class Segment:
+class LogSegment:
     """An incremental file, with the replication offset and file offset of some checkpoints."""
 
     name: str
@@ -45,7 +45,7 @@ class AofStream:
     """The incremental files from which the stream can be read, oldest first."""
 
     def __init__(self, files: Files, directory: AofDirectory) -> None:
-        self.segments: list[Segment] = []
+        self.segments: list[LogSegment] = []
         self._files = files
         self._directory = directory
 
@@ -66,7 +66,7 @@ class AofStream:
         """Index the checkpoint whose batch begins ``at`` bytes into the last incremental file."""
         name = self._directory.manifest.incremental[-1].name
         if not self.segments or self.segments[-1].name != name:
-            self.segments.append(Segment(name, []))
+            self.segments.append(LogSegment(name, []))
         self.segments[-1].index.append((offset, at))
         if at:
             self._write_index(name, [(offset, at)], is_whole=False)
@@ -99,7 +99,7 @@ class AofStream:
             cursor.read(MAX_BATCH_HEADER_BYTES)
         return cursor.offset
 
-    async def open(self) -> tuple[Checkpoint | None, int]:
+    async def open(self) -> tuple[AofCheckpoint | None, int]:
         """Read the indexes, and find where the stream ends, without loading the log.
 
         Return the position at the end, if any, and the number of bytes in the log after that end.
@@ -110,7 +110,7 @@ class AofStream:
         history = sorted(manifest.history, key=lambda file: file.sequence)
         names = [file.name for file in [*history, *manifest.incremental]]
         self.segments = [
-            Segment(name, index) for name in names if (index := self._read_index(name))
+            LogSegment(name, index) for name in names if (index := self._read_index(name))
         ]
         if self.base_offset < 0:
             return None, 0
@@ -125,7 +125,7 @@ class AofStream:
             return None, 0
         (replid, _), *ancestors = cursor.checkpoint.lineage
         rest = sum(map(directory.file_size, names[names.index(last.name) :])) - cursor.at
-        return Checkpoint(
+        return AofCheckpoint(
             [Position(replid, cursor.offset), *ancestors], cursor.checkpoint.start
         ), rest
 

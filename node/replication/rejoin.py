@@ -60,7 +60,7 @@ _FAILURES: Final = (
 )
 
 
-class _Connection:
+class _PeerConnection:
     """A connection to another node, whose replies are single lines or a snapshot."""
 
     def __init__(self, stream: trio.abc.Stream, silence_seconds: float) -> None:
@@ -157,7 +157,7 @@ class Rejoin:
     @contextlib.asynccontextmanager
     async def _connect(
         self, address: Address, silence_seconds: float
-    ) -> AsyncIterator[_Connection]:
+    ) -> AsyncIterator[_PeerConnection]:
         with trio.fail_after(silence_seconds):
             stream = await self._server.tls.to_masters.connect(
                 address.host,
@@ -166,7 +166,7 @@ class Rejoin:
                 CONNECT_TIMEOUT_SECONDS,
             )
         try:
-            connection = _Connection(stream, silence_seconds)
+            connection = _PeerConnection(stream, silence_seconds)
             login = find_login(self._config)
             if login.password:
                 await connection.call(
@@ -176,7 +176,7 @@ class Rejoin:
         finally:
             await trio.aclose_forcefully(stream)
 
-    async def _ask(self, connection: _Connection) -> Verdict:
+    async def _ask(self, connection: _PeerConnection) -> Verdict:
         return decode(Verdict, await connection.call(b"REPLCONF", LINEAGE, encode(self._summary)))
 
     async def _repair(self, address: Address, verdict: Verdict, state: SavedState) -> None:
