@@ -176,6 +176,43 @@ def test_newer_servers_can_load_extend_and_rewrite_our_aof(
             expected = digest(client)
 
 
+@pytest.mark.parametrize("require", [require_newest, require_valkey], ids=["redis", "valkey"])
+def test_newer_servers_catch_up_from_our_aof_and_load_a_replicas(
+    require: Callable[[], list[str]],
+) -> None:
+    """The replica's log has a snapshot of its master as its base, and then the whole stream."""
+    with ServerProcess(node_command(), *LOGGED, "--repl-diskless-sync-delay", "0") as master:
+        master.call("HSET", "hash", "field", "value")
+        following = ("--replicaof", "127.0.0.1", str(master.port))
+        with (
+            ServerProcess(require(), *DEBUG, "--save", "3600 1", *following) as theirs,
+            ServerProcess(node_command(), *LOGGED, *following) as ours,
+            Client(master) as client,
+        ):
+            for replica in (theirs, ours):
+                replica.wait_until_synchronized()
+            wait_until(lambda: info(client)["rdb_bgsave_in_progress"] == "0")
+            theirs.terminate()  # its final snapshot has its offset
+            ours.kill()
+            client("SELECT", 3)
+            for _ in range(6):
+                client("RPUSH", "list", os.urandom(1 << 20))
+                client("PUBLISH", "news", "hello")
+            assert client("BGREWRITEAOF") == STARTED
+            rewritten(client)
+            for replica in (theirs, ours):
+                replica.start().wait_until_synchronized()
+            client("INCR", "counter")
+            assert client("WAIT", 2, int(TIMEOUT_SECONDS * 1000)) == 2
+            assert info(client)["sync_full"] == "2"
+            expected = master.call("DEBUG", "DIGEST")
+            assert theirs.call("DEBUG", "DIGEST") == ours.call("DEBUG", "DIGEST") == expected
+            ours.terminate()
+            with ServerProcess(require(), *LOGGED, "--dir", str(ours.folder)) as reader:
+                assert reader.call("DEBUG", "DIGEST") == expected
+                assert "CRITICAL" not in reader.log
+
+
 def test_redis_check_aof_truncates_the_log_to_a_timestamp(start_node: StartServer) -> None:
     """redis-check-aof truncates it by the timestamps that it contains."""
     program = require_program("redis-check-aof")
