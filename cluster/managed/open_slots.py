@@ -16,7 +16,6 @@ import trio
 from sentrio.cluster.managed.protocol.open_slots import MoveStep, Obstacle, choose_step, find_target
 from sentrio.cluster.member.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.member.migration.other_databases import make_migrate
-from sentrio.cluster.member.tasks import TaskComponent
 from sentrio.cluster.transactions.protocol.locks import SLOT_MASK, WHOLE_SHARD, Locks
 from sentrio.node.client.codec import Word, encode_requests
 from sentrio.node.client.errors import ErrorReply
@@ -24,6 +23,7 @@ from sentrio.node.client.topology import NotClusterNodes, parse_view
 from sentrio.node.engine.component import SLOW_TICK_SECONDS
 from sentrio.node.protocol.resp import Error, Reply, encode_error
 from sentrio.node.replication.sync.confirmation import await_commit
+from sentrio.node.server.tasks import TaskComponent
 from sentrio.node.server.waiting import wait_for_script
 
 if TYPE_CHECKING:

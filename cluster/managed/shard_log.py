@@ -14,12 +14,12 @@ from sentrio.catalog.messages import CatalogRequest, CatalogResponse
 from sentrio.cluster.managed.protocol.driver import DataContinuity, Membership
 from sentrio.cluster.managed.protocol.shard import OwnShard
 from sentrio.cluster.managed.protocol.slot_table import apply_entry
-from sentrio.cluster.member.tasks import TaskComponent
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.replication.sync.availability import SyncState
 from sentrio.node.replication.sync.component import CONNECTION_DIRECTIVES
 from sentrio.node.replication.sync.confirmation import await_commit
 from sentrio.node.replication.sync.sentinels import SentinelConnections
+from sentrio.node.server.tasks import TaskComponent
 from sentrio.node.server.waiting import wait_for_script
 
 if TYPE_CHECKING:

@@ -14,7 +14,6 @@ import trio
 
 from sentrio.cluster.member.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.member.slot_keys import slot_index
-from sentrio.cluster.member.tasks import TaskComponent
 from sentrio.cluster.placement.colocation import (
     CROWDED_BELOW,
     EXPORT_INTERVAL_SECONDS_PER_GB,
@@ -28,6 +27,7 @@ from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.protocol.slots import find_ranges, format_slots
+from sentrio.node.server.tasks import TaskComponent
 from sentrio.node.server.waiting import wait_for_script
 from sentrio.node.system.usage import total_memory
 

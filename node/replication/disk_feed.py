@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sentrio.cluster.member.tasks import TaskComponent
+from sentrio.node.server.tasks import TaskComponent
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof_stream import AofStream

@@ -348,7 +348,9 @@ def test_published_messages_reach_subscribers_of_a_replica(pair: tuple[Client, C
         assert listener.read() == Push([b"message", b"news", b"it rains"])
 
 
-def test_messages_are_not_logged(start_node: StartServer, start_oracle: StartServer) -> None:
+def test_logged_messages_are_not_published_again(
+    start_node: StartServer, start_oracle: StartServer
+) -> None:
     node = start_node(*DEBUG, *AT_ONCE, "--appendonly", "yes")
     with Client(node) as client:
         follow(start_oracle, node)
@@ -361,10 +363,11 @@ def test_messages_are_not_logged(start_node: StartServer, start_oracle: StartSer
         client("SET", "c", "3")
         digest = client("DEBUG", "DIGEST")
         assert client("WAIT", 1, 0) == 1
-        log = next(node.folder.glob("appendonlydir/*.incr.aof"))
-        wait_until(lambda: b"$1\r\n3\r\n" in log.read_bytes())
-        assert b"rains" not in log.read_bytes()
-        assert b"still" not in log.read_bytes()
+        with Client(node) as listener:
+            listener("SUBSCRIBE", "news")
+            assert client("DEBUG", "LOADAOF") == OK
+            client("PUBLISH", "news", "dry")
+            assert listener.read() == [b"message", b"news", b"dry"]
     node.restart()
     with Client(node) as client:
         assert client("DEBUG", "DIGEST") == digest

@@ -13,11 +13,11 @@ from sentrio.cluster.managed.protocol.definitions import (
     Proposal,
 )
 from sentrio.cluster.managed.sharing.scope import EVERYTHING, NO_PASSWORDS, NOTHING
-from sentrio.cluster.member.tasks import TaskComponent
 from sentrio.node.engine.component import SLOW_TICK_SECONDS
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.replication.sync.confirmation import await_commit
+from sentrio.node.server.tasks import TaskComponent
 
 if TYPE_CHECKING:
     from sentrio.cluster.managed.catalog_changes import CatalogChanges

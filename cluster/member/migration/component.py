@@ -22,7 +22,6 @@ from sentrio.cluster.member.migration.slot_pause import SlotPause
 from sentrio.cluster.member.migration.slot_snapshot import SlotSnapshot
 from sentrio.cluster.member.saving import Saver
 from sentrio.cluster.member.slot_keys import DepartingKeys, HiddenSlots
-from sentrio.cluster.member.tasks import TaskComponent
 from sentrio.cluster.protocol.slot_moves import (
     FLUSHED,
     MigrationDriver,
@@ -49,6 +48,7 @@ from sentrio.node.protocol.slots import iterate_slots, key_slot
 from sentrio.node.replication.feed import UNLIMITED
 from sentrio.node.replication.replica import ONLINE, WAIT_BGSAVE_END, Replica
 from sentrio.node.server.barriers import BARRIER_SLOT_MIGRATION
+from sentrio.node.server.tasks import TaskComponent
 from sentrio.node.server.waiting import wait_for_script
 from sentrio.node.system.files import explain
 

@@ -11,11 +11,11 @@ from typing import Final
 import trio
 
 from sentrio.cluster.member.migration.dialer import MigrationDialer, Rejected
-from sentrio.cluster.member.tasks import TaskComponent
 from sentrio.cluster.protocol.state import ClusterNode
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.protocol.resp import Error, Reply, encode_request
 from sentrio.node.protocol.slots import find_ranges
+from sentrio.node.server.tasks import TaskComponent
 
 SOURCE_TIMEOUT_SECONDS: Final = 5.0  # how long the source may take to connect after its OK
 SOURCE_TIMED_OUT: Final = Error(b"ERR The source node has agreed, but not connected. See its log.")

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.member.migration.dialer import MigrationDialer, Rejected
-from sentrio.cluster.member.tasks import TaskComponent
 from sentrio.cluster.transactions.protocol.locks import (
     Locks,
     key_lock,
@@ -49,6 +48,7 @@ from sentrio.node.protocol.resp import Reply, encode_error, encode_request
 from sentrio.node.protocol.retries import MIXED_RELEASES
 from sentrio.node.replication.sync.availability import SyncState
 from sentrio.node.server.barriers import BARRIER_SLOT_LOCKS
+from sentrio.node.server.tasks import TaskComponent
 from sentrio.node.server.waiting import wait_for_script
 
 if TYPE_CHECKING:
