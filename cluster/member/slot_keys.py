@@ -22,7 +22,7 @@ from sentrio.cluster.member.scan_order import (
 from sentrio.cluster.protocol.state import State, slot_bits
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_index import KeyIndex
-from sentrio.node.keyspace.key_table import entry_memory
+from sentrio.node.keyspace.key_table import append_by_slot, entry_memory, make_entry_list
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.keyspace.trash import Trash
 from sentrio.node.protocol.slots import SLOTS, find_ranges, iterate_slots, key_slot
@@ -189,7 +189,7 @@ class SlotIndex(KeyIndex):
         entries = self._slots[slot]
         grown = ENTRY_BYTES
         if entries is None:
-            entries = []
+            entries = make_entry_list()
             if not self._digits:
                 self._slots = [None] * SLOTS
                 self._digits = bytearray(b"0" * SLOTS)
@@ -202,6 +202,14 @@ class SlotIndex(KeyIndex):
         entry.index_position = len(entries)
         entries.append(entry)
         self.memory += grown
+        return grown
+
+    def add_all(self, entries: list[Entry]) -> int:
+        rest = append_by_slot(entries, self._slots, STAGED_PREFIX)
+        grown = ENTRY_BYTES * (len(entries) - len(rest))
+        self.memory += grown
+        for entry in rest:
+            grown += self.add(entry)
         return grown
 
     def discard(self, entry: Entry) -> int:

@@ -31,6 +31,10 @@ class KeyIndex:
         """Add a new key. Return the change of ``memory``."""
         raise NotImplementedError
 
+    def add_all(self, entries: list[Entry]) -> int:
+        """Add many new keys, in any order. Return the change of ``memory``."""
+        raise NotImplementedError
+
     def discard(self, entry: Entry) -> int:
         """Remove an existing key. Return the change of ``memory``, which is usually negative."""
         raise NotImplementedError

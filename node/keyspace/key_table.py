@@ -289,6 +289,14 @@ def _sum_memory(tables: list[KeyTable]) -> int:
     return sum([table.memory for table in tables])
 
 
+def _append_none(
+    entries: list[Entry], lists: list[list[Entry] | None], skipped_prefix: bytes
+) -> list[Entry]:
+    return entries
+
+
+make_entry_list: Callable[[], list[Entry]] = list
+append_by_slot: Callable[[list[Entry], list[list[Entry] | None], bytes], list[Entry]] = _append_none
 set_tables_shared: Callable[[bool], None] = _ignore_shared
 sum_memory: Callable[[list[KeyTable]], int] = _sum_memory
 _table_type: Callable[..., KeyTable] = cast("Callable[..., KeyTable]", PlainTable)
@@ -299,6 +307,8 @@ if USE_C:
     _table_type = key_table.KeyTable
     set_tables_shared = key_table.set_shared
     sum_memory = key_table.sum_memory
+    make_entry_list = key_table.make_entry_list
+    append_by_slot = key_table.append_by_slot
 
 
 def make_table(packer: Packer | None = None) -> KeyTable:

@@ -12,6 +12,7 @@
 #include "keyspace/load.h"
 #include "keyspace/packing.h"
 #include "keyspace/scan.h"
+#include "keyspace/slot_lists.h"
 #include "keyspace/table.h"
 
 /* Read a time in Unix milliseconds. On failure, return 0 with an exception set. */
@@ -540,6 +541,8 @@ module_sum_memory(PyObject *Py_UNUSED(module), PyObject *tables)
 static PyMethodDef module_functions[] = {
     PY_METHOD("sum_memory", module_sum_memory, METH_O),
     PY_METHOD("set_shared", module_set_shared, METH_O),
+    PY_METHOD("make_entry_list", slot_lists_new, METH_NOARGS),
+    PY_METHOD("append_by_slot", slot_lists_append, METH_VARARGS),
     {0},
 };
 

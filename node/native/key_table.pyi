@@ -13,6 +13,18 @@ from sentrio.node.structures.packer import Packer
 KeyInfo = tuple[bytes, int | None, int]
 Row = tuple[bytes, Value, int | None, int]
 
+def make_entry_list() -> list[Entry]:
+    """Return an empty list that the cyclic collector ignores, so that no pass visits every key."""
+
+def append_by_slot(
+    entries: list[Entry], lists: list[list[Entry] | None], skipped_prefix: bytes, /
+) -> list[Entry]:
+    """Append each entry to the list of its cluster slot, and set its ``index_position``.
+
+    Return the entries that are left to the caller: those whose slot has no list, and those whose
+    key begins with ``skipped_prefix``. The Python fallback leaves all of them.
+    """
+
 def set_shared(is_shared: bool, /) -> None:
     """Tell all tables whether a forked snapshot child shares their memory.
 

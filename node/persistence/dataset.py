@@ -195,9 +195,8 @@ class RecordInserter:
         index = target.key_index
         entries: list[Entry] | None = None if index is None else []
         at, count = target.table.load(data, at, keyspace.now, min_deadline, clock, entries)
-        if index is not None and entries is not None:
-            for entry in entries:
-                target.value_memory += index.add(entry)
+        if index is not None and entries:
+            target.value_memory += index.add_all(entries)
         self.loaded += count
         return at
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 import re
 import tracemalloc
@@ -16,10 +17,11 @@ from sentrio.cluster.member.slot_keys import SlotIndex, slot_index
 from sentrio.cluster.protocol.slots import pattern_slot, slot_tag
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_table import make_table, set_tables_shared
-from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.keyspace.keyspace import STAGED_PREFIX, Keyspace
 from sentrio.node.keyspace.listing import index_keys
 from sentrio.node.protocol.slots import compute_slot, crc16, key_slot
 from sentrio.node.structures.collection import Limits
+from sentrio.node.system.compilation import USE_C
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import PROLOGUE, steps
 from tests.support.engine.inprocess import LocalServer
@@ -155,6 +157,30 @@ def test_index_covers_existing_keys() -> None:
         index_keys(db, SlotIndex())
         check(db)
         assert db.memory - before == slot_index(db).memory > 0
+
+
+def test_keys_are_indexed_in_bulk() -> None:
+    with LocalServer() as local:
+        db = local.keyspace.databases[0]
+        keys = [b"{%d}:%d" % (n // 200 * 3 + n % 7, n) for n in range(500)]
+        keys.append(STAGED_PREFIX + b"{0}")
+        for key in keys:
+            db.add(key, b"value")
+        entries = [entry for entry in map(db.table.get_entry, keys) if entry is not None]
+        index = db.key_index = SlotIndex()
+        for part in (entries[:100], entries[100:]):
+            db.value_memory += index.add_all(part)
+        check(db)
+        assert index.list_staged() == keys[-1:]
+        for key in keys:
+            db.delete(key)
+        check(db)
+
+
+@pytest.mark.skipif(not USE_C, reason="needs the C extensions")
+def test_garbage_collection_does_not_visit_the_keys(server: LocalServer) -> None:
+    server.connect()("SET", "key", 1)
+    assert not any(map(gc.is_tracked, slot_index(server.keyspace.databases[0]).entry_lists()))
 
 
 def test_new_server_does_not_inherit_the_shared_tables_flag() -> None:
