@@ -133,6 +133,9 @@ class LaunchedShard(Shard):
         if loses_folder:
             shutil.rmtree(self._folders[port])
         self._run("up", "--dir", self._folder, "--start", str(port))
+        if loses_folder:  # It is a new node now, which has to take the place of the old one.
+            nodes = [f"127.0.0.1:{each}" for each in self.ports]
+            self._run("cluster", "form", *nodes, "--replicas", "1", "--yes")
 
     def back_up(self) -> Table:
         """Measure a backup under steady writes."""
