@@ -15,6 +15,8 @@ VALUE_BYTES: Final = 200
 PIPELINE_LENGTH: Final = 1000
 WRITES_PER_SECOND: Final = 2000
 PAUSE_SECONDS: Final = 0.01  # between two pipelines of the steady writer
+# With longer pipelines, a writer that has fallen behind would mostly wait for its own writes.
+MAX_BURST_WRITES: Final = 100
 SAMPLED_KEYS: Final = 10_000
 
 _VERSIONS: Final = 1_000_003
@@ -81,7 +83,7 @@ class SteadyWriter(Background):
             began, written = time.monotonic(), 0
             while not self.stopping.wait(PAUSE_SECONDS):
                 now = time.monotonic()
-                count = min(int((now - began) * WRITES_PER_SECOND) - written, PIPELINE_LENGTH)
+                count = min(int((now - began) * WRITES_PER_SECOND) - written, MAX_BURST_WRITES)
                 self._sessions.rewrite(client, count)
                 self.longest_ms = max(self.longest_ms, (time.monotonic() - now) * 1e3)
                 written += count
