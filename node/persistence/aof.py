@@ -286,6 +286,8 @@ class AppendOnlyFile(Component):
 
     async def _open_stream(self) -> tuple[AofCheckpoint | None, int]:
         directory, base = self.directory, self.directory.manifest.base
+        if not directory.lengths.is_verbatim:
+            return None, 0
         with contextlib.suppress(OSError):
             # The recorded length shows whether someone has replaced the base or the manifest.
             if base is None or directory.synced.get(base.name) == directory.file_size(base.name):
@@ -383,8 +385,8 @@ class AppendOnlyFile(Component):
             end = AofCheckpoint([Position(replid, offset)], -1)
             self.stream.segments.clear()
             self._log.notice(
-                "Replication cannot resume from the append-only file: it is damaged, or was last "
-                "written without replication or by another program or version."
+                "Replication cannot resume from the append-only file: it is damaged, has changes "
+                "that were not replicated, or was last written by another program or version."
             )
         self.writer.annotations.resume(end.lineage, end.start)
         for notify in self.on_position:

@@ -34,6 +34,8 @@ from sentrio.node.system.replacement import replace_file
 
 SUFFIX: Final = ".synced"
 LENGTHS: Final = b"# lengths "
+VERBATIM: Final = b"# verbatim\n"
+"""Older versions drop this line. They append batches that are not from the replication stream."""
 ANY_DIRECTORY: Final = 0
 
 
@@ -47,9 +49,19 @@ MARK_BYTES: Final = len(_format_mark(0, 0))
 class SyncedLengths:
     """Reads and writes the ``.synced`` file of one AOF. No method raises."""
 
-    __slots__ = ("_files", "_name", "_warn", "_descriptor", "_directory", "_last", "_length")
+    __slots__ = (
+        "is_verbatim",
+        "_files",
+        "_name",
+        "_warn",
+        "_descriptor",
+        "_directory",
+        "_last",
+        "_length",
+    )
 
     def __init__(self, files: Files, log: Log, name: str) -> None:
+        self.is_verbatim = False  # whether the last `read` has found the line VERBATIM
         self._files = files
         self._name = name  # the directive `appendfilename`
         self._warn = once_per_text(log.warning)
@@ -70,6 +82,7 @@ class SyncedLengths:
         try:
             found = self._files.read_all(path)
             content = COMMENT_SEAL.check(found[MARK_BYTES:])
+            self.is_verbatim = VERBATIM in content
             manifest = parse_manifest(content, self._name)
             numbers = map(int, content.rpartition(LENGTHS)[2].split())
             lengths = dict(zip((file.name for file in manifest.files), numbers, strict=True))
@@ -102,7 +115,7 @@ class SyncedLengths:
         try:
             self._directory = files.identify(folder)
             lengths = [b"%d" % (each != last and (files.length(each) or 0)) for each in paths]
-            copy = format_manifest(manifest) + LENGTHS + b" ".join(lengths) + b"\n"
+            copy = format_manifest(manifest) + VERBATIM + LENGTHS + b" ".join(lengths) + b"\n"
             mark = _format_mark(self._directory, self._length)
             replace_file(path, mark + COMMENT_SEAL.add(copy), files=files)
             self._descriptor = files.edit(path)

@@ -5,18 +5,20 @@ Occasionally a batch is *annotated*, in comments that Redis and Valkey skip::
 
     #STREAM:<size>
     <that many bytes of the stream, then commands that are not in the stream>
-    #REPL:<replication ID>:<offset>[:<failures>] <start> <ancestors>
+    #LINEAGE:<start>:<ancestors>
+    #REPL:<replication ID>:<offset>[:<failures>]
 
-The last line is a *checkpoint*. It gives the position of the data at that point, and later batches
-advance the offset by their size. ``failures`` counts the master's commands that have failed on a
-replica, and :mod:`.lineage` explains the ancestors. The files have the whole stream from the offset
-``start`` on.
+The last two lines are a *checkpoint*. It gives the position of the data at that point, and later
+batches advance the offset by their size. ``failures`` counts the master's commands that have failed
+on a replica, and :mod:`.lineage` explains the ancestors. The files have the whole stream from the
+offset ``start`` on.
 
 The writer compares each batch with the stream. If they differ, for example after a client's write
 to a replica, the batch is annotated with the size 0, and ``start`` advances to its end.
 
-A #REPL line without the last two fields is not a checkpoint. It shows which of two servers has more
-data, but no server resumes from it. A server that has never replicated writes no annotations.
+With the start -1, or in a lone #REPL line of an older version, the position is not exact. It shows
+which of two servers has more data, but no server resumes from it. A server that has never
+replicated writes no annotations.
 """
 
 # Compiled by mypyc.
@@ -39,9 +41,8 @@ CHECKPOINT_INTERVAL_BYTES: Final = 4 << 20
 """How much a reader of the stream may have to skip, since it begins at a checkpoint."""
 
 _STREAM_TAG: Final = b"#STREAM:"
-_LINE: Final = re.compile(
-    rb"#REPL:([0-9a-f]{40}):([0-9]{1,18})(?::([0-9]{1,18}))?(?: ([0-9]{1,18}) ([0-9a-f:,]*))?\r?"
-)
+_LINEAGE_TAG: Final = b"#LINEAGE:"
+_LINE: Final = re.compile(rb"#REPL:([0-9a-f]{40}):([0-9]{1,18})(?::([0-9]{1,18}))?\r?")
 
 
 class AofCheckpoint:
@@ -67,19 +68,20 @@ def parse_position(line: bytes) -> tuple[bytes, int, int] | None:
 def split_batch(batch: bytes) -> tuple[bytes, AofCheckpoint | None]:
     """Return the bytes of the stream in a batch, and the checkpoint after them, if there is one.
 
-    Raises ValueError if the batch is annotated without a checkpoint.
+    Raises ValueError if the batch has a position that is not exact.
     """
     if batch.startswith(b"#TS:"):
         batch = batch[batch.index(b"\n") + 1 :]
     if not batch.startswith(_STREAM_TAG):
         return batch, None
     first = batch.index(b"\n") + 1
-    found = _LINE.fullmatch(batch, batch.rindex(b"#"), len(batch) - 1)
-    if found is None or found[4] is None:
+    start, _, positions = batch[batch.rindex(_LINEAGE_TAG) + len(_LINEAGE_TAG) :].partition(b":")
+    if int(start) < 0:
         raise ValueError("the log stops following the replication stream")
-    lineage = [Position(found[1], int(found[2])), *parse_lineage(found[5].decode())]
+    lineage = parse_lineage(positions.decode())
+    lineage.insert(0, lineage.pop())
     size = int(batch[len(_STREAM_TAG) : first])
-    return batch[first : first + size], AofCheckpoint(lineage, int(found[4]))
+    return batch[first : first + size], AofCheckpoint(lineage, int(start))
 
 
 class ReplicationPosition(Protocol):
@@ -88,6 +90,7 @@ class ReplicationPosition(Protocol):
     ancestors: list[Position]
     failures: int  # how many commands replicated from the master have failed on this server
     is_provisional: bool  # the data are not known to match the position exactly
+    has_own_changes: bool  # the data of this replica are known to differ from the master's
     selected: int  # the database that the stream of this server's master has selected
 
     @property
@@ -105,7 +108,7 @@ class ReplicationPosition(Protocol):
 class PositionAnnotator:
     """Annotates the batches that need it. Its fields say what a reader of the log would find.
 
-    ``start`` is -1 unless the last annotation was a checkpoint. ``is_due`` is set while the next
+    ``start`` is -1 unless the last annotation was exact. ``is_due`` is set while the next
     batch must get a checkpoint at which readers can begin, as in a new file.
     """
 
@@ -165,13 +168,14 @@ class PositionAnnotator:
         is_stream = is_stream and self.start >= 0 and common == self.offset
         is_due = is_due or self.start < 0
         if not is_stream:
-            self.start = -1 if position.is_provisional else offset
+            self.start = -1 if position.is_provisional or position.has_own_changes else offset
         self._id, self.offset = replid, offset
         self._ancestors, self._failures = position.ancestors, position.failures
         if is_due:
             self.is_due = False
             self._distance = 0
-        return self._wrap(batch, len(batch) if is_stream else 0), is_due and self.start >= 0
+        annotated = self._wrap(batch + self._select_stream_db(), len(batch) if is_stream else 0)
+        return annotated, is_due and self.start >= 0
 
     def _end_position(self, batch: bytes) -> bytes:
         self.start = -1
@@ -184,10 +188,8 @@ class PositionAnnotator:
         line = b"#REPL:%b:%d" % (self._id, self.offset)
         if self._failures:
             line += b":%d" % self._failures
-        if self.start >= 0:
-            ancestors = format_lineage(self._ancestors).encode()
-            line = b"%b%b %d %b" % (self._select_stream_db(), line, self.start, ancestors)
-        return b"%b%d\r\n%b%b\r\n" % (_STREAM_TAG, stream_bytes, batch, line)
+        lineage = b"%b%d:%b" % (_LINEAGE_TAG, self.start, format_lineage(self._ancestors).encode())
+        return b"%b%d\r\n%b%b\r\n%b\r\n" % (_STREAM_TAG, stream_bytes, batch, lineage, line)
 
     def _select_stream_db(self) -> bytes:
         """Return the SELECT after which the file can continue with the bytes of the stream."""

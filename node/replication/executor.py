@@ -119,6 +119,11 @@ class StreamExecutor:
         """The number of bytes received for an incomplete request."""
         return self._parser.buffered
 
+    @property
+    def has_skipped(self) -> bool:
+        """Whether ``skip-unsupported-data`` has applied to any command."""
+        return self.log_verbatim is None and bool(self._omissions)
+
     def apply(self, data: bytes) -> bytes:
         """Execute the complete requests, and return the bytes to append to the backlog.
 

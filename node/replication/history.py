@@ -53,6 +53,7 @@ class History:
         "backlog",
         "loaded",
         "is_provisional",
+        "has_own_changes",
         "lacks_data",
         "failures",
         "_former",
@@ -78,6 +79,9 @@ class History:
         # True while this replica still has data whose position in its files was not exact, under a
         # newly generated `id` that no other server knows.
         self.is_provisional = False
+        # True if clients have written to this replica, or it has skipped unsupported data. It then
+        # takes a full copy after a restart, which is how an operator undoes either.
+        self.has_own_changes = False
         # True if this replica has none of its master's data, because it has not received them yet
         # or has deleted them for a full resync. Promoting the replica would lose everything.
         self.lacks_data = False

@@ -714,9 +714,11 @@ class MasterLink:
 
     def _feed_replicas(self, wire: bytes) -> None:
         """Append executed bytes of the stream to the backlog, for this server's own replicas."""
-        assert self.session is not None
+        executor = self._executor
+        assert executor is not None
         self._master_side.feed(wire)
-        self._history.selected = self.session.db.index
+        self._history.selected = executor.session.db.index
+        self._history.has_own_changes |= executor.has_skipped
         dirty = self._engine.keyspace.dirty
         if dirty != self._dirty:
             self._dirty = dirty
@@ -805,6 +807,10 @@ class MasterLink:
             self.abandon_data,
         )
 
+    def note_own_change(self) -> None:
+        """Note that a client has written to this replica."""
+        self._history.has_own_changes = True
+
     def _count_failure(self) -> None:
         self._history.failures += 1
         self._membership.diverge()
@@ -814,6 +820,7 @@ class MasterLink:
         self._forget_history()
         self.safeguard.release()
         self._history.lacks_data = True
+        self._history.has_own_changes = False
 
     def _compare(self, frame: list[bytes]) -> bool:
         differs = self.compare(frame)

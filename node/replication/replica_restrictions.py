@@ -134,6 +134,7 @@ class ReplicaRestrictions(Component):
         """Remember the volatile keys that a client has changed."""
         if session.from_master or not command.flags & WRITE:
             return
+        self._link.note_own_change()
         db = session.db
         if not db.volatile:
             return

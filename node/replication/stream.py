@@ -30,13 +30,14 @@ class StreamError(Exception):
 class StreamParser:
     """Parses a stream that arrives in chunks of any size."""
 
-    __slots__ = ("data", "used", "_rest", "_rest_size", "_wanted", "_ends")
+    __slots__ = ("data", "used", "is_canonical", "_rest", "_rest_size", "_wanted", "_ends")
 
     def __init__(self) -> None:
         # The bytes that the last call of feed() has parsed. The returned requests occupy the first
         # `used` bytes.
         self.data = b""
         self.used = 0
+        self.is_canonical = True  # all requests so far were arrays, which an AOF can hold
         # The chunks of the incomplete request at the end of the data, and their total length.
         self._rest: list[bytes] = []
         self._rest_size = 0
@@ -47,11 +48,6 @@ class StreamParser:
     def buffered(self) -> int:
         """The number of bytes buffered for an incomplete request."""
         return self._rest_size
-
-    @property
-    def is_canonical(self) -> bool:
-        """Whether the last requests were all arrays in canonical form, as in an AOF."""
-        return self._ends is None
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """Return the requests that are complete.
@@ -74,6 +70,7 @@ class StreamParser:
         requests: list[list[bytes]] = []
         used = take_requests_with_ends(data, MAX_LOGGED_BULK_BYTES, requests, self._ends, 0)
         if used < len(data) and _take_request(data, used)[1] >= 0:
+            self.is_canonical = False
             requests, self._ends = self._parse_exactly(data)
             used = self._ends[-1]
         self.used = used

@@ -400,6 +400,7 @@ class Transfer:
         history.selected = int(selected) if is_valid else 0
         history.failures = read_failures(reader.aux)
         history.lacks_data = False
+        history.has_own_changes = bool(reader.omissions)
         outcome = self._outcome
         if outcome.id:
             history.join(outcome.id, outcome.offset)

@@ -9,6 +9,9 @@ from collections.abc import Awaitable, Callable
 import pytest
 import trio
 
+from sentrio.node.persistence.aof_checksums import seal_batch
+from sentrio.node.persistence.aof_lengths import MARK_BYTES, VERBATIM
+from sentrio.node.system.checksums import COMMENT_SEAL
 from tests.simulation.everything import Node, Simulation, run_rejoins, simulate
 from tests.workload.deployment import NotYet
 from tests.workload.sync_deployment import SyncMonitored
@@ -282,27 +285,37 @@ def test_a_slow_replica_reads_from_disk_instead_of_overflowing(is_loading: bool)
     play(scenario, SLOW_LOADING, "client-output-buffer-limit replica 500kb 0 0", "repl-timeout 60")
 
 
-def test_a_writable_replica_resumes_in_the_right_database() -> None:
+def test_a_restart_undoes_the_writes_of_a_replicas_clients() -> None:
     async def scenario(shard: Shard) -> None:
         _, replica = shard.list_nodes()
         for _ in range(2):
             await shard.write(1)
-            await shard.ask(replica, ("SET", "local", 1), ("DEL", "local"))
-        assert replica.log_file.writer.make_durable()
+            await shard.call(replica, "INCR", "local")
+        digest = ("DEBUG", "DIGEST")
+        before, _, after = await shard.ask(replica, digest, ("DEBUG", "LOADAOF"), digest)
+        assert before == after  # the log switches between the clients' and the master's database
         replica.crash(power=False)
-        await shard.write()
         replica.start()
-        await shard.verify(full_copies=0)
+        await shard.verify(full_copies=1)
 
     play(scenario, "replica-read-only no")
 
 
-def test_commands_that_another_program_has_appended_rule_out_a_partial_resync() -> None:
+@pytest.mark.parametrize("is_sentrio", [False, True])
+def test_commands_from_redis_or_an_older_version_rule_out_a_partial_resync(
+    is_sentrio: bool,
+) -> None:
     async def scenario(shard: Shard) -> None:
         _, replica = shard.list_nodes()
         replica.crash(power=False)
         name = replica.log_file.directory.manifest.incremental[-1].name
-        replica.disk.names[f"appendonlydir/{name}"].content += b"*2\r\n$4\r\nINCR\r\n$1\r\nx\r\n"
+        command = b"*2\r\n$4\r\nINCR\r\n$1\r\nx\r\n"
+        if is_sentrio:
+            command = seal_batch(command)
+            synced = replica.disk.names["appendonlydir/appendonly.aof.synced"].content
+            copy = COMMENT_SEAL.check(bytes(synced[MARK_BYTES:]))
+            synced[MARK_BYTES:] = COMMENT_SEAL.add(copy.replace(VERBATIM, b""))
+        replica.disk.names[f"appendonlydir/{name}"].content += command
         await shard.write()
         replica.start()
         await shard.verify(full_copies=1)
