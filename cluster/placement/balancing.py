@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Final
 
 from sentrio.cluster.placement.memory import ShardMemory, Shards, compute_ceiling
@@ -17,6 +18,7 @@ LARGE_SLOT: Final = 0.02
 # A move that takes its target beyond its share must leave it this fraction below the source's
 # former usage. Otherwise a large slot would go back and forth.
 MIN_GAIN: Final = 0.1
+MAX_GAP_SLOTS: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +47,20 @@ class MovePlan:
         self.moves.append(Move(slot, source, target))
         self.shards[source] = self.shards[source].plus(-self._sizes.get(slot, 0))
         self.shards[target] = self.predict(slot, target)
+
+    def fill_gaps(self, source: str, left: set[int]) -> None:
+        """Also move short runs of empty slots between two that go from ``source`` to one target.
+
+        Otherwise few keys would split the slot map into thousands of ranges. ``left`` has the
+        source's remaining slots, and is updated.
+        """
+        moved = sorted((move.slot, move.target) for move in self.moves if move.source == source)
+        for (first, target), (last, other) in pairwise(moved):
+            gap = range(first + 1, last)
+            if target == other and len(gap) < min(MAX_GAP_SLOTS + 1, len(left)):
+                if all(slot in left and not self._sizes.get(slot) for slot in gap):
+                    self.moves += [Move(slot, source, target) for slot in gap]
+                    left.difference_update(gap)
 
     def predict(self, slot: int, target: str) -> ShardMemory:
         """Return the memory that ``target`` would have with one more slot."""
@@ -108,6 +124,7 @@ def plan_by_memory(
                     if target := find_target(slot, source, may_overshoot):
                         plan.add(slot, source, target)
                         left.remove(slot)
+        plan.fill_gaps(source, left)
     return fit_moves(shards, plan.moves, sizes, [name for name in shards if not weights[name]])
 
 

@@ -51,7 +51,7 @@ class CommandLog:
     def __init__(self) -> None:
         self.readers: list[Reader] = []  # functions that take the encoded commands
         self.message_readers: list[Reader] = []  # the subset of `readers` that also gets PUBLISH
-        # The append-only file's reader. It gets the messages that replicas get, so that the file
+        # The append-only file's reader of the messages that replicas get. With them, the file
         # equals the replication stream.
         self.file_reader: Reader | None = None
         # The database that the log has last selected. -1: the next command needs a SELECT.

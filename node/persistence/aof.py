@@ -266,12 +266,18 @@ class AppendOnlyFile(Component):
         """Return whether the files have the stream from ``offset`` on, up to the write buffer."""
         return 0 <= self.stream_start <= offset and not self.writer.error
 
-    def append_stream(self, wire: bytes) -> None:
+    def append_stream(self, wire: bytes, has_changes: bool) -> None:
         """On a replica, log executed bytes of the stream. Call this before the offset advances."""
-        if self.writer.is_open:
-            self.writer.annotate()
-            self.writer.buffer.append(wire)
-            self.engine.command_log.selected = -1
+        writer = self.writer
+        if not writer.is_open:
+            return
+        if writer.has_changes:
+            writer.annotate()  # clients of this replica may have selected another database
+        if has_changes:
+            writer.buffer.append(wire)
+        else:
+            writer.append_message(wire)
+        self.engine.command_log.selected = -1
 
     def _index_checkpoint(self, offset: int, at: int) -> None:
         if self.state == ON:
@@ -900,7 +906,8 @@ class AppendOnlyFile(Component):
         self._guarding = wanted
         # Messages are not refused, so they would pile up in the buffer of a failing disk.
         log = self.engine.command_log
-        log.file_reader = self._reader if self._reader in log.readers and not wanted else None
+        is_logging = self._reader in log.readers and not wanted
+        log.file_reader = self.writer.append_message if is_logging else None
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse writes with MISCONF. Refuse PING too, so that monitoring notices."""

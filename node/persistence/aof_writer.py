@@ -115,6 +115,7 @@ class AofWriter:
         "_worker_running",
         "_written",
         "_sealed",
+        "_messages",
         "_partial",
         "_timestamp",
         "_durable_offset",
@@ -196,6 +197,7 @@ class AofWriter:
         self._worker_running = False
         self._written = 0  # bytes written or dropped from the buffer since the server started
         self._sealed = 0  # how many items at the front of the buffer already have a batch header
+        self._messages = 0  # how many later items change no data, and may wait for a change
         self._partial = 0  # bytes that a failed write left in the file; not counted in `_written`
         self._timestamp = 0  # the last #TS annotation in the open file, in Unix seconds
         self._durable_offset = 0  # replication offset at `durable`
@@ -237,6 +239,11 @@ class AofWriter:
         return sum(map(len, self.buffer))
 
     @property
+    def has_changes(self) -> bool:
+        """Whether the buffer has anything besides what :meth:`append_message` lets wait."""
+        return len(self.buffer) > self._messages
+
+    @property
     def has_work(self) -> bool:
         """Return whether :meth:`flush` must be called again soon."""
         unsynced = self.policy == EVERY_SECOND and self.synced != self.offset
@@ -244,13 +251,13 @@ class AofWriter:
 
     @property
     def logged(self) -> int:
-        """Bytes logged since the server started, written or not."""
-        return self._written + self._partial + self.buffered
+        """Bytes logged since the server started, written or not, except for waiting messages."""
+        return self._written + self._partial + (self.buffered if self.has_changes else 0)
 
     @property
     def durable_offset(self) -> int:
         """The replication offset up to which all changes are durable."""
-        if not self.buffer and self.durable == self._written:
+        if not self.has_changes and self.durable == self._written:
             return self._position.offset
         return self._durable_offset
 
@@ -295,7 +302,7 @@ class AofWriter:
         """Discard the buffered changes, because a new base will include them or the AOF is off."""
         self._written = self.logged
         self.buffer.clear()
-        self._sealed = self._partial = 0
+        self._messages = self._sealed = self._partial = 0
 
     # Tracking which changes are durable.
 
@@ -373,6 +380,16 @@ class AofWriter:
 
     # Writing.
 
+    def append_message(self, wire: bytes) -> None:
+        """Buffer requests that change no data, such as PUBLISH.
+
+        They are not worth a sync of their own. So with ``always``, they wait for the next change,
+        or for :meth:`annotate`.
+        """
+        self.buffer.append(wire)
+        if self.policy == ALWAYS:
+            self._messages += 1
+
     def annotate(self) -> None:
         """End the current batch, and record the replication position if the log lacks it."""
         if self.is_open and (len(self.buffer) > self._sealed or self.annotations.is_outdated):
@@ -389,6 +406,8 @@ class AofWriter:
         ``force``: write even if a sync is in progress or a retry is not due yet.
         """
         buffer = self.buffer
+        if self._messages and not self.has_changes and not force:
+            return
         if len(buffer) > self._sealed and self.descriptor >= 0:
             self._seal()
         if not buffer:
@@ -447,6 +466,7 @@ class AofWriter:
         sealed = self._sealed
         batch = b"".join(buffer[sealed:] if sealed else buffer)
         del buffer[sealed:]
+        self._messages = 0
         batch, is_indexed = self.annotations.annotate(batch)
         if is_indexed:
             self._on_checkpoint(self.annotations.offset, self.offset + self.buffered)
@@ -586,6 +606,8 @@ class AofWriter:
         """
         if not self.is_open or self.error:
             return False
+        if not self.has_changes and self.durable == self._written:
+            return True
         self.flush(force=True)
         if not self.buffer and self.durable != self._written:
             began = self._clock.monotonic_ns()

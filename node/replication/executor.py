@@ -93,9 +93,9 @@ class StreamExecutor:
         # The SYNCFRAME requests that have arrived. They are the master's control messages
         # (`sync/frames.py`), and do not count towards the replication offset.
         self.frames: list[list[bytes]] = []
-        # If set, this function logs the executed bytes, in place of the commands' effects. It is
-        # reset by a request that could not be loaded from a file again.
-        self.log_verbatim: Callable[[bytes], None] | None = None
+        # If set, this function logs the executed bytes, in place of the commands' effects, and is
+        # told whether there were any. It is reset by a request that a file could not replay.
+        self.log_verbatim: Callable[[bytes, bool], None] | None = None
         self._engine = engine
         self._end = end
         self._on_failure = on_failure
@@ -141,8 +141,8 @@ class StreamExecutor:
         try:
             applied = self._execute_all(requests)
             if applied and self.log_verbatim is not None:
-                log.held = []
-                self.log_verbatim(applied)
+                effects, log.held = log.held, []
+                self.log_verbatim(applied, bool(effects))
             return applied
         finally:
             log.is_held = False

@@ -200,15 +200,16 @@ class Replication(Component):
         received more of the old history than the files have.
         """
         history = self.history
+        is_exact = loaded.is_exact and not loaded.failures
         position = history.loaded = loaded.lineage[0]
-        history.join(position.id if loaded.is_exact else history.id, position.offset)
+        history.join(position.id if is_exact else history.id, position.offset)
         if self.is_replica:
             self.link.safeguard.protect(position)
-            self.link.resumable = loaded.is_exact and not loaded.failures
-            history.is_provisional = not loaded.is_exact
+            self.link.resumable = is_exact
+            history.is_provisional = not is_exact
             history.lacks_data = False
             history.failures = loaded.failures
-        if loaded.is_exact:
+        if is_exact:
             history.inherit(loaded.lineage)
             history.selected = loaded.selected
             if not self.is_replica:

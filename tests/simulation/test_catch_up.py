@@ -323,6 +323,20 @@ def test_commands_from_redis_or_an_older_version_rule_out_a_partial_resync(
     play(scenario)
 
 
+def test_messages_do_not_wait_for_the_disk() -> None:
+    async def scenario(shard: Shard) -> None:
+        syncs: list[None] = []
+        for node in shard.list_nodes():
+            node.log_file.writer.on_progress.append(lambda: syncs.append(None))
+        assert isinstance(shard.platform, Simulation)
+        shard.platform.set_latency(0.0002)
+        for _ in range(50):
+            await shard.call(shard.nodes[0], "PUBLISH", "news", "hello")
+        assert len(syncs) < 25
+
+    play(scenario, "appendfsync always")
+
+
 def test_a_rolling_restart_under_the_workload_needs_no_full_resync() -> None:
     _, counts = run_rejoins(1, None, [["rolling restart"]])
     assert counts["rejoins compared"] >= 2
