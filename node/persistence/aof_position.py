@@ -180,6 +180,7 @@ class PositionAnnotator:
     def _end_position(self, batch: bytes) -> bytes:
         self.start = -1
         self.offset += len(batch)
+        self._failures = self._position.failures
         annotated = self._wrap(batch, 0)
         self._id = b""
         return annotated

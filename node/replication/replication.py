@@ -200,12 +200,13 @@ class Replication(Component):
         received more of the old history than the files have.
         """
         history = self.history
-        is_exact = loaded.is_exact and not loaded.failures
+        # A master does not count failures, so its history must not continue one that had any.
+        is_exact = loaded.is_exact and (self.is_replica or not loaded.failures)
         position = history.loaded = loaded.lineage[0]
         history.join(position.id if is_exact else history.id, position.offset)
         if self.is_replica:
             self.link.safeguard.protect(position)
-            self.link.resumable = is_exact
+            self.link.resumable = is_exact and not loaded.failures
             history.is_provisional = not is_exact
             history.lacks_data = False
             history.failures = loaded.failures

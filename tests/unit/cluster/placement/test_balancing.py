@@ -68,3 +68,10 @@ def test_a_full_cache_is_neither_reported_nor_kept_from_resharding() -> None:
     shards = dict.fromkeys("ab", ShardMemory(100, 100, evicts=True))
     assert not list_overfull(shards)
     assert fit_moves(shards, [Move(1, "a", "b")], {1: 30}, []).moves
+
+
+def test_sparse_keys_move_in_ranges() -> None:
+    plan = balance([[1, 0, 0] * 90, [], []], [100] * 3)
+    for target in "bc":
+        slots = sorted(move.slot for move in plan.moves if move.target == target)
+        assert slots == list(range(slots[0], slots[-1] + 1))

@@ -50,8 +50,15 @@ async def test_a_missed_write_is_remembered_after_a_restart(pair: Pair, disk: st
         master.replication.master_side.feed(encode_request([b"NEWCOMMAND"]))
         await wait_until(lambda: replica.replication.history.failures)
         await wait_for_files(replica)
-    async with pair.replica(*options) as replica:
-        assert replica.replication.history.failures == 1
+    for _ in range(2):
+        async with pair.replica(*options) as replica:
+            assert replica.replication.history.failures == 1
+            await wait_for_files(replica)
+    for path in Path().glob("replica*"):  # noqa: ASYNC240
+        path.rename(path.name.replace("replica", "master"))
+    async with pair.master(*options) as master:
+        assert master.call("GET", "key") == b"x"
+        assert not master.replication.history.ancestors
 
 
 async def test_a_missed_write_is_passed_on_to_replicas(pair: Pair) -> None:
