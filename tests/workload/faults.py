@@ -483,6 +483,8 @@ async def _replace_library(round: Round) -> None:
 
 
 async def _kill_helper(round: Round) -> None:
+    if not round.deployment.helpers:
+        raise NotYet("a plain cluster has neither routers nor sentinels")
     helper = round.draw.choice(round.deployment.helpers)
     helper.crash(power=False)
     await round.wait(0, 0.5)
