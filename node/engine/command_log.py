@@ -134,6 +134,11 @@ class CommandLog:
         if len(commands) == 1 and db == MESSAGE:
             self.append_message(encode_request(argv))
             return
+        if len(commands) == 1 and db == self.selected:
+            wire = encode_request(argv)
+            for reader in self.readers:
+                reader(wire)
+            return
         for db, _ in commands:
             if not 0 <= db < REPLICAS_ONLY:
                 self._append_per_reader(commands, atomic)
