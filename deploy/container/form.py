@@ -137,6 +137,7 @@ def wait_for(attempt: Callable[[], str], what: str, nodes: Sequence[ContainerNod
     Raises FormationError after STEP_TIMEOUT_SECONDS without a new problem or progress of ``nodes``.
     """
     seen: set[str] = set()
+    timer = StallTimer(STEP_TIMEOUT_SECONDS, time.monotonic(), [say])
     reported = ""
     while True:
         try:
