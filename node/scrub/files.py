@@ -138,6 +138,7 @@ class DataFiles:
             is_current = partial(self._is_in_log, path)
             if fault := await self._verify(path, length, is_current, is_growing=is_open):
                 self._reported = path
+                aof.stream.note_unreadable(aof.writer.annotations.offset)  # do not keep the file
                 self._report(path, fault)
                 aof.schedule()
                 return

@@ -39,7 +39,7 @@ OWN = {
     *("metrics-port", "metrics-bind", "cluster-mesh-limit"),
     *("cluster-announce-for", "cluster-transaction-chunk-size", "cluster-open-slot-timeout"),
     *("cluster-secret", "cluster-previous-secret", "cluster-secret-optional"),
-    *("protected-control", "redis-version"),
+    *("protected-control", "redis-version", "repl-log-size"),
     *("cluster", "router-timeout", "router-drain-timeout", "router-order", "router-workers"),
     *("router-colocation", "router-colocation-threshold"),
     *(

@@ -22,6 +22,7 @@ from sentrio.node.protocol.slots import key_slot
 from tests.plugins.suites import long
 from tests.simulation.test_exactly_once import Scene, play
 from tests.simulation.two_shards import get_machine
+from tests.workload.deployment import NotYet
 from tests.workload.resharding import move_slot
 
 
@@ -104,6 +105,8 @@ def test_no_slots_move_until_a_tool_has_ended() -> None:
             await trio.sleep(LEASE_MS / 1000)
             await increment(client, 5, "{a}", "{b}")
         assert count_owners(scene, "{a}", "{b}") == 2
+        with pytest.raises(NotYet, match="out of range"):
+            await scene.cluster.ask(scene.master, ("CLUSTER", "SUSPEND_COLOCATION", -1))
         await trio.sleep(LEASE_MS / 1000)
         await increment(client, 5, "{a}", "{b}")
         assert count_owners(scene, "{a}", "{b}") == 1
