@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 
+import pytest
 from celery import chord, group  # type: ignore[import-untyped]
 
 from sentrio.testing import scale_timeout
@@ -21,6 +22,7 @@ def start_worker(programs: Programs, target: Target) -> Program:
     return programs.start(sys.executable, *words.split(), BROKER=target.url)
 
 
+@pytest.mark.long_except("sentrio-router")
 @uses(CELERY, "runs tasks, repeats one that fails, and joins the results of a group (`chord`)")
 def test_tasks(target: Target, programs: Programs) -> None:
     start_worker(programs, target)
@@ -34,6 +36,7 @@ def test_tasks(target: Target, programs: Programs) -> None:
     assert list(reply.values()) == [{"ok": "pong"}]
 
 
+@pytest.mark.long_except("sentrio-router")
 @uses(CELERY, "delivers the task of a killed worker again (`acks_late`)")
 def test_killed_worker(target: Target, programs: Programs) -> None:
     worker = start_worker(programs, target)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import sys
 
+import pytest
+
 from sentrio.testing import scale_timeout
 from tests.applications.catalogue import DRAMATIQ, uses
 from tests.applications.dramatiq_app import set_broker
@@ -29,6 +31,7 @@ def test_messages(target: Target, programs: Programs) -> None:
     assert repeated.get_result(block=True, timeout=LIMIT) == "repeated"
 
 
+@pytest.mark.long_except("sentrio-router")
 @uses(DRAMATIQ, "delivers the message of a killed worker again")
 def test_killed_worker(target: Target, programs: Programs) -> None:
     worker = start_worker(programs, target)

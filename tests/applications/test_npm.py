@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from sentrio.testing import free_port
 from tests.applications.catalogue import BULLMQ, IOREDIS, REDLOCK, uses
 from tests.applications.programs import RunScript, RunScriptOn
@@ -14,6 +16,7 @@ from tests.support.deployments.servers import node_command
 from tests.support.machines.certificates import Certificates
 
 
+@pytest.mark.long_except("sentrio-router", "sentrio-cluster")
 @uses(
     BULLMQ,
     "runs jobs, some with a delay, repeats one that fails, and runs the stalled job of a killed "

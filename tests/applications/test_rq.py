@@ -36,6 +36,7 @@ def await_result(job: Job) -> object:
     return result.return_value
 
 
+@pytest.mark.quick("sentrio")
 @uses(
     RQ,
     "runs jobs, repeats one that fails, limits how many run at a time, and refuses a job that "
@@ -55,6 +56,7 @@ def test_jobs(target: Target, programs: Programs) -> None:
     assert await_result(repeated) == "repeated"
 
 
+@pytest.mark.long_except("sentrio-router")
 @uses(RQ, "runs the job of a killed worker again")
 def test_killed_worker(target: Target, programs: Programs) -> None:
     queue = Queue(connection=Redis(port=target.port))

@@ -54,6 +54,7 @@ def run(hosts: list[Host], make: Callable[[Loopback], Deployment], plan: Plan | 
     run_on_loopback(hosts, work)
 
 
+@pytest.mark.long_except("synchronous cluster")
 @pytest.mark.parametrize(
     ("kind", "persistence", "plan"),
     [

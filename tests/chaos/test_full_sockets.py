@@ -29,6 +29,7 @@ def cuts(server: ServerProcess) -> int:
     return server.log.count("for overcoming of output buffer limits")
 
 
+@pytest.mark.long_except("kinds0-limits0-True")
 @pytest.mark.parametrize(
     ("kinds", "limits", "whole"),
     [
@@ -77,6 +78,7 @@ def test_a_replica_that_falls_behind_is_cut_and_catches_up(
             writer.check_complete(other)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "kinds", [long(("ours", "redis")), long(("redis", "ours")), ("ours", "ours")]
 )

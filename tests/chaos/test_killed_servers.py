@@ -49,6 +49,7 @@ def test_repeatedly_killed_replica_catches_up(start: StartKind, kinds: tuple[str
             writer.check_complete(client)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kinds", "load"), [(("redis", "ours"), "disabled"), (("ours", "ours"), "swapdb")]
 )
@@ -86,6 +87,7 @@ def test_replica_keeps_its_data_if_the_master_dies_during_a_full_resync(
         wait_for_equality(upper, lower)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kinds", [("ours", "redis"), ("ours", "ours")])
 def test_master_killed_under_load_keeps_acknowledged_writes(
     start: StartKind, kinds: tuple[str, str]

@@ -18,6 +18,7 @@ CUTS = 15
 HANDSHAKE = 300  # bytes; a master sends no more than these before the stream begins
 
 
+@pytest.mark.long_except("kinds0-101", "kinds2-103")
 @pytest.mark.parametrize(
     ("kinds", "seed"),
     [(("ours", "redis"), 101), (("redis", "ours"), 102), (("ours", "ours"), 103)],
@@ -53,6 +54,7 @@ def test_link_cut_at_any_byte_resumes_with_a_partial_resync(
         assert stat(upper, "sync_partial_err") == refusals
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kinds", "load"),
     [
@@ -81,6 +83,7 @@ def test_link_cut_during_a_full_resync_is_retried(
                 writer.check_complete(lower)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kinds", [("ours", "redis"), ("redis", "ours")])
 def test_full_resync_over_a_slow_link_does_not_time_out(
     start: StartKind, kinds: tuple[str, str]
@@ -105,6 +108,7 @@ def test_full_resync_over_a_slow_link_does_not_time_out(
             writer.check_complete(lower)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kinds", [("ours", "redis"), ("redis", "ours")])
 def test_silent_link_times_out_and_resumes_from_the_backlog(
     start: StartKind, kinds: tuple[str, str]

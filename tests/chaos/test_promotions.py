@@ -18,6 +18,7 @@ from tests.support.deployments.replicas import offset, wait_for_equality
 REIGNS = 3
 
 
+@pytest.mark.long_except("kinds0-1")
 @pytest.mark.parametrize(
     ("kinds", "seed"),
     [

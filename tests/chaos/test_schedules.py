@@ -91,6 +91,7 @@ class Stage:
         link.heal()
 
 
+@pytest.mark.long_except("kinds0-111")
 @pytest.mark.parametrize(
     ("kinds", "seed"),
     [

@@ -45,6 +45,7 @@ def stack() -> Iterator[ExitStack]:
         yield stack
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("servers", "sentinels", "seed"),
     [

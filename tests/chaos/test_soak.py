@@ -26,7 +26,10 @@ from tests.workload.clients import Client
 from tests.workload.faults import Round
 from tests.workload.sync_deployment import SyncCluster
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and many addresses")
+pytestmark = [
+    pytest.mark.early,
+    pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and many addresses"),
+]
 
 MAX_GROWTH_BYTES: Final = 2_000_000  # in each half
 # None of these faults ends a process, which would reset its memory.

@@ -123,6 +123,7 @@ TRANSACTIONS = [
 ]
 
 
+@pytest.mark.long_except("resp2")
 @pytest.mark.parametrize("protocol", [2, 3], ids=["resp2", "resp3"])
 @settings(suppress_health_check=list(HealthCheck))
 @given(schedule=schedules(TRANSACTIONS))
@@ -275,6 +276,7 @@ class Reader:
                 return found
 
 
+@pytest.mark.long_except("resp3")
 @pytest.mark.parametrize("protocol", [2, 3], ids=["resp2", "resp3"])
 @settings(suppress_health_check=list(HealthCheck))
 @given(schedule=schedules(PUBSUB))
@@ -448,6 +450,7 @@ def run_blocking(
         onlooker.compare_data()
 
 
+@pytest.mark.long_except("resp3")
 @pytest.mark.parametrize("protocol", [2, 3], ids=["resp2", "resp3"])
 @settings(suppress_health_check=list(HealthCheck))
 @given(
@@ -463,6 +466,7 @@ def test_blocking(
     run_blocking(servers, protocol, schedule)
 
 
+@pytest.mark.long_except("resp3")
 @pytest.mark.parametrize("protocol", [2, 3], ids=["resp2", "resp3"])
 @settings(suppress_health_check=list(HealthCheck))
 @given(schedule=schedules(SEVERAL))

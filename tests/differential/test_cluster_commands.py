@@ -159,6 +159,7 @@ class Stage:
         self.cluster.stop()
 
 
+@pytest.mark.long_except("scripts")
 @pytest.mark.parametrize(
     ("script", "nodes", "masters", "replicas", "protocol"),
     [

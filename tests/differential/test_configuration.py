@@ -192,6 +192,7 @@ def test_both_protocols(node: ServerProcess, oracle: ServerProcess, protocol: in
                 assert pairs(mine) == pairs(real), request
 
 
+@pytest.mark.long
 def test_config_set_accepts_and_rejects_the_same_values_as_redis(
     start_node: StartServer, start_oracle: StartServer
 ) -> None:
@@ -318,6 +319,7 @@ REWRITES: list[tuple[str, list[str]]] = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("content", "changes"), REWRITES)
 def test_rewriting(tmp_path: Path, content: str, changes: list[str]) -> None:
     path = tmp_path / "redis.conf"

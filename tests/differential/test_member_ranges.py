@@ -88,6 +88,7 @@ def ascending(rng: Random) -> list[Argv]:
     ]
 
 
+@pytest.mark.long_except("in_listpack")
 @pytest.mark.parametrize("make", [in_listpack, in_skiplist, ascending])
 def test_ranges_where_scores_differ(
     node: ServerProcess, oracle: ServerProcess, make: Callable[[Random], list[Argv]]

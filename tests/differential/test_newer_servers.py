@@ -114,6 +114,7 @@ def test_list_dump_restores_in_redis_despite_listpack_differences(
             assert client("LRANGE", "copy", 0, -1) == elements
 
 
+@pytest.mark.long_except("node")
 @pytest.mark.parametrize("leader", ["node", "newest"])
 def test_replication(node: ServerProcess, newest: ServerProcess, leader: str) -> None:
     """The replica gets fields with their deadlines, and follows when they expire."""
@@ -150,6 +151,7 @@ def test_replication(node: ServerProcess, newest: ServerProcess, leader: str) ->
         assert below("HMGET", "hash", "a", "b", "c", "new") == [b"1", b"22.5", NULL_BULK, b"1"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("leader", ["node", "newest"])
 def test_streams_are_replicated(node: ServerProcess, newest: ServerProcess, leader: str) -> None:
     """After a failover, the new master knows what producers have added."""
@@ -228,6 +230,7 @@ def describe_streams(client: Client) -> list[object]:
     return found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("leader", ["node", "newest"])
 def test_any_changes_of_streams_are_replicated(
     node: ServerProcess, newest: ServerProcess, leader: str

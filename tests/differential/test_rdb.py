@@ -135,6 +135,7 @@ def oracle() -> Iterator[ServerProcess]:
 # --- files ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.long_except("plain")
 @pytest.mark.parametrize("compress", [True, False], ids=["compressed", "plain"])
 def test_both_ways(oracle: ServerProcess, compress: bool) -> None:
     """The oracle loads our file, and we load the file that it then saves, with the same data."""
@@ -267,6 +268,7 @@ def test_streams(oracle: ServerProcess) -> None:
         assert client("XINFO", "STREAM", "log", "FULL") == told
 
 
+@pytest.mark.long
 def test_damaged_payloads(oracle: ServerProcess) -> None:
     """We refuse the payloads that the oracle's deep inspection refuses.
 

@@ -136,6 +136,7 @@ def test_single_commands_match_redis(
                 step.check(pair, step.argv)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "family", [name for name in ROUTED if name not in ("scripts", "stream_claims")]
 )

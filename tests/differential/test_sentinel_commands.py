@@ -297,6 +297,7 @@ def _say(pair: Pair, client: Client, kind: str, step: str) -> str:
     return pair.hide(kind, render(mask(reply)))
 
 
+@pytest.mark.long_except("3")
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_replies_and_events(pair: Pair, protocol: int) -> None:
     pair.await_readiness()

@@ -56,6 +56,7 @@ def compare(both: tuple[ServerProcess, ServerProcess], protocol: int, sequence: 
         pair.close()
 
 
+@pytest.mark.long_except("*-resp3")
 @pytest.mark.parametrize("protocol", [2, 3], ids=["resp2", "resp3"])
 @pytest.mark.parametrize("family", FAMILIES)
 @settings(suppress_health_check=list(HealthCheck))
@@ -66,6 +67,7 @@ def test_family(
     compare(servers, protocol, data.draw(steps(FAMILIES[family]), label=family))
 
 
+@pytest.mark.long_except("*-resp2")
 @pytest.mark.parametrize("protocol", [2, 3], ids=["resp2", "resp3"])
 @pytest.mark.parametrize("family", NEWER_FAMILIES)
 @settings(suppress_health_check=list(HealthCheck))

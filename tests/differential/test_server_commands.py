@@ -223,6 +223,7 @@ def pair(node: ServerProcess, oracle: ServerProcess, protocol: int) -> Pair:
     return pair
 
 
+@pytest.mark.long_except("resp2-exact")
 @pytest.mark.parametrize(("lines", "check"), [(EXACT, exact), (KIND, kind)], ids=["exact", "kind"])
 def test_replies(pair: Pair, lines: str, check: Check) -> None:
     require_patched_oracle()

@@ -126,6 +126,7 @@ def move(cluster: Cluster) -> list[dict[bytes, Reply]]:
     return rows
 
 
+@pytest.mark.long
 def test_slot_import_matches_redis(clusters: tuple[Cluster, Cluster]) -> None:
     ours, real = map(move, clusters)
     assert ours == real

@@ -54,6 +54,7 @@ def describe(client: Client, counts: bool) -> list[object]:
     return found
 
 
+@pytest.mark.long_except("replica")
 @pytest.mark.parametrize("ours", ["master", "replica"])
 def test_both_ways(start_node: StartServer, start_oracle: StartServer, ours: str) -> None:
     counts = ours == "master"

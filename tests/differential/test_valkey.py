@@ -96,6 +96,7 @@ def count_failures(server: ServerProcess) -> int:
     return failures
 
 
+@pytest.mark.long_except("node-*")
 @pytest.mark.parametrize("family", WRITING)
 @pytest.mark.parametrize("leader", ["node", "valkey"])
 def test_replicas_repeat_every_write(
@@ -171,6 +172,7 @@ def fill(client: Client) -> None:
         client.read()
 
 
+@pytest.mark.long_except("no")
 @pytest.mark.parametrize("streamed", ["yes", "no"])
 def test_each_replica_gets_a_snapshot_format_it_can_read(
     start_node: StartServer, valkey: ServerProcess, streamed: str
@@ -209,6 +211,7 @@ def test_each_replica_gets_a_snapshot_format_it_can_read(
         other("REPLICAOF", "NO", "ONE")
 
 
+@pytest.mark.long
 def test_there_and_back_while_somebody_writes(start_node: StartServer) -> None:
     """The steps of docs/how-to/migrating.md."""
     node = start_node(*DIRECTIVES)
@@ -279,6 +282,7 @@ def test_migrate(node: ServerProcess, valkey: ServerProcess, source: str) -> Non
         assert failed == ("4" if source == "node" else "0")
 
 
+@pytest.mark.long
 def test_restored_payloads_reach_every_replica(
     start_node: StartServer, valkey: ServerProcess
 ) -> None:

@@ -93,6 +93,7 @@ def test_number_parsing_matches_redis(oracle: ServerProcess) -> None:
             assert refused is (parse_integer(text) is None), text
 
 
+@pytest.mark.long
 def test_patterns(oracle: ServerProcess) -> None:
     rng = Random(3)
     tokens = [b"a", b"b", b"A", b"-", b"[", b"]", b"^", b"\\", b"*", b"?", b"\xe1", b"\x80", b"\0"]
@@ -112,6 +113,7 @@ def test_patterns(oracle: ServerProcess) -> None:
             assert {key for key in keys if pattern.match_elements(elements, key)} == set(reply)
 
 
+@pytest.mark.long
 def test_patterns_without_case(oracle: ServerProcess) -> None:
     rng = Random(4)
     tokens = [b"a", b"A", b"s", b"E", b"e-", b"*", b"[", b"]", b"A-F", b"f-B", b"\\A", b"\\a", b"^"]
@@ -165,6 +167,7 @@ def fill(rng: Random, client: Client, key: bytes) -> bytes | Collection:
     return fields
 
 
+@pytest.mark.long_except("2")
 @pytest.mark.parametrize("seed", range(3))
 def test_digests_and_encodings(oracle: ServerProcess, seed: int) -> None:
     rng = Random(seed)

@@ -88,6 +88,7 @@ def test_redis_py_reads_the_profiles_of_all_shards(shop: Cluster, protocol: int)
             assert 0 < float(root["Time"]) < float(shard["Total profile time"]) < total_ms
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("before", ["", "GROUPBY 1 @n"], ids=["on the shards", "in the merge"])
 def test_slow_steps_time_out_and_stall_no_client(shop: Cluster, before: str) -> None:
     request = to_words(f"FT.AGGREGATE shop * {before} {SLOW_STEPS} GROUPBY 0 TIMEOUT")

@@ -69,6 +69,7 @@ def test_valkey_and_sentrio_answer_alike() -> None:
         )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("require", [require_oracle, require_newest, require_valkey])
 def test_other_servers_can_take_over_the_file(require: Callable[[], list[str]]) -> None:
     """They get none of our extensions, and start with a file of our node."""

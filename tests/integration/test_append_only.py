@@ -442,6 +442,7 @@ def try_to_save(client: Client) -> bool:
     return client("BGSAVE") == Simple(b"Background saving started")
 
 
+@pytest.mark.quick
 def test_a_rewrite_under_load(start_node: StartServer) -> None:
     node = start_node(*LOGGED, "--rdb-key-save-delay", "200")
     with Client(node) as client:

@@ -125,6 +125,7 @@ def running_bank(cluster: Cluster, folder: Path) -> Iterator[Callable[[], None]]
         yield audit
 
 
+@pytest.mark.long
 def test_no_transfer_is_torn(cluster: Cluster, tmp_path: Path) -> None:
     with running_bank(cluster, tmp_path) as audit:
         for _ in range(12):
@@ -184,6 +185,7 @@ def test_backup_of_a_half_migrated_slot_has_the_current_values(
     assert node.call("MGET", "{b}stays", "{b}moved", "{b}both") == ["1", "2", "newer"]
 
 
+@pytest.mark.long
 def test_a_master_dies_while_it_sends_its_snapshot(cluster: Cluster, tmp_path: Path) -> None:
     """All shards are saved again, since the others' files would be of an earlier instant."""
     router, victim = cluster.router, cluster.master_of(SECOND)
@@ -201,6 +203,7 @@ def test_a_master_dies_while_it_sends_its_snapshot(cluster: Cluster, tmp_path: P
     assert [saved[key] for key in STEPS] == [b"after"] * 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [long(Cluster), Sentinels])
 def test_an_unconfirmed_write_is_not_saved(
     kind: type[Cluster | Sentinels], request: pytest.FixtureRequest, tmp_path: Path
@@ -216,6 +219,7 @@ def test_an_unconfirmed_write_is_not_saved(
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["managed", "plain", "redis"])
 def test_the_pause_ends_if_the_tool_hangs(kind: str) -> None:
     """A hanging tool is worse than a killed one: its connections stay open."""
@@ -243,6 +247,7 @@ def test_the_pause_ends_if_the_tool_hangs(kind: str) -> None:
         assert isinstance(find_failure(raised.value), Unavailable)
 
 
+@pytest.mark.long_except("ours")
 @pytest.mark.parametrize(
     "find_command",
     [node_command, require_oracle, require_valkey, long(require_newest)],

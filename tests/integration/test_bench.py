@@ -47,6 +47,7 @@ def run_quickly(path: Path, name: str) -> None:
     assert outcome.exit_code == 0, outcome.output
 
 
+@pytest.mark.long_except("raise-RuntimeError: The server is gone.")
 @pytest.mark.parametrize(
     ("fault", "error"),
     [("raise", "RuntimeError: The server is gone."), ("exit", "Its process ended unexpectedly.")],
@@ -68,6 +69,7 @@ def test_a_benchmark_that_hangs_is_stopped() -> None:
     assert result.error.startswith("It did not finish")
 
 
+@pytest.mark.long
 def test_results_file_keeps_only_results_of_the_same_commit(path: Path) -> None:
     assert bench(path, "first").exit_code == 0  # although it misses its target
     bench(path, "second")
@@ -77,23 +79,27 @@ def test_results_file_keeps_only_results_of_the_same_commit(path: Path) -> None:
     assert list(Run.load(path).results) == ["second"]
 
 
+@pytest.mark.long
 def test_another_file_is_not_overwritten(path: Path) -> None:
     path.write_text("notes")
     assert "Name another file with --json." in bench(path, "first").output
     assert path.read_text() == "notes"
 
 
+@pytest.mark.long
 def test_a_missing_program_is_reported_first(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "")
     assert "apt-get install redis-tools" in bench(path, "first throughput").output
     assert not path.exists()
 
 
+@pytest.mark.long
 def test_a_quick_run_is_not_published() -> None:
     outcome = CliRunner().invoke(main, ["--quick", "publish"])
     assert "A quick run is not published." in outcome.output
 
 
+@pytest.mark.long
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("name", ["sync-replication", long("publish")])
 def test_results_are_rendered_as_a_page_with_charts(tmp_path: Path, name: str) -> None:

@@ -83,6 +83,7 @@ def test_timeouts(server: ServerProcess, protocol: int, nothing: Reply) -> None:
             assert seconds - 0.0015 <= time.monotonic() - began < scale_timeout(WAIT_LIMIT)
 
 
+@pytest.mark.long_except("node")
 def test_blocked_clients_with_different_timeouts_all_time_out(server: ServerProcess) -> None:
     with Client(server) as onlooker:
         clients = [
@@ -96,6 +97,7 @@ def test_blocked_clients_with_different_timeouts_all_time_out(server: ServerProc
             client.close()
 
 
+@pytest.mark.long_except("node")
 def test_many_blocked_clients_are_served_in_order(server: ServerProcess) -> None:
     count = 300
     with Client(server) as pusher:
@@ -121,6 +123,7 @@ def test_many_blocked_clients_are_served_in_order(server: ServerProcess) -> None
             client.close()
 
 
+@pytest.mark.long_except("node")
 def test_requests_behind_a_blocking_command_wait(server: ServerProcess) -> None:
     with Client(server) as client, Client(server) as pusher:
         requests: list[tuple[Argument, ...]] = [
@@ -154,6 +157,7 @@ def test_requests_behind_a_blocking_command_wait(server: ServerProcess) -> None:
         assert client.read() == b"later"
 
 
+@pytest.mark.long_except("node")
 def test_served_within_a_pipeline(server: ServerProcess) -> None:
     with Client(server) as pusher:
         client = start_waiting(server, pusher, "BLPOP", "k", 0)
@@ -191,6 +195,7 @@ def test_gone_while_waiting(server: ServerProcess, how: str) -> None:
         stays.close()
 
 
+@pytest.mark.long_except("node")
 def test_blocked_client_disconnects_with_pipelined_requests_pending(server: ServerProcess) -> None:
     # Redis discards the requests that follow the blocking command; our node executes them.
     with Client(server) as onlooker:
@@ -205,6 +210,7 @@ def test_blocked_client_disconnects_with_pipelined_requests_pending(server: Serv
         assert onlooker("EXISTS", "x") == (server.name == "node")
 
 
+@pytest.mark.long_except("node")
 def test_client_unblock_and_client_kill_end_a_blocking_command(server: ServerProcess) -> None:
     with Client(server) as other:
         ids: list[int] = []
@@ -235,6 +241,7 @@ def test_client_unblock_and_client_kill_end_a_blocking_command(server: ServerPro
             client.close()
 
 
+@pytest.mark.long_except("node")
 def test_blocked_clients_are_served_after_exec(server: ServerProcess) -> None:
     with Client(server) as pusher:
         first = start_waiting(server, pusher, "BLPOP", "k", 0)
@@ -251,6 +258,7 @@ def test_blocked_clients_are_served_after_exec(server: ServerProcess) -> None:
             client.close()
 
 
+@pytest.mark.long_except("node")
 def test_blocked_clients_do_not_delay_shutdown(start: Callable[..., ServerProcess]) -> None:
     server = start()
     with Client(server) as onlooker:
@@ -263,6 +271,7 @@ def test_blocked_clients_do_not_delay_shutdown(start: Callable[..., ServerProces
         client.close()
 
 
+@pytest.mark.long_except("node")
 def test_a_client_that_waits_is_not_idle(start: Callable[..., ServerProcess]) -> None:
     # `timeout` disconnects idle clients, but not blocked ones.
     server = start("--timeout", "1")
@@ -273,6 +282,7 @@ def test_a_client_that_waits_is_not_idle(start: Callable[..., ServerProcess]) ->
         assert waiting("PING") == PONG
 
 
+@pytest.mark.long_except("node")
 def test_query_buffer_limit_applies_to_blocked_clients(start: Callable[..., ServerProcess]) -> None:
     server = start("--client-query-buffer-limit", "1mb")
     with Client(server) as onlooker:

@@ -135,6 +135,7 @@ def test_a_new_module_restarts_the_nodes_and_routers() -> None:
         assert list(statement.words) == ["/modules/shop.py"]
 
 
+@pytest.mark.long
 def test_scaling_restarts_only_the_manager() -> None:
     before, after = render(), render(shards=5, replicas=2)
     changed = [
@@ -146,6 +147,7 @@ def test_scaling_restarts_only_the_manager() -> None:
     assert changed == ["Deployment/shop-sentrio-manager"]
 
 
+@pytest.mark.long
 def test_each_pod_has_a_port_for_clients_outside() -> None:
     objects = render(outside={"enabled": True})
     for shard, number in ((0, 0), (2, 1)):
@@ -171,6 +173,7 @@ def test_only_the_release_reaches_the_bus() -> None:
             assert {"port": 16379} not in rule["ports"]
 
 
+@pytest.mark.long
 def test_custom_resources_refer_to_what_exists() -> None:
     objects = render(**EVERYTHING)
     for name in ("shop-sentrio", "shop-sentrio-authority"):
@@ -197,6 +200,7 @@ def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
         yield started
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("values", [{}, EVERYTHING], ids=["defaults", "everything"])
 def test_the_api_server_accepts_every_field(plane: ControlPlane, values: Object) -> None:
     """Warnings count, such as that of a template whose pods the namespace would refuse."""
@@ -205,6 +209,7 @@ def test_the_api_server_accepts_every_field(plane: ControlPlane, values: Object)
     plane.run("kubectl", "create", *options, "--filename=-", given=yaml.safe_dump_all(items))
 
 
+@pytest.mark.long
 def test_pods_spread_across_nodes_and_the_secret_survives_upgrades(plane: ControlPlane) -> None:
     """There are three Kubernetes nodes, so the fourth pod of a shard has nowhere to go."""
     plane.run("helm", "install", "sentrio", CHART, "--set=shards=2")

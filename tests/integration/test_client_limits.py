@@ -158,6 +158,7 @@ FLOODS: dict[str, list[tuple[Argument, ...]]] = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("flood", FLOODS)
 def test_replies_that_reach_the_hard_limit_are_not_sent(
     start_node: StartServer, flood: str
@@ -244,6 +245,7 @@ def test_normal_clients_have_no_limit_by_default(node: ServerProcess) -> None:
         client("DEL", "key")
 
 
+@pytest.mark.long
 def test_a_closing_client_that_does_not_read_costs_nothing(node: ServerProcess) -> None:
     with Client(node) as slow, Client(node) as client:
         client("SET", "key", b"x" * MEGABYTE)

@@ -73,6 +73,7 @@ def test_slot_move_invalidates_all_tracked_keys_of_the_slot(cluster: Cluster) ->
         assert told == gone
 
 
+@pytest.mark.quick
 def test_redis_py_cache_stays_current_across_reshard_and_failover(cluster: Cluster) -> None:
     """redis-py's cache follows the keys to other nodes: by a reshard, and by a failover."""
     writer = RedisCluster(host="127.0.0.1", port=cluster[1].port)

@@ -71,6 +71,7 @@ def move_slot(cluster: Cluster, slot: int, source: ClusterNode, target: ClusterN
         call(node, "CLUSTER", "SETSLOT", slot, "NODE", target.id)
 
 
+@pytest.mark.long_except("ours-ours-ours")
 def test_all_databases(cluster: Cluster) -> None:
     first, second, replica = cluster.nodes
     for node, slots in ((first, range(8192)), (second, range(8192, 16384))):
@@ -104,6 +105,7 @@ def test_all_databases(cluster: Cluster) -> None:
     assert read_all(first) == before
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["detach", "reset"])
 def test_detached_or_reset_replica_has_no_data_after_a_restart(how: str) -> None:
     """It does not find them again in its files, and gets all of them if it comes back."""
@@ -127,6 +129,7 @@ def test_detached_or_reset_replica_has_no_data_after_a_restart(how: str) -> None
         cluster.wait_until(lambda: read_all(replica) == expected, "its having them again")
 
 
+@pytest.mark.long
 def test_redis_cli_moves_slots_with_all_databases() -> None:
     """It asks for keys of database 0 only. The node moves the others, and logs in as nodes do."""
     words = ("--cluster-databases", str(DATABASES), "--masterauth", "secret")

@@ -81,6 +81,7 @@ def pairs() -> Iterator[Cluster]:
         yield cluster.form(3, {3: 2, 4: 2, 5: 1})
 
 
+@pytest.mark.long_except("ours-and-real")
 @pytest.mark.parametrize("indices", [(2, 3), (3, 4)], ids=["ours-and-real", "ours-and-ours"])
 def test_hand_over_back_and_forth(pairs: Cluster, indices: tuple[int, int]) -> None:
     """Six manual failovers under load lose no acknowledged write."""
@@ -135,6 +136,7 @@ def hand_over(cluster: Cluster, node: ClusterNode) -> None:
     master.wait_until_synchronized()
 
 
+@pytest.mark.long_except("TAKEOVER")
 @pytest.mark.parametrize("kind", ["FORCE", "TAKEOVER"])
 def test_failover_without_the_master(pairs: Cluster, kind: str) -> None:
     """FORCE does without the master, TAKEOVER also without votes, on either kind of replica."""
@@ -177,6 +179,7 @@ def test_killed_masters_are_replaced(pairs: Cluster) -> None:
             )
 
 
+@pytest.mark.long_except("ours", "to-valkey")
 @pytest.mark.parametrize(
     "kinds", [(OURS, OURS), (OURS, REAL), (REAL, OURS)], ids=["ours", "to-valkey", "from-valkey"]
 )
@@ -195,6 +198,7 @@ def test_shutdown_failover(kinds: tuple[str, str]) -> None:
         assert call(replica, "GET", "b") == b"last"
 
 
+@pytest.mark.long
 def test_shutdown_safe_waits_until_the_slots_are_handed_over() -> None:
     with make_cluster([OURS, OURS], None, ["--cluster-node-timeout", "600000"]) as cluster:
         master, replica = cluster.form(1, {1: 0}).nodes

@@ -119,6 +119,7 @@ def test_damaged_packets_of_a_known_node(pair: Cluster) -> None:
     assert_alive(pair[0])
 
 
+@pytest.mark.long
 def test_little_is_buffered_for_an_unknown_peer(pair: Cluster) -> None:
     """Its long message is discarded as it arrives, and it is cut off if it reads no pongs."""
     node = pair[0]

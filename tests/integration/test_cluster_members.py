@@ -46,6 +46,7 @@ def format_address(line: NodeLine) -> str:
     return f"{line.address}@{line.bus_port}"
 
 
+@pytest.mark.long
 def test_a_node_behind_a_nat(mixed: Cluster) -> None:
     """All nodes use the address that it announces, not the one that its connections come from."""
     guest = mixed.add(mixed[1].command)
@@ -143,6 +144,7 @@ def _nodes(node: ClusterNode) -> bytes:
     return text
 
 
+@pytest.mark.long_except("ours")
 @pytest.mark.parametrize("index", [0, 1], ids=["real", "ours"])
 def test_startup_marks_foreign_slots_with_keys_as_importing(mixed: Cluster, index: int) -> None:
     """The node marks the slot as importing, so clients can read the keys after ASKING."""

@@ -128,6 +128,7 @@ def test_interactive_client_follows_redirections(cluster: Cluster) -> None:
     assert "MOVED" not in done.stdout
 
 
+@pytest.mark.long
 def test_cluster_clients(cluster: Cluster) -> None:
     with connect(cluster) as client:
         verify(client)
@@ -158,6 +159,7 @@ def test_cluster_clients(cluster: Cluster) -> None:
     asyncio.run(run())
 
 
+@pytest.mark.long
 def test_benchmark(cluster: Cluster) -> None:
     done = subprocess.run(
         [
@@ -224,6 +226,7 @@ def test_fix_closes_open_slots(cluster: Cluster) -> None:
         ask_owner(cluster, "foo", "DEL", f"{{foo}}{i}")
 
 
+@pytest.mark.long
 def test_add_node_and_del_node(cluster: Cluster) -> None:
     new = cluster.add(node_command())
     library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"

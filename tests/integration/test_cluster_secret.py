@@ -141,6 +141,7 @@ def test_links_end_with_the_secret_that_they_were_opened_with() -> None:
         wait_for_links(cluster)
 
 
+@pytest.mark.long
 def test_redis_takes_part_only_while_the_secret_is_optional() -> None:
     with make_cluster([OURS, OURS, REAL], require_oracle()) as cluster:
         *ours, real = cluster.nodes
@@ -154,6 +155,7 @@ def test_redis_takes_part_only_while_the_secret_is_optional() -> None:
         assert not ours[0].view().lines[ours[1].id].is_failing
 
 
+@pytest.mark.long
 def test_a_fixture_with_a_password_is_closed() -> None:
     with Cluster(shards=2, replicas=0, sentinels=0, password="secret") as cluster:
         for node in cluster.nodes:

@@ -239,6 +239,7 @@ def busy_machine() -> Iterator[None]:
             hog.wait()
 
 
+@pytest.mark.long
 def test_reshard_on_a_busy_machine(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
     """Each MIGRATE takes long there, however few keys it has. It must not have only one."""
     source, target, _ = masters
@@ -297,6 +298,7 @@ def test_questions_are_asked_again(masters: list[ClusterNode], tmp_path: Path) -
     assert len(target.view().own.slot_set) == had + 7
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("key", "text", "code"),
     [("\x04", "use --to", 4), ("\x03", "Interrupted", 130)],
@@ -364,6 +366,7 @@ def run_until(monkeypatch: pytest.MonkeyPatch, requests: int, *words: str, state
         return True
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("then", ["again", long("fix")])
 def test_interrupted_reshard_is_repaired_by_a_rerun_or_fix(
     then: str,
@@ -400,6 +403,7 @@ def test_interrupted_reshard_is_repaired_by_a_rerun_or_fix(
     assert number > 15
 
 
+@pytest.mark.long
 def test_killed_under_load(
     shared: list[ClusterNode], masters: list[ClusterNode], tmp_path: Path
 ) -> None:
@@ -433,6 +437,7 @@ def test_killed_under_load(
     assert check(shared[0]).code == 0
 
 
+@pytest.mark.long
 def test_a_master_fails_over_while_its_slots_move(
     shared: list[ClusterNode], masters: list[ClusterNode], tmp_path: Path
 ) -> None:
@@ -503,6 +508,7 @@ def test_fix_closes_open_slots_and_finishes_migrations(
     assert "Nothing to fix" in run_tool("fix", shared[0].endpoint).stdout
 
 
+@pytest.mark.long
 def test_fix_collects_stray_keys(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
     a, b = masters[0], masters[1]
     slot = min(a.view().own.slot_set)
@@ -600,6 +606,7 @@ def test_members_come_and_go(
     replica.restart()
 
 
+@pytest.mark.long
 def test_fix_needs_a_flag_if_masters_are_unreachable(small: list[ClusterNode]) -> None:
     addresses = [node.endpoint for node in small]
     assert run_tool("create", *addresses, "--yes").code == 0

@@ -25,6 +25,8 @@ from tests.support.checkout.pages import (
     run_in_sandbox,
 )
 
+pytestmark = pytest.mark.early
+
 # `create` makes the cluster that the other examples of `sentrio cluster` use.
 EXAMPLES: Final = sorted(list_examples(), key=lambda line: line.page == "sentrio cluster --help")
 # The guides to production and to Kubernetes have tests of their own.

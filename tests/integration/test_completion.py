@@ -27,6 +27,7 @@ def read_setup(shell: str) -> str:
     return found[1]
 
 
+@pytest.mark.long_except("bash")
 @pytest.mark.parametrize("name", FILES)
 def test_completion(name: str, tmp_path: Path) -> None:
     if shutil.which(name) is None:

@@ -34,7 +34,7 @@ WHEEL_FOLDER = "build/wheel"
 LIMIT = 240.0
 KEYS = 300
 
-pytestmark = pytest.mark.timeout(1800)
+pytestmark = [pytest.mark.early, pytest.mark.timeout(1800)]
 
 
 class Stack:

@@ -78,6 +78,7 @@ def test_a_search_covers_all_shards(cluster: Cluster, visitor: Visitor) -> None:
     assert "DB index is out of range" in visitor.read("/keys", db=99)
 
 
+@pytest.mark.long_except("sentrio")
 @pytest.mark.parametrize("engine", ["sentrio", "redis 7", "redis 8", "valkey"])
 def test_every_element_of_every_type_is_on_some_page(engine: str) -> None:
     programs = {"redis 7": require_oracle, "redis 8": require_newest, "valkey": require_valkey}
@@ -121,6 +122,7 @@ def test_the_analysis_shows_the_keys_that_cross_shards(cluster: Cluster, visitor
     visitor.wait_for("/keys/analysis", "{a}cart:* {b}total:* {*} 1")
 
 
+@pytest.mark.long
 def test_a_document_is_indented_and_paged(cluster: Cluster, visitor: Visitor) -> None:
     cluster.master_of("order").call("JSON.SET", "order", "$", str(list(range(300))))
     assert "[ 0, 1, 2," in visitor.read("/keys/value", name="order")
@@ -294,6 +296,7 @@ def test_rebalance_and_backup(cluster: Cluster, visitor: Visitor) -> None:
     subprocess.run([*SENTRIO, "cluster", "restore", "--verify", folder], check=True)
 
 
+@pytest.mark.long
 def test_pages_load_while_a_shard_is_unresponsive(cluster: Cluster, visitor: Visitor) -> None:
     replica, master = cluster.replica_of("k"), cluster.master_of("k")
     master.call("SET", "k", "v")
@@ -308,6 +311,7 @@ def test_pages_load_while_a_shard_is_unresponsive(cluster: Cluster, visitor: Vis
             visitor.wait_for("/", "8,192 slots have no master")
 
 
+@pytest.mark.long
 def test_a_node_that_a_script_blocks_is_not_healthy() -> None:
     with (
         Cluster(shards=1, replicas=0, sentinels=0) as cluster,
@@ -326,6 +330,7 @@ def test_a_node_that_a_script_blocks_is_not_healthy() -> None:
         visitor.wait_for("/", f"{master.endpoint} master up")
 
 
+@pytest.mark.long
 def test_a_false_announcement_does_not_end_the_console() -> None:
     with (
         Server() as server,
@@ -423,6 +428,7 @@ def test_users_log_in_and_have_their_own_rights() -> None:
         assert admin.get("/").url.path == "/login"
 
 
+@pytest.mark.long
 def test_failover_checks_the_users_rights_on_the_affected_master() -> None:
     create = partial(Sentinels, replicas=1, password=PASSWORD)
     with create() as group, create() as other:
@@ -449,6 +455,7 @@ def test_failover_checks_the_users_rights_on_the_affected_master() -> None:
             clerk.wait_for("/actions", "password is wrong")
 
 
+@pytest.mark.long
 def test_the_playground_outlasts_its_faults(tmp_path: Path) -> None:
     words = ["--shards=1", "--replicas=0", "--port=auto"]
     with running_up(tmp_path, *words) as up, Visitor(up["console"]) as visitor:
@@ -491,6 +498,7 @@ def test_restarting_the_router_fails_no_order(tmp_path: Path) -> None:
         wait_until(lambda: "To start it again" in Path(up["log"]).read_text(), "the report")
 
 
+@pytest.mark.long
 def test_playground_cuts_off_a_master_and_public_bind_needs_a_login(tmp_path: Path) -> None:
     """Both need a network of their own."""
     if obstacle := find_obstacle():
@@ -528,6 +536,7 @@ def test_https(cluster: Cluster, tmp_path: Path) -> None:
         visitor.wait_for("/", "Healthy")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("words", "code", "text"),
     [

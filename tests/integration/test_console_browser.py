@@ -17,6 +17,8 @@ from sentrio.testing import free_port_range, scale_timeout
 from tests.conftest import require_program
 from tests.support.operator.consoles import TIMEOUT_SECONDS, running_browser, running_up
 
+pytestmark = pytest.mark.early
+
 AXE: Final = "axe-core@4.14.1"
 # Harmless, but a browser would show that it has taken it for markup.
 HOSTILE: Final = "\"'><img id=injected src=/x><b id=injected>{{7*7}}</b>&amp;../?a=#\u202e".encode()
@@ -148,6 +150,7 @@ def test_a_failover_is_watched_live(page: Page, deployment: Deployment) -> None:
     press(page, "Stop traffic")
 
 
+@pytest.mark.long
 def test_a_shard_is_added_and_removed(page: Page) -> None:
     page.goto("/playground")
     for label, count in (("Add a shard", 3), ("Remove a shard", 2)):
@@ -156,6 +159,7 @@ def test_a_shard_is_added_and_removed(page: Page) -> None:
         expect(page.get_by_role("heading", name=re.compile("^Shard"))).to_have_count(count)
 
 
+@pytest.mark.long
 def test_every_page_is_accessible(page: Page, deployment: Deployment, axe: str) -> None:
     """In both colour schemes, and on a phone, where nothing may stick out."""
     deployment.client.hset("a-rather-long-name" * 5, "field", "value" * 100)
@@ -196,6 +200,7 @@ def test_charts_show_the_samples(page: Page) -> None:
     expect(page.locator(".chart canvas")).to_have_count(5)
 
 
+@pytest.mark.long
 def test_a_key_of_a_million_elements(page: Page, deployment: Deployment) -> None:
     client = deployment.client
     for first in range(0, 1_000_000, 2000):
@@ -271,6 +276,7 @@ def test_the_console_of_up_does_not_warn_that_all_nodes_share_a_host(page: Page)
     expect(page.locator("#check")).to_contain_text("No findings")
 
 
+@pytest.mark.long
 def test_ten_tabs_stay_live(page: Page) -> None:
     """A browser opens only six connections to one server."""
     tabs = [page.context.new_page() for _ in range(9)]

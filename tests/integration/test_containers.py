@@ -147,6 +147,7 @@ def test_forming_growing_and_other_addresses(containers: Containers) -> None:
     assert sum(node.is_master for node in containers.nodes) == 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("containers", [3], indirect=True)
 def test_form_completes_an_interrupted_scale_out(containers: Containers) -> None:
     containers.start()
@@ -204,6 +205,7 @@ def test_a_managed_cluster(containers: Containers) -> None:
         assert not any("sync_last_loss" in node.info() for node in containers.nodes)
 
 
+@pytest.mark.long
 def test_forming_with_tls(tmp_path: Path) -> None:
     programs = Programs()
     certificates = str(tmp_path / "certificates")
@@ -330,6 +332,7 @@ def run_chaos(folder: Path, exit_code: int = 0, **variables: str) -> tuple[str, 
     return log, (folder / "requests").read_text().splitlines()
 
 
+@pytest.mark.long
 def test_chaos_kills_masters_and_starts_them_again(tmp_path: Path) -> None:
     log, everything = run_chaos(tmp_path, SEED="1")
     first, *requests, last = everything
@@ -377,6 +380,7 @@ exec {shutil.which("sleep")} "$@"
     assert words == ["clients", "kill", "start", "report"]
 
 
+@pytest.mark.long
 def test_the_workload_reports_what_a_cluster_loses() -> None:
     programs = Programs()
     with Cluster.of([node_command()], "--requirepass", "secret", password="secret") as cluster:
@@ -401,6 +405,7 @@ def test_the_workload_reports_what_a_cluster_loses() -> None:
         assert node.call("DBSIZE") == 0
 
 
+@pytest.mark.long
 def test_a_sentinel_keeps_its_config_file(tmp_path: Path) -> None:
     programs = Programs()
     port, metrics = free_port(), free_port()
@@ -455,6 +460,7 @@ def is_ready(port: int) -> bool:
         return False
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("containers", [1], indirect=True)
 def test_the_console_waits_for_its_nodes(containers: Containers) -> None:
     containers.nodes[0].port, port = free_port(), free_port()

@@ -81,6 +81,7 @@ def test_data_survive_a_restart(tmp_path: Path) -> None:
             assert digest(client) == data
 
 
+@pytest.mark.long_except("yes")
 @pytest.mark.parametrize("diskless", ["yes", "no"])
 def test_replicas_of_one_process(tmp_path: Path, diskless: str) -> None:
     words = ["--repl-diskless-sync", diskless, "--repl-diskless-sync-delay", "0"]
@@ -107,6 +108,7 @@ def test_cluster_mode(tmp_path: Path) -> None:
     assert (tmp_path / "nodes.conf").exists()
 
 
+@pytest.mark.long
 def test_nodes_do_not_share_state(tmp_path: Path) -> None:
     """Run scripts, compression and slots in several threads, which interrupt each other."""
     errors: list[object] = []

@@ -30,6 +30,7 @@ def follow(replica: Client, master: ServerProcess, upper: Client) -> None:
     wait_until(lambda: "state=online" in str(info(upper, "replication")))
 
 
+@pytest.mark.quick("ours-ours")
 @pytest.mark.parametrize(
     "kinds", [("ours", "redis"), ("redis", "ours"), ("ours", "ours")], ids="-".join
 )

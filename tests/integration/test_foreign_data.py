@@ -142,6 +142,7 @@ def test_the_copy_of_a_temporary_index_lives_as_long_as_the_original(
         assert count_keys(target) == 1
 
 
+@pytest.mark.long
 def test_a_scan_rebuilds_indexes_from_replies_and_names_what_they_lack(
     target: Cluster, start_node: StartServer, tmp_path: Path
 ) -> None:

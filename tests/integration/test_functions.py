@@ -27,6 +27,7 @@ def load(client: Client) -> None:
     assert client("FCALL", "count", 1, "n", 5) == 5
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "directives",
     [

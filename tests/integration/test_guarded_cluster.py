@@ -109,6 +109,7 @@ def test_sentinel_commands_describe_the_cluster(cluster: Cluster) -> None:
         )
 
 
+@pytest.mark.quick
 def test_a_master_is_killed(cluster: Cluster) -> None:
     fail_over(cluster, [cluster.owner_of(0)])
 
@@ -159,6 +160,7 @@ def test_failover_on_request(cluster: Cluster) -> None:
     assert "+takeover-sent" not in told
 
 
+@pytest.mark.long
 def test_a_node_at_another_address_is_the_same_one(cluster: Cluster) -> None:
     master = cluster.owner_of(0)
     replica = find_replica(cluster, master)
@@ -184,6 +186,7 @@ def test_a_node_at_another_address_is_the_same_one(cluster: Cluster) -> None:
     fail_over(cluster, [master])
 
 
+@pytest.mark.long
 def test_restarted_sentinel_remembers_its_cluster(cluster: Cluster) -> None:
     sentinel = cluster.sentinels[2]
     before = find_leaders(sentinel)
@@ -234,6 +237,7 @@ def test_cluster_can_be_removed_and_monitored_again(cluster: Cluster) -> None:
     assert find_leaders(sentinel) == before
 
 
+@pytest.mark.long
 def test_master_that_restarts_with_a_new_id_is_replaced(cluster: Cluster) -> None:
     """It restarts before its failure is noticed, but with a new ID, so its replica is promoted.
 
@@ -254,6 +258,7 @@ def test_master_that_restarts_with_a_new_id_is_replaced(cluster: Cluster) -> Non
     )
 
 
+@pytest.mark.long
 def test_a_cluster_of_one_master() -> None:
     with monitored_cluster(1) as cluster:
         fail_over(cluster, [cluster[0]])

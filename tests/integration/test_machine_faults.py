@@ -39,6 +39,7 @@ def can_write(client: Client) -> bool:
     return client("SET", "k", "v") == OK
 
 
+@pytest.mark.long_except("words0")
 @pytest.mark.parametrize("words", [["--appendonly", "yes"], ["--save", "1 1"]])
 def test_full_disk_everywhere(words: list[str]) -> None:
     with running("ours", *words, clock=True) as (server, client):

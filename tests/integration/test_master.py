@@ -113,6 +113,7 @@ class Writer(Background):
 # --- synchronization ------------------------------------------------------------------------------
 
 
+@pytest.mark.long_except("yes")
 @either_way
 def test_redis_replica_stays_in_sync_across_reconnects(
     start_node: StartServer, start_oracle: StartServer, diskless: str
@@ -149,6 +150,7 @@ def master_replicas(client: Client) -> list[Reply]:
     return replicas
 
 
+@pytest.mark.long
 @either_way
 def test_changes_while_a_snapshot_is_made(
     start_node: StartServer, start_oracle: StartServer, diskless: str
@@ -169,6 +171,7 @@ def test_changes_while_a_snapshot_is_made(
         assert info(master, "stats")["sync_full"] == "1"
 
 
+@pytest.mark.long
 @either_way
 def test_one_child_for_several_replicas(
     start_node: StartServer, start_oracle: StartServer, diskless: str
@@ -253,6 +256,7 @@ def pair() -> Iterator[tuple[Client, Client]]:
         yield master, other
 
 
+@pytest.mark.long
 @settings(max_examples=40, suppress_health_check=list(HealthCheck))
 @given(taken=st.one_of([steps(FAMILIES[name]) for name in DATA]))
 def test_random_traffic(pair: tuple[Client, Client], taken: list[Step]) -> None:
@@ -376,6 +380,7 @@ def test_logged_messages_are_not_published_again(
 # --- replicas that lag ----------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_replica_that_reads_nothing_is_dropped(
     start_node: StartServer, start_oracle: StartServer
 ) -> None:
@@ -426,6 +431,7 @@ def backlog_size(client: Client) -> int:
     return int(info(client)["repl_backlog_histlen"])
 
 
+@pytest.mark.long
 @either_way
 def test_silent_replicas_are_dropped(start_node: StartServer, diskless: str) -> None:
     node = start_node(*DEBUG, *AT_ONCE, "--repl-timeout", "2", "--repl-diskless-sync", diskless)
@@ -447,6 +453,7 @@ def test_silent_replicas_are_dropped(start_node: StartServer, diskless: str) -> 
         unresponsive.sock.close()
 
 
+@pytest.mark.long
 def test_a_replica_that_is_busy_loading_is_not_silent(start_node: StartServer) -> None:
     # Long enough that the newlines below arrive in time, even on a busy machine.
     silence = round(scale_timeout(2))
@@ -464,6 +471,7 @@ def test_a_replica_that_is_busy_loading_is_not_silent(start_node: StartServer) -
         link.sock.close()
 
 
+@pytest.mark.long
 def test_master_sends_keepalives_to_replicas(start_node: StartServer) -> None:
     """A replica that waits for its snapshot receives newlines; one that is online receives PING."""
     node = start_node(
@@ -480,6 +488,7 @@ def test_master_sends_keepalives_to_replicas(start_node: StartServer) -> None:
     link.sock.close()
 
 
+@pytest.mark.long
 def test_unused_backlog_is_freed_after_its_ttl(
     start_node: StartServer, start_oracle: StartServer
 ) -> None:

@@ -169,6 +169,7 @@ def memory(client: Client) -> tuple[int, int]:
     return int(fields[b"used_memory"]), resident
 
 
+@pytest.mark.long_except("large strings")
 @pytest.mark.parametrize("mix", [long(mix) if mix in LONG else mix for mix in MIXES])
 def test_used_memory_tracks_rss_growth(start_node: StartServer, mix: str) -> None:
     with Client(start_node(), timeout=60.0) as client:

@@ -44,6 +44,7 @@ def wait_for_memory(observed: ObservedServer) -> None:
     wait_until(is_back, "the memory has come back", timeout=30)
 
 
+@pytest.mark.long_except("strings of 4 kB")
 @pytest.mark.parametrize(
     "shape",
     [
@@ -63,6 +64,7 @@ def test_memory_comes_back(shape: DataShape) -> None:
         wait_for_memory(observed)
 
 
+@pytest.mark.long
 def test_purge_defragments_but_not_during_a_script() -> None:
     shape = DATA_SHAPES[3]
     with observe(node_command(), "--activedefrag", "no") as observed:
@@ -79,6 +81,7 @@ def test_purge_defragments_but_not_during_a_script() -> None:
         wait_until(lambda: observed.read("active_defrag_hits") > 500, "INFO counts the moves")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "shape",
     [

@@ -75,6 +75,7 @@ def test_a_taken_port_stops_the_start(node: ServerProcess) -> None:
         other.stop()
 
 
+@pytest.mark.quick
 def test_ready_when_loaded(start_node: StartServer) -> None:
     port = free_port()
     node = start_node("--metrics-port", str(port), "--save", "3600 1")

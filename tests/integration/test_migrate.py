@@ -123,6 +123,7 @@ def test_migrate_matches_redis(servers: dict[str, ServerProcess], target: str) -
     assert found == expected
 
 
+@pytest.mark.long_except("node's target-node", "node's target-oracle")
 @pytest.mark.parametrize("source", ["node", "oracle"])
 @pytest.mark.parametrize("target", ["node's target", "oracle's target"])
 def test_all_types_arrive_whole(
@@ -354,6 +355,7 @@ def test_client_pause_delays_the_deletion_of_migrated_keys(start_node: StartServ
         assert client("DBSIZE") == 0
 
 
+@pytest.mark.long
 def test_migrate_is_propagated_as_del(start_node: StartServer) -> None:
     node = start_node(*DIRECTIVES, "--appendonly", "yes", "--appendfsync", "always")
     replica = start_node(*DIRECTIVES, "--replicaof", "127.0.0.1", str(node.port))

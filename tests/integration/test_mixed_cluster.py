@@ -127,6 +127,7 @@ def test_shard_messages_reach_the_shard(mixed: Cluster) -> None:
                     assert listener.read() == [b"smessage", channel, text]
 
 
+@pytest.mark.long
 def test_slot_move_unsubscribes_and_redirects_waiting_clients(mixed: Cluster) -> None:
     """Shard subscriptions end, and blocked clients are redirected, on both kinds of node."""
     for source, target in ((mixed[0], mixed[1]), (mixed[1], mixed[2])):
@@ -171,6 +172,7 @@ def test_keys_that_an_old_target_cannot_read_are_named(
     assert is_open is not is_foreseen
 
 
+@pytest.mark.long
 def test_slots_move_under_load(mixed: Cluster) -> None:
     """A slot moves between both kinds of node while its counters are incremented: none is lost."""
     slot = free_slot(mixed[0])
@@ -227,6 +229,7 @@ def test_slots_move_under_load(mixed: Cluster) -> None:
         assert ask_owner(mixed, key, "GETDEL", key) == b"%d" % counts[key]
 
 
+@pytest.mark.long
 def test_keys_of_a_slot_that_was_taken_are_deleted(mixed: Cluster) -> None:
     """Another master claims the slot with a higher config epoch; the old owner deletes its keys."""
     # No other test moves these slots. Our node defends one that it has just imported from the
@@ -311,6 +314,7 @@ def test_cluster_links_reports_queued_output(mixed: Cluster, sender: int) -> Non
     mixed.wait_for_agreement()
 
 
+@pytest.mark.long
 def test_announced_hostnames_and_ports_reach_all_nodes(mixed: Cluster) -> None:
     # A 7.0 node supports host names, but announces that only when it has one itself.
     for node in mixed.nodes:
@@ -379,6 +383,7 @@ def test_a_node_is_forgotten_by_all_of_ours(mixed: Cluster) -> None:
     mixed.wait_for_agreement()
 
 
+@pytest.mark.long
 def test_a_dead_node_is_reported(mixed: Cluster) -> None:
     """A majority marks a dead replica as failed, and clears the flag when it answers again."""
     for victim in (mixed[3], mixed[4]):

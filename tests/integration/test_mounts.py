@@ -54,6 +54,7 @@ def test_config_rewrite_updates_a_mounted_file() -> None:
         assert "mount its folder instead" in server.log
 
 
+@pytest.mark.long_except("mount")
 @pytest.mark.parametrize("how", [BIND, FROZEN], ids=["mount", "frozen"])
 def test_cluster_state_persists_in_a_file_that_cannot_be_replaced(how: str) -> None:
     server = ServerProcess(
@@ -79,6 +80,7 @@ def vote(client: Client) -> object:
     return client("SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", 1, 7, CANDIDATE)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", [BIND, FROZEN, FULL], ids=["mount", "frozen", "full"])
 def test_a_sentinel_whose_file_cannot_be_replaced_remembers_its_vote(how: str) -> None:
     server = ServerProcess(sentinel_command(), name="sentinel")
@@ -93,6 +95,7 @@ def test_a_sentinel_whose_file_cannot_be_replaced_remembers_its_vote(how: str) -
         assert f"{path} cannot be replaced by a new file" in server.log
 
 
+@pytest.mark.long
 def test_aof_rewrite_works_with_a_mounted_manifest() -> None:
     server = ServerProcess(node_command(), "--appendonly", "yes")
     with server:

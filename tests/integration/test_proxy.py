@@ -120,6 +120,7 @@ def test_proxy_supports_half_close(proxy: Proxy, listener: socket.socket) -> Non
         assert read_all(client) == b"answer"
 
 
+@pytest.mark.long_except("linux-5")
 @pytest.mark.parametrize("delay", [0, 5])
 def test_much_data_in_both_directions(proxy: Proxy, listener: socket.socket, delay: int) -> None:
     client, server = pair(proxy, listener)
@@ -208,6 +209,7 @@ def test_a_wrong_number_of_ports_does_not_end_the_proxy() -> None:
 # Faults between a server and clients.
 
 
+@pytest.mark.long_except("linux")
 def test_a_cut_is_silent_and_loses_nothing(proxy: Proxy, listener: socket.socket) -> None:
     client, server = pair(proxy, listener)
     port = client.getpeername()[1]
@@ -238,6 +240,7 @@ def test_a_cut_is_silent_and_loses_nothing(proxy: Proxy, listener: socket.socket
             listener.accept()
 
 
+@pytest.mark.long_except("linux")
 def test_a_cut_can_refuse(proxy: Proxy, listener: socket.socket) -> None:
     client, server = pair(proxy, listener)
     port = client.getpeername()[1]
@@ -299,6 +302,7 @@ def test_a_delay_affects_both_directions(proxy: Proxy, listener: socket.socket) 
 QUICK_TIMEOUTS = ("--repl-timeout", "3", "--repl-ping-replica-period", "1")
 
 
+@pytest.mark.long
 @KINDS
 def test_a_cut_between_two_of_three_servers(kind: str, proxy: Proxy) -> None:
     group = Sentinels.of([commands(kind)] * 3, *QUICK_TIMEOUTS)
@@ -317,6 +321,7 @@ def test_a_cut_between_two_of_three_servers(kind: str, proxy: Proxy) -> None:
         wait_until(lambda: b.call("GET", "k") == "v", "the end of the cut")
 
 
+@pytest.mark.long
 @KINDS
 def test_a_cluster_replaces_a_master_that_is_cut_off(kind: str) -> None:
     cluster = Cluster.of([commands(kind)] * 4, *TOOL_DIRECTIVES, "--cluster-node-timeout", "500")
@@ -333,6 +338,7 @@ def test_a_cluster_replaces_a_master_that_is_cut_off(kind: str) -> None:
             wait_until_up(cluster.nodes)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["ours", "redis", "valkey"])
 def test_sentinels_replace_a_master_that_is_cut_off(kind: str) -> None:
     group = Sentinels.of([commands(kind)] * 2, *QUICK_TIMEOUTS)

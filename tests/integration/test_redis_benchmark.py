@@ -53,6 +53,7 @@ def run(server: ServerProcess, *arguments: str) -> str:
     return printed
 
 
+@pytest.mark.long_except("-P 16 -r 1000")
 @pytest.mark.parametrize(
     "options",
     [

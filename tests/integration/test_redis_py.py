@@ -13,6 +13,8 @@ import redis.asyncio
 
 from sentrio.testing import ServerProcess, scale_timeout
 
+pytestmark = pytest.mark.quick
+
 # redis-py's annotations give a union of the sync and async results for every command.
 Redis = Any
 

@@ -30,6 +30,7 @@ def replica_of(start_node: StartServer, master: ServerProcess, *directives: str)
     return start_node("--replicaof", "127.0.0.1", str(master.port), *DEBUG, *directives)
 
 
+@pytest.mark.long_except("on-empty-db-yes")
 @pytest.mark.parametrize("diskless", ["yes", "no"])
 @pytest.mark.parametrize("load", ["disabled", "on-empty-db", "swapdb"])
 def test_full_resync_and_stream_keep_the_replica_in_sync(
@@ -70,6 +71,7 @@ def test_a_write_that_cannot_be_repeated_leads_to_a_full_resync(
             assert f"A command of the master has failed. Full resync in {number} s." in node.log
 
 
+@pytest.mark.long_except("11")
 @pytest.mark.parametrize("seed", [11, 12, 13])
 def test_broken_link_resumes_with_a_partial_resync(
     start_oracle: StartServer, start_node: StartServer, seed: int
@@ -156,6 +158,7 @@ def test_keys_expire_when_the_master_says_so(
         wait_for_equality(client, replica)
 
 
+@pytest.mark.long
 def test_masters_commands_apply_to_keys_expired_on_the_replica(
     start_node: StartServer,
 ) -> None:
@@ -314,6 +317,7 @@ def test_replicas_aof_has_the_masters_data_after_a_full_resync(
             assert digest(replica) == data
 
 
+@pytest.mark.long
 def test_killed_replica_resumes_from_its_last_snapshot(
     start_oracle: StartServer, start_node: StartServer
 ) -> None:

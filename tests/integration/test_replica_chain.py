@@ -18,6 +18,7 @@ def wait_for_replica(master: Client) -> None:
     wait_until(lambda: "state=online" in info(master, "replication").get("slave0", ""))
 
 
+@pytest.mark.long_except("chain2")
 @pytest.mark.parametrize(
     "chain", [("redis", "ours", "redis"), ("redis", "ours", "ours"), ("ours", "ours", "redis")]
 )

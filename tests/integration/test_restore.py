@@ -88,6 +88,7 @@ def snapshot_folder(folder: Path) -> dict[str, tuple[bytes, int]]:
     return {**files, ".": (b"", folder.stat().st_mtime_ns)}
 
 
+@pytest.mark.long
 def test_three_shards_onto_four_and_onto_one_server(tmp_path: Path) -> None:
     """With passwords, TLS and synchronous replication."""
     folder, state = tmp_path / "backup", tmp_path / "state"
@@ -114,6 +115,7 @@ def test_three_shards_onto_four_and_onto_one_server(tmp_path: Path) -> None:
     assert list(state.rglob("*.json")) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "find_command", [require_oracle, require_newest, require_valkey], ids=["7.0", "8.8", "valkey"]
 )
@@ -261,6 +263,7 @@ def stuck_restore(
         yield tool
 
 
+@pytest.mark.long_except("intact")
 @pytest.mark.parametrize("is_emptied", [False, True], ids=["intact", "emptied"])
 def test_a_killed_restore_continues(
     is_emptied: bool, saved: Path, sentrio_cluster: Cluster, tmp_path: Path
@@ -291,6 +294,7 @@ def test_restore_continues_through_a_failover_and_a_slot_move(
     wait_until(lambda: count_keys(cluster) == KEYS, "all keys, once")
 
 
+@pytest.mark.long
 def test_restore_starts_over_if_the_target_loses_writes(saved: Path, tmp_path: Path) -> None:
     with Cluster.of([node_command()] * 3, "--save", "") as cluster:
         first, second, third = cluster.form(3).nodes
@@ -302,6 +306,7 @@ def test_restore_starts_over_if_the_target_loses_writes(saved: Path, tmp_path: P
         assert count_keys(cluster) == KEYS
 
 
+@pytest.mark.long
 def test_a_failover_within_a_large_key(
     node: ServerProcess, sentrio_sentinels: Sentinels, tmp_path: Path
 ) -> None:
@@ -320,6 +325,7 @@ def test_a_failover_within_a_large_key(
     assert shop.master.call("LRANGE", "list", 0, -1) == items
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("policy", "text"), [("noeviction", "OOM"), ("allkeys-random", "evicted")])
 def test_a_target_without_enough_memory(
     policy: str, text: str, saved: Path, start_node: StartServer, tmp_path: Path

@@ -70,6 +70,7 @@ def test_a_pipeline_to_all_nodes_is_answered_in_order(client: Client) -> None:
     assert replies[len(KEYS) + 1 :] == KEYS
 
 
+@pytest.mark.quick
 def test_requests_for_several_slots(client: Client) -> None:
     pairs = [word for key in KEYS for word in (key, b"<%b>" % key)]
     assert client("MSET", *pairs) == OK
@@ -101,6 +102,7 @@ def test_scan_finds_all_keys_of_all_nodes(client: Client) -> None:
     assert sorted(found) == sorted(names)  # type: ignore[type-var]
 
 
+@pytest.mark.quick
 def test_transactions(client: Client) -> None:
     requests = [[b"MULTI"], [b"SET", b"a", b"1"], [b"INCR", b"a"], [b"PING"], [b"EXEC"]]
     assert client.pipeline(requests)[-1] == [OK, 2, PONG]

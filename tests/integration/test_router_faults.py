@@ -80,6 +80,7 @@ def kill_and_restart(cluster: Cluster, victim: ClusterNode, crowd: Crowd) -> Non
 programs = pytest.mark.parametrize("use", [use_redis_py, long(use_redis_cli)])
 
 
+@pytest.mark.quick("use_redis_py")
 @programs
 def test_planned_changes_cause_no_error(
     cluster: Cluster, router: RouterProcess, use: Callable[[int], Execute]
@@ -131,6 +132,7 @@ def test_replicas_have_the_writes_after_wait(cluster: Cluster, router: RouterPro
         assert client("WAIT", 2, 50) == 1
 
 
+@pytest.mark.long
 def test_wait_counts_replicas_while_other_clients_keep_writing() -> None:
     """Left alone, a replica acknowledges once a second, and is then behind again at once."""
     with (
@@ -201,6 +203,7 @@ def test_client_unblock_also_ends_wait_on_the_masters(router: RouterProcess) -> 
         assert client("BLPOP", "jobs", 0) == [b"jobs", b"first"]
 
 
+@pytest.mark.long
 def test_writes_wait_while_a_proxy_answers_for_a_dead_node() -> None:
     """Docker's published ports accept connections, and close them if the container is gone."""
     with make_managed_cluster(1) as cluster, RouterProcess(cluster.form(1).nodes) as router:
@@ -219,6 +222,7 @@ def test_writes_wait_while_a_proxy_answers_for_a_dead_node() -> None:
             assert client.read() == 1
 
 
+@pytest.mark.long
 def test_idle_router_includes_a_new_master_in_dbsize_and_flushall() -> None:
     with (
         make_managed_cluster(2) as cluster,
@@ -246,6 +250,7 @@ def test_clients_continue_while_a_master_is_frozen(cluster: Cluster, router: Rou
         crowd.go_on()
 
 
+@pytest.mark.long
 def test_requests_wait_for_a_master_for_a_limited_time() -> None:
     """Kill a master without a replica. Only the router with a short timeout gives up."""
     with make_managed_cluster(
@@ -302,6 +307,7 @@ def test_settings_reach_all_nodes_and_missed_nodes_are_logged() -> None:
         assert f"'config|resetstat' has not reached 127.0.0.1:{cluster[1].port}" in router.log
 
 
+@pytest.mark.long
 def test_frozen_master_without_a_replica_fails_only_its_own_requests() -> None:
     directives = ("--cluster-require-full-coverage", "no")
     with (

@@ -26,6 +26,7 @@ def await_invalidation(reader: Client, key: bytes) -> None:
         assert message == EVERYTHING
 
 
+@pytest.mark.long_except("killed")
 @pytest.mark.parametrize("is_planned", [True, False], ids=["planned", "killed"])
 def test_listeners_follow_a_failover(cluster: Cluster, is_planned: bool) -> None:
     old, new = cluster[1], cluster[2]

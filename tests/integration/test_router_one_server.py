@@ -614,6 +614,7 @@ def test_routers_and_scripts_outlast_restarts(pair: Cluster) -> None:
     assert run_tool("check", master.endpoint, "--json").document["routers"][0]["state"] == "ok"
 
 
+@pytest.mark.long_except("ours")
 @pytest.mark.parametrize("kind", [OURS, REAL])
 def test_a_plain_cluster_is_refused_with_the_remedy(kind: str) -> None:
     with (

@@ -238,6 +238,7 @@ def test_disconnected_blocked_client_consumes_no_element(
     assert client("EXISTS", "c") == 0
 
 
+@pytest.mark.long
 def test_blocked_clients_cost_nothing_for_each_slot_that_moves() -> None:
     with (
         make_managed_cluster(2) as cluster,
@@ -279,6 +280,7 @@ def test_push_message_is_not_mistaken_for_a_reply(router: int) -> None:
         assert client("MGET", "x", "y") == [NULL, NULL]
 
 
+@pytest.mark.long
 def test_a_request_that_breaks_connections_is_given_up() -> None:
     """A node closes a connection on which a request exceeds its limit."""
     with (

@@ -185,6 +185,7 @@ def test_a_release_that_is_refused_still_frees_the_locks(cluster: Cluster) -> No
         assert time.monotonic() - began < 0.9 * MAX_OPEN_MS / 1000
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("is_restart", [False, True])
 def test_a_snapshot_keeps_the_expired_keys_of_a_prepared_part(
     cluster: Cluster, client: Client, is_restart: bool

@@ -101,6 +101,7 @@ def test_scan_returns_all_stable_elements_despite_changes(
         assert stable <= found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("collection", COLLECTIONS, ids=lambda each: each.scan)
 def test_scan_returns_all_of_an_unchanged_collection(
     node: ServerProcess, collection: Collection

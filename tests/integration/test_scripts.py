@@ -121,6 +121,7 @@ def test_requests_wait_for_a_shorter_script(node: ServerProcess) -> None:
         assert seen == caller.read()
 
 
+@pytest.mark.long_except("words0")
 @pytest.mark.parametrize("words", [[], ["NOSAVE"], ["NOW"]])
 def test_shutdown_waits_for_a_shorter_script(start_node: StartServer, words: list[str]) -> None:
     server = start_node("--appendonly", "yes", "--save", "")
@@ -164,6 +165,7 @@ def test_script_that_has_written_is_not_killed(start_node: StartServer) -> None:
         assert client("EXISTS", "half") == 0, "the log contains half a script"
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("writes", [False, True])
 def test_signal_ends_the_server_after_the_script(start_node: StartServer, writes: bool) -> None:
     server = start_node("--busy-reply-threshold", "50", "--appendonly", "yes")
@@ -192,6 +194,7 @@ def test_forced_shutdown_saves_no_partial_script(start_node: StartServer) -> Non
         assert client("GET", "counter") == reply
 
 
+@pytest.mark.long
 def test_signal_is_not_forgotten_if_replicas_lag(start_node: StartServer) -> None:
     master = start_node("--shutdown-timeout", "1")
     host, port = master.address

@@ -145,6 +145,7 @@ def test_a_requested_failover_loses_no_write(guarded: Sentinels) -> None:
     assert ask(guarded.master, "INCRBY", "counter", 0) == acknowledged
 
 
+@pytest.mark.long_except("ours")
 @pytest.mark.parametrize("leader", [0, 1], ids=["ours", "redis"])
 def test_manual_failover_logs_its_steps_in_order(guarded: Sentinels, leader: int) -> None:
     old = guarded.master
@@ -170,6 +171,7 @@ def test_manual_failover_logs_its_steps_in_order(guarded: Sentinels, leader: int
     check_logs(guarded.sentinels)
 
 
+@pytest.mark.long_except("ours")
 @pytest.mark.parametrize("leader", ["ours", "redis"])
 def test_a_dead_master_is_replaced_and_returns_as_a_replica(
     guarded: Sentinels, leader: str
@@ -344,6 +346,7 @@ def test_redis_py_finds_the_master_again(guarded: Sentinels) -> None:
         client.close()
 
 
+@pytest.mark.long
 def test_redis_py_asyncio_finds_the_master_again(guarded: Sentinels) -> None:
     old = guarded.master
 
@@ -483,6 +486,7 @@ def test_an_acl_user() -> None:
         wait_until(lambda: row()["flags"] == "master" and bool(row()["runid"]), timeout=LIMIT)
 
 
+@pytest.mark.long
 def test_endless_script_is_killed() -> None:
     """A sentinel ends a script that makes its master seem down."""
     with ExitStack() as stack:

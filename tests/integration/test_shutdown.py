@@ -59,6 +59,7 @@ def test_restart(start_node: StartServer) -> None:
             assert info(client, "server")["process_id"] == str(pid)
 
 
+@pytest.mark.long_except("options0")
 @pytest.mark.parametrize("options", [[], ["NOSAVE"], ["NOW", "FORCE"], ["save", "force"]])
 def test_shutdown(start_node: StartServer, options: list[str]) -> None:
     server = start_node()
@@ -156,6 +157,7 @@ def test_signals(start_node: StartServer, number: signal.Signals) -> None:
     assert lines[-1] == LAST_LINE
 
 
+@pytest.mark.long
 def test_a_signal_while_the_first_log_is_written(start_node: StartServer) -> None:
     """Redis ignores it, and a replica that has just been synchronized would have to be killed."""
     server = start_node("--rdb-key-save-delay", "500000")
@@ -228,6 +230,7 @@ def without_bug_log(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(BUG_LOG_VARIABLE, "")
 
 
+@pytest.mark.long_except("ASSERT-6")
 @pytest.mark.usefixtures("without_bug_log")
 @pytest.mark.parametrize(
     ("name", "number"),
@@ -289,6 +292,7 @@ def follow(replica: Client, master: ServerProcess, upper: Client) -> None:
     wait_until(lambda: "state=online" in info(upper, "replication").get("slave0", ""))
 
 
+@pytest.mark.long_except("SIGTERM")
 @pytest.mark.parametrize("how", ["SHUTDOWN", "SIGTERM"])
 def test_shutdown_waits_for_replicas_to_catch_up(
     start_node: StartServer, start_oracle: StartServer, how: str
@@ -318,6 +322,7 @@ def test_shutdown_waits_for_replicas_to_catch_up(
             assert again("GET", "key") == b"value"
 
 
+@pytest.mark.long
 def test_shutdown_waits_for_a_lagging_replica_until_timeout_or_abort(
     start_node: StartServer, start_oracle: StartServer
 ) -> None:

@@ -62,6 +62,7 @@ def reshard(
     assert not steps
 
 
+@pytest.mark.long_except("ours")
 def test_reshard_works_if_the_target_missed_the_sources_epoch(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -78,6 +79,7 @@ def test_reshard_works_if_the_target_missed_the_sources_epoch(
     reshard(cluster, monkeypatch, {(source, "MIGRATING"): outrank})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cluster", [REAL], indirect=True)
 def test_source_learns_the_targets_claim_before_setslot_node(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch

@@ -259,6 +259,7 @@ def test_a_cancelled_move_changes_nothing(pair: Cluster) -> None:
     check_failed(pair, before)
 
 
+@pytest.mark.long_except("source")
 @pytest.mark.parametrize("index", [0, 1], ids=["source", "target"])
 def test_a_killed_node_changes_nothing(pair: Cluster, index: int) -> None:
     before = [read_all(node) for node in pair.nodes[:2]]
@@ -268,6 +269,7 @@ def test_a_killed_node_changes_nothing(pair: Cluster, index: int) -> None:
     check_failed(pair, before)
 
 
+@pytest.mark.long
 def test_a_snapshot_leaves_incoming_keys_out(pair: Cluster) -> None:
     before = [read_all(node) for node in pair.nodes[:2]]
     target = pair[1]
@@ -284,6 +286,7 @@ def test_a_snapshot_leaves_incoming_keys_out(pair: Cluster) -> None:
     check_failed(pair, before)
 
 
+@pytest.mark.long
 def test_flushall_ends_a_move(pair: Cluster) -> None:
     first, second, _ = pair.nodes
     before = read_all(first)
@@ -294,6 +297,7 @@ def test_flushall_ends_a_move(pair: Cluster) -> None:
     check_failed(pair, [before, {}])
 
 
+@pytest.mark.long
 def test_a_failover_ends_a_move(pair: Cluster) -> None:
     """The target's replica takes over. It has the incoming keys, but not the slots."""
     source, _, replica = pair.nodes
@@ -307,6 +311,7 @@ def test_a_failover_ends_a_move(pair: Cluster) -> None:
     assert [read_all(source), read_all(replica)] == before
 
 
+@pytest.mark.long
 def test_blocked_clients_are_redirected(pair: Cluster) -> None:
     source, target, _ = pair.nodes
     slot = int(ranges_of(source)[0])
@@ -320,6 +325,7 @@ def test_blocked_clients_are_redirected(pair: Cluster) -> None:
         assert client.read() == Error(b"MOVED %d 127.0.0.1:%d" % (slot, target.port))
 
 
+@pytest.mark.long
 def test_big_keys_move_in_small_commands(pair: Cluster) -> None:
     """The target serves its clients between them."""
     source, target, _ = pair.nodes

@@ -80,6 +80,7 @@ def test_a_target_without_memory(shards: Cluster) -> None:
     check_failed(shards, before)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")
 def test_a_target_with_a_full_disk(shards: Cluster) -> None:
     """It could not save that it has the slots, and would not tell other nodes."""
@@ -92,6 +93,7 @@ def test_a_target_with_a_full_disk(shards: Cluster) -> None:
     check_failed(shards, before)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")
 def test_a_source_with_a_full_disk(shards: Cluster) -> None:
     source, target, _ = shards.nodes
@@ -103,6 +105,7 @@ def test_a_source_with_a_full_disk(shards: Cluster) -> None:
     free_disk(source.pid)
 
 
+@pytest.mark.long
 def test_a_source_that_cannot_fork(shards: Cluster, obstacle: Path) -> None:
     before = [read_all(node) for node in shards.nodes[:2]]
     obstacle.touch()
@@ -112,6 +115,7 @@ def test_a_source_that_cannot_fork(shards: Cluster, obstacle: Path) -> None:
     check_failed(shards, before)
 
 
+@pytest.mark.long
 def test_replica_added_during_an_import_gets_all_data(shards: Cluster) -> None:
     """It gets its data when the import has ended, and lacks nothing."""
     everything = {**read_all(shards[0]), **read_all(shards[1])}
@@ -126,6 +130,7 @@ def test_replica_added_during_an_import_gets_all_data(shards: Cluster) -> None:
     shards.wait_until(lambda: read_all(late) == everything, "the data")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kinds", [(OURS, OURS), (OURS, REAL), (REAL, OURS)], ids="-".join)
 def test_users_and_tls(tmp_path: Path, kinds: tuple[str, str]) -> None:
     """The link logs in as masteruser with masterauth, and speaks TLS as replication does."""
@@ -154,6 +159,7 @@ def test_users_and_tls(tmp_path: Path, kinds: tuple[str, str]) -> None:
         assert b"WRONGPASS" in reason
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [0, 1], ids=["source", "target"])
 def test_a_node_that_restarts_during_a_move(shards: Cluster, number: int) -> None:
     before = [read_all(node) for node in shards.nodes[:2]]

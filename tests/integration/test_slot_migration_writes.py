@@ -59,6 +59,7 @@ def release(cluster: Cluster) -> None:
     await_state(cluster, b"success")
 
 
+@pytest.mark.long_except("2-ours")
 @pytest.mark.parametrize("source", [OURS, REAL])
 @pytest.mark.parametrize("first", [0, 2])
 def test_writes_stay_in_their_database(source: str, first: int) -> None:
@@ -146,6 +147,7 @@ def test_handover_pause_blocks_writes_to_undeclared_keys(pair: Cluster) -> None:
     assert call(target, "GET", "b") == b"0"
 
 
+@pytest.mark.long
 def test_the_owner_changes_after_flushslot(pair: Cluster) -> None:
     """Deleting so many keys takes longer than the source needs to begin the pause."""
     source, target = pair.nodes
@@ -243,6 +245,7 @@ def test_the_bytes_of_a_move_are_counted(pair: Cluster) -> None:
     assert count(target, "import") == 0
 
 
+@pytest.mark.long_except("target")
 @pytest.mark.parametrize("index", [0, 1], ids=["source", "target"])
 def test_migration_cancel_ends_a_running_move(pair: Cluster, index: int) -> None:
     source, target = pair.nodes

@@ -405,6 +405,7 @@ def test_a_read_ends_with_the_routers_client(cluster: Cluster) -> None:
 # Keys in several slots. The slots of {a} and {d} are at one master, and that of {b} at the other.
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("tag", ["{d}", "{b}"], ids=["one shard", "two shards"])
 def test_children_give_the_same_reply_for_several_slots(cluster: Cluster, tag: str) -> None:
     master = cluster.master_of("{a}")
@@ -434,6 +435,7 @@ def test_children_give_the_same_reply_for_several_slots(cluster: Cluster, tag: s
                 assert isinstance(expected, Error) or after > before
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("tag", ["{d}", "{b}"], ids=["one shard", "two shards"])
 def test_a_read_of_several_slots_holds_up_no_writer(cluster: Cluster, tag: str) -> None:
     master = cluster.master_of("{a}")

@@ -173,6 +173,7 @@ def test_snapshot_child_uses_sched_batch(start_node: StartServer) -> None:
         assert os.sched_getscheduler(node.pid) == os.SCHED_OTHER
 
 
+@pytest.mark.long_except("both")
 @pytest.mark.parametrize("victim", ["child", "parent", "both"])
 def test_kill_while_saving_leaves_the_old_snapshot(start_node: StartServer, victim: str) -> None:
     node = start_node()
@@ -209,6 +210,7 @@ def test_kill_while_saving_leaves_the_old_snapshot(start_node: StartServer, vict
         assert client("GET", "key") == b"old"
 
 
+@pytest.mark.quick
 def test_snapshot_is_point_in_time(start_node: StartServer) -> None:
     """Keys that are always written together are equal in it, however long it takes."""
     node = start_node(*DEBUG)

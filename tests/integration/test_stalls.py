@@ -53,6 +53,7 @@ def pending(client: Client) -> bool:
     return b"lazyfree_pending_objects:0\r\n" not in info
 
 
+@pytest.mark.long_except("list")
 @pytest.mark.parametrize("kind", VALUES)
 def test_removing_a_million_element_value_does_not_stall(server: ServerProcess, kind: str) -> None:
     """It expires, is deleted, or is overwritten by SET or RENAME."""

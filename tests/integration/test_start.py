@@ -94,6 +94,7 @@ def directives(port: int) -> Sequence[str]:
     return ("--port", str(port), "--bind", "127.0.0.1")
 
 
+@pytest.mark.long_except("rename-command*")
 @pytest.mark.parametrize(
     ("content", "number", "line", "reason"),
     [

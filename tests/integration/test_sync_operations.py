@@ -28,6 +28,7 @@ def remove_data(node: ServerProcess) -> None:
     (node.folder / "sync-state.json").unlink()
 
 
+@pytest.mark.long
 def test_check_and_top_follow_a_shard_that_loses_a_member_for_good(tmp_path: Path) -> None:
     with Cluster(shards=1) as cluster:
         master, replica = cluster.nodes

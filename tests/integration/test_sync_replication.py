@@ -289,6 +289,7 @@ def test_disabling_sync_replication_releases_replies_and_empties_the_set(group: 
     assert ask(master, "INCR", "k") == 2
 
 
+@pytest.mark.long_except("always")
 @pytest.mark.parametrize("policy", ["always", "everysec"])
 def test_after_a_crash_of_all_members_the_shard_waits_for_all(policy: str) -> None:
     with Sentinels(replicas=1, directives={"appendfsync": policy}) as group:

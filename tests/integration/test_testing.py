@@ -132,6 +132,7 @@ def test_an_encrypted_server() -> None:
         assert server.client().get("greeting") == b"hello"
 
 
+@pytest.mark.long
 def test_encrypted_sentinels() -> None:
     with Sentinels(tls=True, replicas=1) as shop:
         client = shop.client()
@@ -140,6 +141,7 @@ def test_encrypted_sentinels() -> None:
         assert client.get("greeting") == b"hello"
 
 
+@pytest.mark.long
 def test_an_encrypted_cluster() -> None:
     with Cluster(tls=True, password="secret") as cluster:
         client = cluster.client()
@@ -164,6 +166,7 @@ def test_an_engine_that_does_not_exist() -> None:
         pass
 
 
+@pytest.mark.quick
 def test_sentinels_replace_a_killed_master(sentrio_sentinels: Sentinels) -> None:
     client = sentrio_sentinels.client(decode_responses=True)
     client.set("order:1", "new")
@@ -175,6 +178,7 @@ def test_sentinels_replace_a_killed_master(sentrio_sentinels: Sentinels) -> None
     assert client.get("order:1") == "paid"
 
 
+@pytest.mark.long
 def test_clients_leave_a_master_that_does_not_answer(sentrio_sentinels: Sentinels) -> None:
     client = sentrio_sentinels.client(socket_timeout=0.5)
     client.set("order:1", "new")
@@ -205,6 +209,7 @@ def test_a_failover_on_request(sentrio_sentinels: Sentinels) -> None:
     assert sentrio_sentinels.master is not master
 
 
+@pytest.mark.quick
 def test_a_cluster_replaces_a_killed_master(sentrio_cluster: Cluster) -> None:
     client = sentrio_cluster.client(decode_responses=True)
     client.set("order:1", "new")
@@ -217,6 +222,7 @@ def test_a_cluster_replaces_a_killed_master(sentrio_cluster: Cluster) -> None:
     assert client.get("order:1") == "paid"
 
 
+@pytest.mark.long
 def test_killing_a_shard_stops_all_its_members(sentrio_cluster: Cluster) -> None:
     client = sentrio_cluster.client(decode_responses=True)
     client.set("order:1", "new")
@@ -226,6 +232,7 @@ def test_killing_a_shard_stops_all_its_members(sentrio_cluster: Cluster) -> None
     assert client.get("order:1") == "new"
 
 
+@pytest.mark.long
 def test_master_cut_off_from_the_cluster_is_replaced(sentrio_cluster: Cluster) -> None:
     master = sentrio_cluster.master_of("order:1")
     others = [node for node in sentrio_cluster.members if node is not master]
@@ -237,6 +244,7 @@ def test_master_cut_off_from_the_cluster_is_replaced(sentrio_cluster: Cluster) -
     assert sentrio_cluster.replica_of("order:1") is master
 
 
+@pytest.mark.long
 def test_two_of_three_sentinels_suffice(sentrio_cluster: Cluster) -> None:
     client = sentrio_cluster.client()
     master = sentrio_cluster.master_of("order:1")
@@ -251,6 +259,7 @@ def test_a_planned_failover(sentrio_cluster: Cluster) -> None:
     assert sentrio_cluster.master_of("order:1") is replica
 
 
+@pytest.mark.long
 def test_a_reshard_moves_slots_and_keys(sentrio_cluster: Cluster) -> None:
     client = sentrio_cluster.client(decode_responses=True)
     client.set("order:1", "new")
@@ -276,6 +285,7 @@ def test_emptying_returns_all_replicas_to_the_in_sync_set(sentrio_cluster: Clust
         assert (node.info()["sync_guarantee"], node.info()["sync_member"]) == ("replicas", "1")
 
 
+@pytest.mark.long
 def test_a_master_that_is_cut_off_acknowledges_no_write(sentrio_sentinels: Sentinels) -> None:
     master = sentrio_sentinels.master
     # If it reached the sentinels, it would remove its replicas from the set, and go on alone.
@@ -300,6 +310,7 @@ def test_asynchronous_replication_on_request() -> None:
         Sentinels(sentinels=0, sync_replication=True)
 
 
+@pytest.mark.long
 def test_a_cluster_without_sentinels() -> None:
     with Cluster(replicas=1, sentinels=0, password="secret") as cluster:
         assert "sync_state" not in cluster[0].info()
@@ -311,6 +322,7 @@ def test_a_cluster_without_sentinels() -> None:
         assert client.get("order:1") == "paid"
 
 
+@pytest.mark.long
 def test_nodes_in_the_process_of_the_test() -> None:
     with Server(engine="embedded") as server:
         assert server.pid == os.getpid()
@@ -397,6 +409,7 @@ def test_ports_stay_reserved_while_a_server_is_down(sentrio_server: Server) -> N
         assert port not in others
 
 
+@pytest.mark.long
 def test_servers_end_with_their_fork_server() -> None:
     """Not even a killed fork server leaves servers behind (on Linux)."""
     program = """

@@ -36,6 +36,7 @@ def run_project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> R
     return run
 
 
+@pytest.mark.long
 def test_fixtures_work_without_configuration(run_project: RunProject) -> None:
     run_project(
         """
@@ -55,6 +56,7 @@ def test_fixtures_work_without_configuration(run_project: RunProject) -> None:
     ).assert_outcomes(passed=1)
 
 
+@pytest.mark.long
 def test_each_test_gets_empty_servers(run_project: RunProject) -> None:
     run_project(
         """
@@ -108,6 +110,7 @@ def test_broken_fixtures_are_repaired_for_the_next_test(run_project: RunProject)
     ).assert_outcomes(passed=5)
 
 
+@pytest.mark.long
 def test_factories_start_what_a_test_needs(run_project: RunProject) -> None:
     run_project(
         """
@@ -154,6 +157,7 @@ def test_a_failed_test_shows_the_logs_of_its_servers(run_project: RunProject) ->
     result.stdout.no_fnmatch_line("*earlier words*")
 
 
+@pytest.mark.long
 def test_three_workers_have_servers_of_their_own(run_project: RunProject) -> None:
     run_project(
         """
@@ -173,6 +177,7 @@ def test_three_workers_have_servers_of_their_own(run_project: RunProject) -> Non
     ).assert_outcomes(passed=12)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "end",
     [
@@ -210,6 +215,7 @@ def test_no_process_is_left(run_project: RunProject, pytester: pytest.Pytester, 
     wait_until(lambda: not any(map(os.path.exists, folders)), "the removal of their folders")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("find", [require_oracle, long(require_newest), require_valkey])
 def test_real_engines(run_project: RunProject, find: Callable[[], list[str]]) -> None:
     """The same test runs with our node (above) and with real ones."""
@@ -237,6 +243,7 @@ def test_real_engines(run_project: RunProject, find: Callable[[], list[str]]) ->
     ).assert_outcomes(passed=2)
 
 
+@pytest.mark.long
 def test_the_engine_in_the_configuration_file(
     run_project: RunProject, pytester: pytest.Pytester
 ) -> None:

@@ -74,6 +74,7 @@ def test_redis_cli(server: ServerProcess, certificates: Certificates, port: int)
     assert "Ready to accept connections tls" in server.log
 
 
+@pytest.mark.quick
 def test_redis_py(server: ServerProcess, certificates: Certificates, port: int) -> None:
     db = redis.Redis(
         port=port,
@@ -365,6 +366,7 @@ def pair(
     return second, first, port
 
 
+@pytest.mark.long_except("redis to ours", "ours to ours")
 def test_replication(
     pair: tuple[ServerProcess, ServerProcess, int], certificates: Certificates
 ) -> None:

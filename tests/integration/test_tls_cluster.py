@@ -35,6 +35,7 @@ def ask(certificates: Certificates, port: int, request: str) -> str:
         return client.recv(65536).decode()
 
 
+@pytest.mark.long_except("ours")
 @pytest.mark.parametrize("first", [OURS, REAL])
 def test_mixed_cluster_fails_over(tmp_path: Path, first: str) -> None:
     certificates = Certificates(tmp_path / "certificates")
@@ -86,6 +87,7 @@ def _slot(node: ClusterNode, number: int) -> int:
     return slot
 
 
+@pytest.mark.long
 def test_sentinels_of_both_kinds(start_node: StartServer, tmp_path: Path) -> None:
     """Redis's and our sentinels, which find each other, agree and fail over on encrypted lines."""
     certificates = Certificates(tmp_path / "certificates")
@@ -133,6 +135,7 @@ def test_sentinels_of_both_kinds(start_node: StartServer, tmp_path: Path) -> Non
             assert info(client, "replication")["role"] == "master"
 
 
+@pytest.mark.long
 def test_guarded_cluster_of_up(tmp_path: Path) -> None:
     """`sentrio up --tls`: the tools, and a failover by the sentinels."""
 

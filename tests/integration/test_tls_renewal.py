@@ -161,6 +161,7 @@ def test_all_servers_follow_a_new_authority(volume: SecretVolume, servers: Serve
     wait_until(lambda: link.search(servers.node.call("CLIENT", "LIST")), "the sentinel")
 
 
+@pytest.mark.long
 def test_unusable_files_leave_the_old_certificate(
     volume: SecretVolume, start_node: StartServer
 ) -> None:

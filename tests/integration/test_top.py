@@ -63,6 +63,7 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[list[ClusterNode]]:
         yield nodes
 
 
+@pytest.mark.long_except("ours")
 def test_state_is_printed_once_without_a_terminal(cluster: Sequence[ClusterNode]) -> None:
     outcome = run_top(str(cluster[5].port), COLUMNS="80")
     assert outcome.returncode == 0, outcome
@@ -74,6 +75,8 @@ def test_state_is_printed_once_without_a_terminal(cluster: Sequence[ClusterNode]
     assert len(masters) == 3
 
 
+@pytest.mark.quick("ours")
+@pytest.mark.long_except("ours")
 def test_json(cluster: Sequence[ClusterNode]) -> None:
     document = read_json(cluster[0].endpoint)
     assert document["cluster"] is True
@@ -124,6 +127,7 @@ def observe(entry: ServerProcess, act: Any, is_done: Any) -> tuple[Survey, list[
     return trio.run(run), events
 
 
+@pytest.mark.long_except("ours-9")
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
 def test_failover_of_a_cluster_is_measured(cluster: Sequence[ClusterNode], number: int) -> None:
     by_port = {node.port: node for node in cluster}
@@ -161,6 +165,7 @@ def guarded() -> Iterator[Sentinels]:
         )
 
 
+@pytest.mark.long
 def test_sentinels_are_found(guarded: Sentinels) -> None:
     for entry in (guarded.nodes[1], guarded.sentinels[0]):
         document = read_json(str(entry.port))
@@ -172,6 +177,7 @@ def test_sentinels_are_found(guarded: Sentinels) -> None:
         assert found == {("master", addresses[0]), *replicas, *sentinels}
 
 
+@pytest.mark.long
 def test_sentinels_are_found_from_a_replica_of_a_cluster() -> None:
     with Cluster(shards=1, replicas=1, sentinels=1) as cluster:
         found = read_json(str(cluster.replicas[0].port))["nodes"]
@@ -191,6 +197,7 @@ def test_failover_by_sentinels_is_measured(guarded: Sentinels) -> None:
     assert failover.seconds >= 1.0
 
 
+@pytest.mark.long
 def test_errors_name_the_remedy(cluster: Sequence[ClusterNode]) -> None:
     closed = run_top("127.0.0.1:1")
     assert (closed.returncode, closed.stderr) == (3, "Error: 127.0.0.1:1: Connection refused\n")
@@ -202,6 +209,7 @@ def test_errors_name_the_remedy(cluster: Sequence[ClusterNode]) -> None:
         assert run_top(str(locked.port), SENTRIO_AUTH="secret").returncode == 0
 
 
+@pytest.mark.long_except("ours-q")
 @pytest.mark.parametrize("end", [b"q", b"\x03", signal.SIGTERM])
 def test_terminal_is_left_clean(cluster: Sequence[ClusterNode], end: bytes | int) -> None:
     terminal, far_end = pty.openpty()
@@ -233,6 +241,7 @@ def test_terminal_is_left_clean(cluster: Sequence[ClusterNode], end: bytes | int
         os.close(far_end)
 
 
+@pytest.mark.long
 def test_a_cluster_of_up_that_is_not_running_is_named(tmp_path: Path) -> None:
     """Another server may have its port by now."""
     folder = tmp_path / "sentrio-cluster"

@@ -86,6 +86,7 @@ def network() -> Iterator[Network]:
         yield network
 
 
+@pytest.mark.long
 def test_clients_of_all_networks_follow_slots_and_failovers(network: Network) -> None:
     """One client is inside. Two are outside, and the nodes see the address of only one of them."""
     *nodes, inside, first_gateway, second_gateway = network.hosts
@@ -170,6 +171,7 @@ def test_published_ports_and_containers(network: Network) -> None:
         check(sides, "after a failover")
 
 
+@pytest.mark.long
 def test_sentinels_name_addresses_of_the_clients_network(network: Network) -> None:
     """The ports are the same on both sides."""
     *hosts, gateway = network.hosts

@@ -113,6 +113,7 @@ def await_sentinels(port: int) -> None:
     wait_until(know_each_other, "sentinels that know each other", LIMIT)
 
 
+@pytest.mark.quick
 def test_up_starts_stops_and_resumes_a_cluster(tmp_path: Path) -> None:
     port = free_port_range(NODES)
     folder = tmp_path / "cluster"
@@ -164,6 +165,7 @@ def test_up_starts_stops_and_resumes_a_cluster(tmp_path: Path) -> None:
     assert listeners(port) == []
 
 
+@pytest.mark.long_except("the command")
 @pytest.mark.parametrize("victim", ["the command", "its supervisor"])
 def test_killing_up_leaves_no_processes(tmp_path: Path, victim: str) -> None:
     if victim == "its supervisor" and sys.platform != "linux":
@@ -186,6 +188,7 @@ def test_killing_up_leaves_no_processes(tmp_path: Path, victim: str) -> None:
     assert "is not running" in stopped.stdout
 
 
+@pytest.mark.long
 def test_up_reports_a_node_that_fails_to_start(tmp_path: Path) -> None:
     port = free_port_range(NODES)
     with up(port, tmp_path / "cluster", "--", "--maxmemory", "much") as run:
@@ -202,6 +205,7 @@ def occupy(server: ServerProcess, port: int) -> Client:
     return Client(("127.0.0.1", port))
 
 
+@pytest.mark.long
 def test_up_refuses_a_used_port_without_contacting_its_server(
     start_oracle: StartServer, tmp_path: Path
 ) -> None:
@@ -216,6 +220,7 @@ def test_up_refuses_a_used_port_without_contacting_its_server(
     assert [path.name for path in (tmp_path / "cluster").iterdir() if path.is_dir()] == []
 
 
+@pytest.mark.long
 async def test_another_program_that_answers_is_not_taken_for_a_node(
     node: ServerProcess, tmp_path: Path
 ) -> None:
@@ -230,6 +235,7 @@ async def test_another_program_that_answers_is_not_taken_for_a_node(
         await processes.stop([idle])
 
 
+@pytest.mark.long
 def test_up_finds_free_ports(tmp_path: Path) -> None:
     folder = tmp_path / "cluster"
     with up("auto", folder) as run:
@@ -347,6 +353,7 @@ def background(tmp_path: Path) -> Iterator[Callable[..., Any]]:
     assert listeners(port) == []
 
 
+@pytest.mark.long
 def test_up_runs_in_the_background(background: Callable[..., Any], tmp_path: Path) -> None:
     folder = tmp_path / "cluster"
     started = background()
@@ -419,6 +426,7 @@ def test_up_runs_in_the_background(background: Callable[..., Any], tmp_path: Pat
     assert listeners(port) == []
 
 
+@pytest.mark.long
 def test_failed_background_start_leaves_no_cluster_running(
     background: Callable[..., Any], tmp_path: Path
 ) -> None:
@@ -440,6 +448,7 @@ def test_ctrl_c_during_wait_stops_the_cluster(tmp_path: Path) -> None:
         assert listeners(port) == []
 
 
+@pytest.mark.long
 def test_a_folder_without_a_cluster(tmp_path: Path) -> None:
     for words in (("down",), ("up", "--start", "all")):
         refused = sentrio(*words, "--dir", str(tmp_path))
@@ -476,6 +485,7 @@ def test_down_stops_a_cluster_in_a_terminal(tmp_path: Path) -> None:
         process.wait(scale_timeout(LIMIT))
 
 
+@pytest.mark.long
 def test_ports_for_metrics_are_checked(tmp_path: Path) -> None:
     port, metrics = free_port_range(NODES), free_port_range(NODES)
     with socket.socket() as listener:
@@ -490,6 +500,7 @@ def test_ports_for_metrics_are_checked(tmp_path: Path) -> None:
         assert f"the cluster itself needs port {port + 1}" in run.output
 
 
+@pytest.mark.long
 def test_up_starts_a_router_on_a_free_port(tmp_path: Path) -> None:
     """At 6379, or at the next free port, as here: another program uses the first one."""
     folder = tmp_path / "cluster"
@@ -516,6 +527,7 @@ def test_up_starts_a_router_on_a_free_port(tmp_path: Path) -> None:
     assert is_free(router["port"])
 
 
+@pytest.mark.long
 def test_only_one_of_two_concurrent_ups_gets_the_ports(tmp_path: Path) -> None:
     port = free_port_range(NODES + 1)
     for name in ("one", "two"):
@@ -570,6 +582,7 @@ def read_until(terminal: int, text: bytes) -> bytes:
     return shown
 
 
+@pytest.mark.long
 def test_up_shows_a_live_table_on_a_terminal(tmp_path: Path) -> None:
     port = free_port_range(NODES)
     words = [*up_words(port, tmp_path / "cluster"), "--", "--maxmemory", "100mb"]
@@ -589,6 +602,7 @@ def test_up_shows_a_live_table_on_a_terminal(tmp_path: Path) -> None:
     assert listeners(port) == []
 
 
+@pytest.mark.long
 def test_up_exits_with_its_terminal_unless_in_the_background(tmp_path: Path) -> None:
     port = free_port_range(NODES)
     folder = tmp_path / "cluster"

@@ -39,6 +39,7 @@ def read_denials(client: Client) -> list[object]:
     return [entry[3:10:2] for entry in entries if isinstance(entry, list)]
 
 
+@pytest.mark.quick("ours")
 @pytest.mark.parametrize("kind", ["ours", "redis"])
 def test_replicas_and_sentinels(kind: str) -> None:
     """They fail over, and nothing that they have asked was denied."""
@@ -106,6 +107,7 @@ def run(*words: str) -> str:
     return done.stdout
 
 
+@pytest.mark.long
 def test_programs_for_clusters(tmp_path: Path) -> None:
     """`up`, `cluster`, `top` and `chaos` do their work, and nothing was denied."""
     operator = dict.fromkeys([*RIGHTS["operator"], *RIGHTS["cluster-sentinel"]])

@@ -133,6 +133,7 @@ def started(words: Sequence[str], folder: Path) -> Iterator[subprocess.Popen[str
         process.communicate()
 
 
+@pytest.mark.long_except("ours-whole", "ours-key by key", "redis-whole")
 @pytest.mark.parametrize("key_by_key", [False, True], ids=["whole", "key by key"])
 def test_all_databases_move(kind: str, masters: list[ClusterNode], key_by_key: bool) -> None:
     source, target, _ = masters
@@ -150,6 +151,7 @@ def test_all_databases_move(kind: str, masters: list[ClusterNode], key_by_key: b
     assert was_whole == (not key_by_key and kind != "valkey-16")
 
 
+@pytest.mark.long_except("ours", "valkey")
 def test_writes_stay_in_their_database(kind: str, masters: list[ClusterNode]) -> None:
     """Valkey 9.1 would move them whole into the last database that has keys of the slots."""
     source, target, _ = masters
@@ -177,6 +179,8 @@ def test_writes_stay_in_their_database(kind: str, masters: list[ClusterNode]) ->
     assert ("into another database" in outcome.stdout) == (kind == "valkey-16")
 
 
+@pytest.mark.quick("ours")
+@pytest.mark.long_except("ours", "valkey")
 def test_slots_move_whole_under_load(movers: list[ClusterNode], tmp_path: Path) -> None:
     with Books(movers) as books:
         for target, count in ((movers[1], 3000), (movers[0], 5000)):
@@ -190,6 +194,7 @@ def test_slots_move_whole_under_load(movers: list[ClusterNode], tmp_path: Path) 
     assert run_tool("check", movers[0].endpoint).code == 0
 
 
+@pytest.mark.long_except("ours")
 def test_an_interrupt_cancels_the_move(
     kind: str, movers: list[ClusterNode], tmp_path: Path
 ) -> None:
@@ -210,6 +215,7 @@ def test_an_interrupt_cancels_the_move(
     assert run_tool("check", source.endpoint).code == 0
 
 
+@pytest.mark.long_except("ours-again")
 @pytest.mark.parametrize("then", ["again", "fix"])
 def test_a_move_that_still_runs_is_awaited(
     kind: str, movers: list[ClusterNode], tmp_path: Path, then: str
@@ -231,6 +237,7 @@ def test_a_move_that_still_runs_is_awaited(
     assert contents(kind, movers) == data
 
 
+@pytest.mark.long_except("ours", "valkey")
 def test_a_failed_move_changes_nothing(kind: str, movers: list[ClusterNode]) -> None:
     if kind == "redis":
         pytest.skip("Redis imports slots even if memory is short")
@@ -246,6 +253,7 @@ def test_a_failed_move_changes_nothing(kind: str, movers: list[ClusterNode]) -> 
     assert contents(kind, movers) == data
 
 
+@pytest.mark.long_except("ours", "valkey")
 def test_slots_of_which_the_target_has_keys_move_key_by_key(
     kind: str, masters: list[ClusterNode]
 ) -> None:
@@ -259,6 +267,7 @@ def test_slots_of_which_the_target_has_keys_move_key_by_key(
     assert contents(kind, masters) == {**data, (0, key): b"stray"}
 
 
+@pytest.mark.long_except("ours", "valkey")
 def test_refused_slots_move_key_by_key(kind: str, movers: list[ClusterNode]) -> None:
     """A source without ``masterauth`` cannot log in at the target. MIGRATE can."""
     source, target, _ = movers
@@ -271,6 +280,7 @@ def test_refused_slots_move_key_by_key(kind: str, movers: list[ClusterNode]) -> 
     assert contents(kind, movers) == data
 
 
+@pytest.mark.long_except("ours")
 def test_rebalance_by_load(kind: str, masters: list[ClusterNode]) -> None:
     source = masters[0]
     slots = sorted(source.view().own.slot_set)[:6]
@@ -321,6 +331,7 @@ def test_rebalance_by_load(kind: str, masters: list[ClusterNode]) -> None:
     assert contents(kind, masters) == data
 
 
+@pytest.mark.long
 def test_a_removed_master_hands_its_slots_over_whole() -> None:
     with nodes_running(node_command(), 3, "--cluster-databases", "16") as nodes:
         assert run_tool("create", *(node.endpoint for node in nodes), "--yes").code == 0

@@ -77,7 +77,7 @@ def run_alone(config: pytest.Config, test: str, limit: float) -> tuple[bool, str
     command = [sys.executable, "-P", "-m", "pytest", "--flaky=", "--verbosity=0", "--color=no"]
     if config.pluginmanager.hasplugin("xdist"):
         command.append("-n0")
-    if config.getoption("long", default=False):
+    if config.pluginmanager.hasplugin("tests.plugins.suites"):
         command.append("--long")
     with tempfile.TemporaryFile() as output:
         process = subprocess.Popen(

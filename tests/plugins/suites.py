@@ -1,69 +1,48 @@
 """A pytest plugin that divides the tests by cost, and says at the end what a run has left out.
 
-| suite | command            | tests                                 |
-| ----- | ------------------ | ------------------------------------- |
-| quick | `./run test`       | those in :data:`QUICK`, unless `slow` |
-| all   | `./run test --all` | all that are not marked `long`        |
-| long  | `tests/long`       | the rest, and many seeds and examples |
+| suite | command            | tests                                                  |
+| ----- | ------------------ | ------------------------------------------------------ |
+| quick | `./run test`       | the unit tests unless `slow`, and those marked `quick` |
+| all   | `./run test --all` | all that are not `long`                                |
+| long  | `tests/long`       | the rest, and many seeds and examples                  |
 
-A test is `long` if it has that marker, or if `tests/scheduled.txt` lists it.
+The quick tests need no Redis, no Node.js, no Docker and no root. With ``--long-sample SEED``, a run
+also takes a share of the long tests.
+
+`quick` and `long_except` take the IDs of a parametrized test's cases, as shell patterns::
+
+    @pytest.mark.long_except("ours-*")
+    @pytest.mark.parametrize("replica", ["ours", "redis"])
+    @pytest.mark.parametrize("master", ["ours", "redis"])
+    def test_replication(master: str, replica: str) -> None: ...
 """
 
 from __future__ import annotations
 
 import gc
 import os
+import random
 from collections import Counter
 from collections.abc import Generator
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 
 import pytest
 
-# The unit tests, and one or two tests of each feature on real processes. They need no Redis, no
-# Node.js, no Docker and no root, and must end within five minutes on two cores without a compiler.
-QUICK: Final = (
-    # The longest come first, so that no worker is left with them at the end.
-    "integration/test_guarded_cluster.py::test_a_master_is_killed",
-    "integration/test_up.py::test_up_starts_stops_and_resumes_a_cluster",
-    "integration/test_testing.py::test_sentinels_replace_a_killed_master",
-    "integration/test_testing.py::test_a_cluster_replaces_a_killed_master",
-    "integration/test_router_faults.py::test_planned_changes_cause_no_error[use_redis_py]",
-    "integration/test_failover.py::test_failover_swaps_master_and_replica[ours-ours]",
-    "integration/test_whole_slots.py::test_slots_move_whole_under_load[ours]",
-    "integration/test_top.py::test_json[ours]",
-    "integration/test_users.py::test_replicas_and_sentinels[ours]",
-    "integration/test_append_only.py::test_a_rewrite_under_load",
-    "integration/test_snapshots.py::test_snapshot_is_point_in_time",
-    "integration/test_functions.py::test_functions_survive_a_restart",
-    "integration/test_cluster_caches.py::test_redis_py_cache_stays_current_across_reshard_and_failover",
-    "integration/test_metrics.py::test_ready_when_loaded",
-    "integration/test_tls.py::test_redis_py",
-    "integration/test_router.py::test_transactions",
-    "integration/test_router.py::test_requests_for_several_slots",
-    "integration/test_redis_py.py",
-    "applications/test_rq.py::test_jobs[sentrio]",
-    "simulation/test_simulation.py::test_each_world_keeps_its_invariants[replication]",
-    "simulation/test_scenarios.py",
-    "unit",
-)
-# Files with single tests that take minutes. At the end of a run, they would leave cores idle.
-SLOWEST_FILES: Final = (
-    "test_compose.py",
-    "test_command_lines.py",
-    "test_soak.py",
-    "test_console_browser.py",
-)
+from sentrio.testing import scale_timeout
+
 # Tests of servers wait for much of their time, so more of them run than there are cores.
 WORKERS_PER_CORE: Final = 2
 MAX_WORKERS: Final = 12
-SCHEDULE: Final = Path(__file__).parents[1] / "scheduled.txt"
+LONG_SAMPLE_SHARE: Final = 0.01
+LONG_TIMEOUT_SECONDS: Final = 900.0
 COLLECTED: Final = pytest.StashKey[list[pytest.Item]]()
 """All tests that a run has found, including those that it leaves out."""
 
 
 def long(*values: object, name: str | None = None) -> object:
-    """Return one case for `pytest.mark.parametrize` that only `tests/long` runs."""
+    """Return one case for `pytest.mark.parametrize` that is marked `long`."""
     return pytest.param(*values, id=name, marks=pytest.mark.long)
 
 
@@ -73,15 +52,22 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
     parser.addoption("--skip-quick", action="store_true", help="leave out the quick tests")
     parser.addoption("--long", action="store_true", help="also run the tests marked `long`")
+    parser.addoption(
+        "--long-sample", metavar="SEED", help="also run the long tests that SEED chooses"
+    )
 
 
 def is_quick_run(config: pytest.Config) -> bool:
     return config.getoption("quick") and config.args_source is not pytest.Config.ArgsSource.ARGS
 
 
-def pytest_configure(config: pytest.Config) -> None:
-    if is_quick_run(config):
-        config.args = [f"{config.rootpath}/tests/{name}" for name in QUICK]
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Skip the files that have no test for this run, because importing them takes long."""
+    if not collection_path.match("test_*.py") or not is_quick_run(config):
+        return None
+    if is_unit_test(collection_path, config) or b"mark.quick" in collection_path.read_bytes():
+        return None
+    return True
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -89,56 +75,63 @@ def pytest_xdist_auto_num_workers() -> int:
     return min(WORKERS_PER_CORE * (os.cpu_count() or 1), MAX_WORKERS)
 
 
+def is_unit_test(path: Path, config: pytest.Config) -> bool:
+    return str(path).startswith(f"{config.rootpath}/tests/unit/")
+
+
+def is_case(item: pytest.Item, *patterns: str) -> bool:
+    """Return whether the ID of a test's parameters matches one of the patterns."""
+    case = item.name.partition("[")[2].removesuffix("]")
+    return any(fnmatchcase(case, pattern) for pattern in patterns)
+
+
 def is_quick(item: pytest.Item) -> bool:
-    name = item.nodeid.removeprefix("tests/")
-    return not item.get_closest_marker("slow") and any(
-        name == each or name.startswith((f"{each}/", f"{each}::", f"{each}[")) for each in QUICK
-    )
+    if item.get_closest_marker("slow"):
+        return False
+    if mark := item.get_closest_marker("quick"):
+        return not mark.args or is_case(item, *mark.args)
+    return is_unit_test(item.path, item.config)
 
 
-def read_schedule() -> set[str]:
-    """Return the entries of `scheduled.txt`, as `tests/FILE::TEST` or `tests/FILE::TEST[CASE]`."""
-    entries, file = set(), ""
-    for line in SCHEDULE.read_text().splitlines():
-        if line.startswith(" "):
-            entries.add(f"tests/{file}::{line.strip()}")
-        elif line and not line.startswith("#"):
-            file = line
-    return entries
+def is_sampled(test: str, seed: str) -> bool:
+    """Return whether a seed chooses a long test. The other tests of the run have no influence."""
+    return random.Random(f"{seed} {test}").random() < LONG_SAMPLE_SHARE
 
 
-def list_names(item: pytest.Item) -> set[str]:
-    """Return the entries that would select a test: its own name, and that of all its cases."""
-    return {item.nodeid, item.nodeid.partition("[")[0]}
+def is_wanted(item: pytest.Item) -> bool:
+    config = item.config
+    if item.get_closest_marker("long"):
+        seed = config.getoption("long_sample")
+        return config.getoption("long") or (seed is not None and is_sampled(item.nodeid, seed))
+    if is_quick_run(config):
+        return is_quick(item)
+    return not (config.getoption("skip_quick") and is_quick(item))
 
 
 # First, so that `-m long` sees the markers.
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     config.stash[COLLECTED] = list(items)
-    scheduled = read_schedule()
+    long_timeout = max(config.getoption("timeout") or 0, scale_timeout(LONG_TIMEOUT_SECONDS))
     kept: list[pytest.Item] = []
     left_out: list[pytest.Item] = []
     for item in items:
-        if list_names(item) & scheduled:
+        if (mark := item.get_closest_marker("long_except")) and not is_case(item, *mark.args):
             item.add_marker(pytest.mark.long)
-        if item.get_closest_marker("long"):
-            is_wanted = config.getoption("long")
-        elif is_quick_run(config):
-            is_wanted = is_quick(item)
-        else:
-            is_wanted = not (config.getoption("skip_quick") and is_quick(item))
-        (kept if is_wanted else left_out).append(item)
+        if item.get_closest_marker("long") and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(long_timeout))
+        (kept if is_wanted(item) else left_out).append(item)
     config.hook.pytest_deselected(items=left_out)
-    items[:] = put_slowest_first(kept, getattr(config, "workerinput", {}).get("workercount", 1))
+    items[:] = put_early_first(kept, getattr(config, "workerinput", {}).get("workercount", 1))
 
 
-def put_slowest_first(items: list[pytest.Item], workers: int) -> list[pytest.Item]:
-    """Move each of SLOWEST_FILES to where a worker begins. xdist gives each an equal range."""
-    ordered = [item for item in items if item.path.name not in SLOWEST_FILES]
-    for number, name in enumerate(SLOWEST_FILES):
+def put_early_first(items: list[pytest.Item], workers: int) -> list[pytest.Item]:
+    """Move each file marked `early` to where a worker begins. xdist gives each an equal range."""
+    paths = sorted({item.path for item in items if item.get_closest_marker("early")})
+    ordered = [item for item in items if item.path not in paths]
+    for number, path in enumerate(paths):
         start = -(-len(items) * min(number, workers - 1) // workers)
-        ordered[start:start] = [item for item in items if item.path.name == name]
+        ordered[start:start] = [item for item in items if item.path == path]
     return ordered
 
 
@@ -170,6 +163,10 @@ def pytest_terminal_summary(
             "More variants, millions of keys, new seeds, and hours of chaos:",
             "    tests/long all",
         ]
+    if seed := config.getoption("long_sample"):
+        lines.append(
+            f"This run took {LONG_SAMPLE_SHARE:.0%} of the long tests: --long-sample={seed}"
+        )
     if lines:
         terminalreporter.section("not run")
         terminalreporter.line("\n".join(lines))

@@ -103,6 +103,7 @@ def test_transaction_is_atomic_with_a_fault_at_any_step(step: str, fault: str) -
     play(scenario, "appendfsync always")
 
 
+@pytest.mark.long
 def test_a_prepare_whose_reply_is_lost_is_not_sent_again() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         at_step(scene, "prepared", scene.lose_replies)

@@ -54,6 +54,7 @@ class Healing:
         return world.timeline.now - began
 
 
+@pytest.mark.long_except("cut0-15000")
 @pytest.mark.parametrize("timeout", [long(2000), 15000])
 @pytest.mark.parametrize("cut", [(0,), (0, 4), (0, 4, 5), (3,)])
 def test_nodes_agree_soon_after_a_partition_heals(timeout: int, cut: tuple[int, ...]) -> None:

@@ -95,6 +95,7 @@ def test_a_refused_transaction_leaves_no_index_and_no_documents() -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_other_clients_see_and_lose_nothing_during_a_transaction() -> None:
     """Another change reaches the catalog between the transaction's FT.CREATE and its commit."""
 
@@ -154,6 +155,7 @@ def test_the_revision_of_a_transaction_beats_a_later_one_with_the_same_parent() 
     play(scenario)
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("is_second", [False, True])
 def test_an_index_and_its_documents_survive_a_failover_in_the_commit(is_second: bool) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:

@@ -41,6 +41,7 @@ async def expect_names(cluster: TwoShards, *names: bytes) -> None:
     await cluster.wait_until(lambda: all(get_names(node) == [*names] for node in cluster.nodes))
 
 
+@pytest.mark.long_except("True")
 @pytest.mark.parametrize("key_by_key", [False, True])
 def test_each_key_is_answered_once_while_slots_move(key_by_key: bool) -> None:
     """The first move is to a shard without slots."""
@@ -89,6 +90,7 @@ def test_a_result_is_complete_or_an_error() -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_shard_that_refuses_writes_prevents_changes_but_no_reads() -> None:
     async def scenario(cluster: TwoShards) -> None:
         coordinator, other = cluster.first[0], cluster.second[0]
@@ -123,6 +125,7 @@ def test_of_concurrent_creations_one_succeeds() -> None:
     play(scenario)
 
 
+@pytest.mark.long_except("0")
 @pytest.mark.parametrize("shard", [0, 1])
 def test_a_killed_coordinator_leaves_all_shards_alike(shard: int) -> None:
     async def scenario(cluster: TwoShards) -> None:
@@ -136,6 +139,7 @@ def test_a_killed_coordinator_leaves_all_shards_alike(shard: int) -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_change_outlasts_a_failover_of_another_shard() -> None:
     async def scenario(cluster: TwoShards) -> None:
         other = cluster.second[0]
@@ -164,6 +168,7 @@ def test_returning_master_does_not_restore_deleted_metadata(request_: str) -> No
     play(scenario, SLOTS)
 
 
+@pytest.mark.long
 def test_search_agrees_with_the_data_under_the_workload() -> None:
     """`tests/long` runs many seeds."""
     _, counts = run_search(1, None)

@@ -16,6 +16,8 @@ from tests.simulation.network import Network, both_ways
 from tests.simulation.timeline import Timeline
 from tests.support.engine.inprocess import LocalClient
 
+pytestmark = pytest.mark.quick
+
 FROM_DISK = ("--repl-diskless-sync", "no", "--save", "")
 LIMIT = 1000.0
 

@@ -61,6 +61,7 @@ def test_a_cursor_follows_documents_to_another_shard(key_by_key: bool) -> None:
     run_scenario(scenario, "appendfsync always")
 
 
+@pytest.mark.long_except("steps1")
 @pytest.mark.parametrize("steps", [(), ("LIMIT", 1, 8)])
 def test_a_cursor_survives_failovers_of_another_shard(steps: Sequence[Word]) -> None:
     """The keys that have been read move to the other shard before its first failover."""

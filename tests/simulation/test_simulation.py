@@ -90,6 +90,7 @@ def simulate(world: str, seeds: int) -> list[str]:
     return trace
 
 
+@pytest.mark.quick("replication")
 @pytest.mark.timeout(scale_timeout(900))
 @pytest.mark.parametrize("world", WORLDS)
 def test_each_world_keeps_its_invariants(world: str) -> None:
@@ -249,10 +250,12 @@ def run_cluster(seed: int, plan: list[list[str]]) -> None:
     )
 
 
+@pytest.mark.long
 def test_the_secret_of_the_bus_changes_while_a_node_is_killed() -> None:
     run_cluster(1, [["change secret"], ["intrude"], ["change secret", "kill"]])
 
 
+@pytest.mark.long
 def test_the_workload_finds_a_bus_that_admits_everyone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(BusAuthenticator, "configure", lambda *_: None)
     with pytest.raises(Broken, match="without the secret"):
@@ -265,6 +268,7 @@ def repeat_fault(name: str) -> None:
         run_everything(seed, None, [[name]])
 
 
+@pytest.mark.long
 def test_the_workload_finds_a_replica_that_gives_up_the_only_copy(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -274,6 +278,7 @@ def test_the_workload_finds_a_replica_that_gives_up_the_only_copy(
         repeat_fault("restart empty")
 
 
+@pytest.mark.long
 def test_the_workload_finds_a_held_write_that_outlives_its_client(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -65,6 +65,7 @@ async def await_state(deployment: SyncDeployment, node: Process, state: str) -> 
     await deployment.insist(check)
 
 
+@pytest.mark.long
 def test_messages_do_not_lengthen_the_log_of_a_crashed_master() -> None:
     """Otherwise the hellos of sentinels make it the longest, even if it lacks writes."""
 
@@ -82,6 +83,7 @@ def test_messages_do_not_lengthen_the_log_of_a_crashed_master() -> None:
     play(SyncMonitored, "everysec", scenario)
 
 
+@pytest.mark.long
 def test_a_stall_ends_although_clients_keep_publishing() -> None:
     async def publish(shard: SyncMonitored, master: Process) -> None:
         address = Address(master.host, shard.platform.port)
@@ -108,6 +110,7 @@ def test_a_stall_ends_although_clients_keep_publishing() -> None:
     play(SyncMonitored, "none", scenario)
 
 
+@pytest.mark.long
 def test_a_master_does_not_begin_a_failover_that_no_sentinel_can_record() -> None:
     async def scenario(shard: SyncMonitored) -> None:
         master, _ = shard.nodes

@@ -173,6 +173,7 @@ def test_a_master_fails_at_each_step(kind: str, side: str, fault: str) -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "step"), [("atomic", "taking"), long("atomic", "taken"), long("keys", "deleted")]
 )
@@ -216,6 +217,7 @@ async def lose_shard(cluster: TwoShards, step: str, victims: list[Process]) -> N
     await cluster.wait_until(struck.is_set)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("step", ["taken", long("granting")])
 def test_grant_stays_undecided_until_the_target_shard_returns(step: str) -> None:
     async def scenario(cluster: TwoShards) -> None:
@@ -290,6 +292,7 @@ def test_a_target_remembers_a_move_whose_slots_are_moving_on() -> None:
 # Deposed masters.
 
 
+@pytest.mark.long
 def test_a_deposed_master_wins_no_slots_with_a_greater_epoch() -> None:
     async def scenario(cluster: TwoShards) -> None:
         deposed, successor = cluster.first
@@ -362,6 +365,7 @@ async def fail_over(cluster: TwoShards, shard: list[Process], how: str) -> None:
     assert cluster.list_roles(shard) == (replica, master)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "hows", [("", "TAKEOVER"), long(("FORCE", "shutdown")), long(("shutdown", ""))], ids="-".join
 )
@@ -379,6 +383,7 @@ def test_a_slot_stays_open_through_planned_failovers(hows: tuple[str, str]) -> N
     run_scenario(scenario)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("preamble", ["no", long("yes")])
 def test_the_table_survives_a_full_resync_and_a_rewrite(preamble: str) -> None:
     async def scenario(cluster: TwoShards) -> None:
@@ -406,6 +411,7 @@ def test_the_table_survives_a_full_resync_and_a_rewrite(preamble: str) -> None:
     run_scenario(scenario, f"aof-use-rdb-preamble {preamble}", "cluster-node-timeout 60000")
 
 
+@pytest.mark.long
 def test_an_interrupted_migrate_brings_back_no_deleted_key() -> None:
     async def scenario(cluster: TwoShards) -> None:
         source, target = cluster.first[0], cluster.second[0]
@@ -463,6 +469,7 @@ async def wait_for_members(cluster: TwoShards, master: Process, count: int) -> N
     await cluster.wait_until(lambda: len(get_record(master).members) == count)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["atomic", long("keys")])
 def test_a_shard_without_slots_joins_the_new_owner(kind: str) -> None:
     async def scenario(cluster: TwoShards) -> None:
@@ -551,6 +558,7 @@ async def start_router(cluster: TwoShards) -> Address:
     return Address(router.host, cluster.platform.port)
 
 
+@pytest.mark.long
 def test_a_router_hides_a_failover_during_a_move() -> None:
     """The source's master is cut off with an undecided grant. Requests wait, and get no error."""
 

@@ -1,4 +1,4 @@
-"""What CI must keep, whatever is moved to the scheduled run."""
+"""What CI must keep, whatever is marked `long`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from tests.plugins.suites import COLLECTED, list_names, read_schedule
+from tests.plugins.suites import COLLECTED, is_case, is_sampled
 from tests.simulation.worlds import WORLDS
 from tests.support.checkout.installation import ROOT
 
@@ -26,13 +26,23 @@ def in_ci(tests: list[pytest.Item]) -> list[pytest.Item]:
     return [test for test in tests if not test.get_closest_marker("long")]
 
 
-def test_schedule_lists_only_tests_that_exist(tests: list[pytest.Item]) -> None:
-    assert read_schedule().difference(*map(list_names, tests)) == set()
+@pytest.mark.parametrize("marker", ["long_except", "quick"])
+def test_markers_name_cases_that_exist(tests: list[pytest.Item], marker: str) -> None:
+    named, found = set(), set()
+    for test in tests:
+        for pattern in (each for mark in test.iter_markers(marker) for each in mark.args):
+            entry = (test.nodeid.partition("[")[0], pattern)
+            named.add(entry)
+            if is_case(test, pattern):
+                found.add(entry)
+    assert named - found == set()
 
 
-def test_schedule_leaves_a_test_of_each_file_in_ci(in_ci: list[pytest.Item]) -> None:
-    files = {entry.partition("::")[0] for entry in read_schedule()}
-    assert files - {test.nodeid.partition("::")[0] for test in in_ci} == set()
+def test_seeds_choose_different_tests_and_eventually_all() -> None:
+    names = [f"test_{number}" for number in range(20)]
+    samples = [{name for name in names if is_sampled(name, str(seed))} for seed in range(1000)]
+    assert set().union(*samples) == set(names)
+    assert max(map(len, samples)) < 5
 
 
 def test_ci_runs_the_tests_that_the_guarantees_name(in_ci: list[pytest.Item]) -> None:

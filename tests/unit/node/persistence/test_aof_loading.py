@@ -51,6 +51,7 @@ def snapshot_of(folder: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in (folder / "appendonlydir").iterdir()}
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_every_truncation_is_cut_off_or_refused(folder: Path) -> None:
     whole = b"".join(RECORDS)
