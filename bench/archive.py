@@ -95,7 +95,7 @@ class _Load:
         with ExitStack() as stack:
             if is_archiving:
                 stack.callback(stop, stack.enter_context(self._archive.following(self._masters[0])))
-                self._archive.wait_for_mark()
+                self._archive.wait_for_restore_point()
             before = processor_seconds(self._masters)
             figures = send_load(*self._load, self._count)
             return (processor_seconds(self._masters) - before) / self._count * 1e6, figures.p99
@@ -109,9 +109,9 @@ def _compare_restores(
     with Cluster.of([servers.ours] * SHARDS, *NO_SNAPSHOTS).with_sentinels(1) as source:
         _write(source.form(SHARDS).nodes, range(keys), b"value")
         with archive.following(source[0]):
-            archive.wait_for_mark()
+            archive.wait_for_restore_point()
             _write(source.nodes, (number * 7919 % keys for number in range(writes)), b"later")
-            mark = archive.wait_for_mark()
+            point = archive.wait_for_restore_point()
         if len(archive.snapshots) != SHARDS:
             raise RuntimeError("The writes are in a snapshot instead of the log.")
         _run_tool("backup", source[0].endpoint, backup)
@@ -126,7 +126,7 @@ def _compare_restores(
                 raise RuntimeError("Not all keys have arrived.")
         return seconds
 
-    ways = [(archive.location, "--to", mark), (backup,)]
+    ways = [(archive.location, "--to", point), (backup,)]
     ours, plain = map(statistics.median, run_rounds(restore, ways, rounds))
     name = f"{keys:,} keys and {writes:,} logged writes"
     return Measurement(name, "s", ours, plain, max_ratio(MAX_RESTORE_RATIO))

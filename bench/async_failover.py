@@ -64,7 +64,7 @@ class Monitored:
         old = self.group.master
         self._writer.kill(old)
         self.taken.append(self._writer.await_acceptance())
-        self.group.wait_until_whole(TIMEOUT)
+        self.group.wait_until_healthy(TIMEOUT)
         # It must be a replica from the start. As a master it would accept writes, which would be
         # lost.
         old.configure(f"replicaof {self.group.master.ip} {self.group.master.port}")
@@ -83,7 +83,7 @@ def _monitor_masters(servers: Commands, failovers: int) -> list[Measurement]:
             for each in pair:
                 each.kill_master()
             for each in pair:
-                each.group.wait_until_whole(TIMEOUT)
+                each.group.wait_until_healthy(TIMEOUT)
                 each.count_lost()
     ours, theirs = pair
     return _compare((ours.taken, theirs.taken), (ours.lost, theirs.lost), max_ratio(1))

@@ -149,5 +149,5 @@ def _time_failover(cluster: Cluster, page: Page) -> float:
     if shown < killed:
         raise RuntimeError("The page has shown a failover before the master was killed.")
     victim.start()
-    cluster.wait_until_whole()
+    cluster.wait_until_healthy()
     return shown - min(announced)

@@ -162,10 +162,10 @@ def _kill_masters(servers: Commands, timeout_ms: int, times: int) -> tuple[Outag
                 with Writer(group.nodes, b"%d" % len(outages.lengths), group) as writer:
                     if not outages.measure([old], [writer]):
                         raise RuntimeError(f"{old.name} was not replaced")
-                group.wait_until_whole(TIMEOUT)
+                group.wait_until_healthy(TIMEOUT)
                 old.configure(f"replicaof {group.master.ip} {group.master.port}")
                 old.start(TIMEOUT)
-                group.wait_until_whole(TIMEOUT)
+                group.wait_until_healthy(TIMEOUT)
     return results
 
 

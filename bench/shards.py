@@ -46,4 +46,4 @@ class Pair:
         self.replica.wait_until_ready(TIMEOUT)
         self.replica.wait_until_synchronized(TIMEOUT)
         self._cluster.wait_for_agreement(TIMEOUT)
-        self._cluster.wait_until_whole(TIMEOUT)
+        self._cluster.wait_until_healthy(TIMEOUT)

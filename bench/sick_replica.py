@@ -62,7 +62,7 @@ def run(servers: Servers, seconds: float) -> Iterator[Table]:
 def _measure(command: list[str], stopped: float, running: float, seconds: float) -> float:
     with Sentinels.of([command] * 3, *DIRECTIVES, sync_replication=True) as group:
         start_sentinels(group.form(), DOWN_AFTER_MS, 2 * DOWN_AFTER_MS)
-        group.wait_until_whole(TIMEOUT)
+        group.wait_until_healthy(TIMEOUT)
         sick = group.replicas[0]
         began = time.monotonic()
         with TimedWriter(group.master) as writer:

@@ -79,7 +79,7 @@ def _switch(group: Sentinels, *, is_on: bool) -> None:
     for node in (replica, master) if is_on else (master, replica):
         node.call("CONFIG", "SET", "sync-replication", "yes" if is_on else "no")
     replica.wait_until_synchronized()
-    group.wait_until_whole()
+    group.wait_until_healthy()
 
 
 def _measure_modes(

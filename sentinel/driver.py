@@ -120,7 +120,7 @@ class SentinelDriver(Component):
         # Start even if this save fails. It is retried like any later save.
         with contextlib.suppress(OSError):
             self.save_now()
-        server.hub.barriers.add(BARRIER_STATE_FILE, self._save_before_replies)
+        server.loop.barriers.add(BARRIER_STATE_FILE, self._save_before_replies)
         server.shutdown_hooks.append(self._save_at_shutdown)
         scrub.jobs.append(self._verify_file)
 

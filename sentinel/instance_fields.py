@@ -101,7 +101,7 @@ def describe(state: SentinelState, instance: Instance, now: int, client: bytes) 
 def describe_router(
     state: SentinelState, cluster: MonitoredCluster, router: InstanceAddress, client: bytes
 ) -> Reply:
-    """Describe a cluster's router (proxy) as if it were a master with the cluster's name.
+    """Describe a cluster's router as if it were a master with the cluster's name.
 
     Only the fields that clients read are included.
     """

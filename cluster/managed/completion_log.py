@@ -71,19 +71,17 @@ class CompletionLog(Component):
         self._is_serving = False
         self._streams: dict[Session, RecordedStream] = {}
         self._closed_sessions: list[Session] = []  # their streams are released in the next tick
-        # The streams (router connections) that have a name.
+        # The streams that have a name.
         self._by_name: dict[bytes, RecordedStream] = {}
-        # When this master saw each stream (router connection) close, by stream name, oldest first.
+        # When this master saw each stream close, by stream name, oldest first.
         self._closed_ns: dict[bytes, int] = {}
         # Changes of the table of recorded replies that cannot be logged yet, because of a pause or
         # a script. The table does not depend on their order.
         self._unlogged: list[bytes] = []
-        # The streams (router connections) whose latest acknowledgement of replies is not logged
-        # yet.
+        # The streams whose latest acknowledgement of replies is not logged yet.
         self._acknowledged: dict[RecordedStream, None] = {}
         self._serial = 0
-        # Streams (router connections) with serial numbers up to this one were opened at earlier
-        # masters.
+        # Streams with serial numbers up to this one were opened at earlier masters.
         self._inherited_serial = 0
         self._secrets = 0
         # The key from which the secret parts of stream IDs are made. It is derived from the state
@@ -160,7 +158,7 @@ class CompletionLog(Component):
         for stream in self._streams.values():
             stream.is_ended = True
 
-    # Streams: the router connections whose replies are recorded.
+    # Streams.
 
     def open(self, session: Session) -> None:
         """Make a router's connection a *stream*, whose replies are recorded, and send its ID.

@@ -90,10 +90,7 @@ class ManagedCluster(ClusterMode):
         self.describe_shard()
 
     def describe_shard(self) -> None:
-        """Tell synchronous replication the shard's ID, and whether the shard needs a record.
-
-        The record is the sentinels' entry that names a shard's master and its in-sync replicas.
-        """
+        """Tell synchronous replication the shard's ID, and whether the shard needs a record."""
         machine = self.machine
         myself = machine.myself
         has_slots = bool(myself.slot_count or self.state.importing) or bool(

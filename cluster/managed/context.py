@@ -14,7 +14,4 @@ class ManagedContext(ClusterContext, Protocol):
     machine: ManagedMachine
 
     def describe_shard(self) -> None:
-        """Tell synchronous replication the shard's ID, and whether the shard needs a record.
-
-        The record is the sentinels' entry that names a shard's master and its in-sync replicas.
-        """
+        """Tell synchronous replication the shard's ID, and whether the shard needs a record."""

@@ -143,14 +143,14 @@ class ClusterMode(Component, ClusterDriver):
         self._create_machine(node)
         self.bus.serve(self.machine)
         self.saver = Saver(
-            self.file, self.machine, self.bus, self._log, self.settle, server.hub.urgent
+            self.file, self.machine, self.bus, self._log, self.settle, server.loop.urgent
         )
         self._config.on_change(DIRECTIVES, self._configure)
         self._configure()
         self._config.on_change(SECRET_DIRECTIVES, self._configure_secret)
         self._configure_secret()
         server.listen_hooks.append(self._listen)
-        server.hub.barriers.add(BARRIER_STATE_FILE, self.saver.save_before_replies)
+        server.loop.barriers.add(BARRIER_STATE_FILE, self.saver.save_before_replies)
         server.shutdown_hooks.insert(0, self._refuse_unsafe_shutdown)
         server.shutdown_hooks.append(lambda _: self.saver.save_on_shutdown())
         server.loaded_hooks.append(self._check_data)
@@ -273,7 +273,7 @@ class ClusterMode(Component, ClusterDriver):
         self.saver.hold_packets()
         if self.state.moved:
             self._leave_slots()
-        if self._server.hub.idling and self.idle_time() < 1 / TICKS_PER_SECOND:
+        if self._server.loop.idling and self.idle_time() < 1 / TICKS_PER_SECOND:
             self._server.end_idling()
 
     # Configuration.

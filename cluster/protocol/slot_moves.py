@@ -31,7 +31,7 @@ from sentrio.cluster.protocol.manual_failover import ManualFailover
 from sentrio.cluster.protocol.message import PING
 from sentrio.cluster.protocol.state import ClusterNode, random_name, slot_bits
 
-# States of an export (the source's side of a slot migration), in order.
+# States of an export, in order.
 CONNECTING: Final = "connecting"
 WAITING_TO_SNAPSHOT: Final = "waiting-to-snapshot"
 SNAPSHOTTING: Final = "snapshotting"
@@ -39,8 +39,7 @@ REPLICATING: Final = "replicating"
 WAITING_TO_PAUSE: Final = "waiting-to-pause"
 PAUSED: Final = "failover-paused"
 GRANTED: Final = "failover-granted"
-# States of an import (the target's side of a slot migration), in order. REQUESTED is followed by
-# GRANTED, as for an export (the source's side).
+# States of an import, in order. REQUESTED is followed by GRANTED, as for an export.
 WAITING_FOR_ACK: Final = "waiting-for-ack"
 RECEIVING: Final = "receiving-snapshot"
 WAITING_FOR_PAUSED: Final = "waiting-for-paused"

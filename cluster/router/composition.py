@@ -111,7 +111,7 @@ def compose(
         server.engine.guards.add(STAGE_ROUTE, router.guard.admit)
         for group in REMOTE:
             server.engine.table.install(group, router)
-        server.hub.on_accept.append(router.receive)
+        server.loop.on_accept.append(router.receive)
         return [*components, router, RouterRotation(server)]
 
     return Server(config, log, clock, network, build, files, seed)

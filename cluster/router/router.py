@@ -79,7 +79,7 @@ class Router(Component):
         # The number of connections to nodes, and their memory use. Both are computed in each tick,
         # to keep INFO cheap.
         self._links = self._link_memory = 0
-        self.dispatcher = Dispatcher(server.engine, server.hub)
+        self.dispatcher = Dispatcher(server.engine, server.loop)
         dispatcher, network = self.dispatcher, server.tls.to_nodes
         auth_gate = AuthGate(dispatcher, connections)
         self.discovery = Discovery(dispatcher, network, server.log, seeds, auth_gate, self._start)

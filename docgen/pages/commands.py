@@ -82,7 +82,7 @@ def installed_commands() -> list[Command]:
     try:
         commands = list(server.engine.table.walk())
     finally:
-        server.hub.close()
+        server.loop.close()
     return [command for command in commands if command.spec.function is not None]
 
 

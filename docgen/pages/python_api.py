@@ -46,7 +46,7 @@ _CLASSES: Final[dict[str, tuple[type, ...]]] = {
     ),
     "Exceptions": (
         testing.StartFailed,
-        testing.NotWhole,
+        testing.NotHealthy,
         testing.ConditionNotMet,
         testing.Unsupported,
     ),

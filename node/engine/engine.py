@@ -318,8 +318,7 @@ class Engine:
                 refusal = admit(session, command, argv)
                 if refusal is not None:
                     if self.keyspace.pending and not self.suspension.is_active:
-                        # A pre-command check (guard) has deleted an expired key, and the deletion
-                        # must be logged.
+                        # A guard has deleted an expired key, and the deletion must be logged.
                         self.propagation.settle_background()
                     self.reply(session, refusal)
                     return
@@ -514,7 +513,7 @@ class Engine:
         if session.gate or self.guards.is_active:
             refusal = admit(session, wait.command, wait.argv)
             if refusal is NO_REPLY:
-                # A pre-command check (guard) has postponed the request, which will start over.
+                # A guard has postponed the request, which will start over.
                 self.blocking.cancel(wait)
                 return
             if refusal is not None:

@@ -5,8 +5,8 @@ There are two ways to receive sizes:
 - :meth:`SizeMeter.observe` measures every command, which slows each of them down.
 - ``on_large_request`` and ``on_large_reply`` are called for sizes above a threshold. With
   thresholds of at least MIN_LARGE_REQUEST_BYTES and MIN_LARGE_REPLY_BYTES, small commands cost
-  nothing. The :class:`Hub` sets GATE_LARGE on a session whose request spans several socket reads.
-  The engine measures only those requests, and the replies that miss its fast path.
+  nothing. The :class:`EventLoop` sets GATE_LARGE on a session whose request spans several socket
+  reads. The engine measures only those requests, and the replies that miss its fast path.
 
 Sizes are those that Redis and Valkey report: bytes on the wire. So a suppressed reply has size 0,
 as does the request of a command that a script calls. A command in a transaction has the size of
@@ -42,7 +42,7 @@ MAX_HEADER_BYTES: Final = 16  # more than the bytes that RESP adds to a string b
 
 # A placeholder for a reply that exceeds `OutputLimits.find_reply_limit`. A handler may return it
 # instead of completing such a reply. The engine then disconnects an ordinary client, but sends this
-# error to a proxy (a router), whose connection is shared by many clients.
+# error to a router, whose connection is shared by many clients.
 OVERSIZED: Final = Error(refusals.REPLY_OVER_NODE_LIMIT)
 
 # Called with each command, its duration in nanoseconds, and the sizes of its request and reply.

@@ -2,8 +2,8 @@
 
 A forwarded request leaves a *promise* in ``Session.out``: an empty placeholder, which is fulfilled
 when the reply arrives. Later requests are executed at once, but their replies wait behind the
-placeholder. The :class:`Hub` calls :meth:`Promises.settle` before sending. That call leaves only
-the replies in ``Session.out`` that are ready to be sent.
+placeholder. The :class:`EventLoop` calls :meth:`Promises.settle` before sending. That call leaves
+only the replies in ``Session.out`` that are ready to be sent.
 
 Synchronous replication holds replies in the same way, until they are confirmed.
 """

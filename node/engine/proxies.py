@@ -1,4 +1,4 @@
-"""Connections of proxies (routers), which carry the pipelined requests of many clients.
+"""Connections of routers, which carry the pipelined requests of many clients.
 
 A proxy retries a request that was refused temporarily, with LOADING or CLUSTERDOWN for example. But
 that condition may clear in the middle of the pipeline, and later requests would then overtake the

@@ -56,8 +56,7 @@ def tag_stream(name: bytes) -> int:
 class RecordedStream:
     """The replies on one router connection that the router has not acknowledged yet.
 
-    - ``name``: the ID in the shard of this stream, that is, of the connection's sequence of
-      replies. Empty if the node does not record the stream.
+    - ``name``: the ID in the shard of this stream. Empty if the node does not record the stream.
     - ``tag``: a positive hash of the name, which identifies the stream if one of its requests
       blocks the server for too long.
     - ``is_ended``: the node's role has changed since the stream was opened, so its requests are
@@ -174,8 +173,7 @@ class Recorder:
     """Holds back the command log while a router's requests run, and adds their replies to it.
 
     Calls of :meth:`begin` and :meth:`end` nest, because a write may serve a blocked request of
-    another router connection (a stream). The outermost :meth:`end` writes the held commands to the
-    log.
+    another stream. The outermost :meth:`end` writes the held commands to the log.
 
     - ``make_entry``: returns the request that logs a stream's newly recorded replies, and the index
       of its first unacknowledged reply.

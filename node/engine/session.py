@@ -1,7 +1,7 @@
 """A client's state between its requests.
 
-A session has no socket. The connection's owner (the :class:`Hub`, or the link to a master) passes
-requests to the engine and takes the replies from ``Session.out``.
+A session has no socket. The connection's owner (the :class:`EventLoop`, or the link to a master)
+passes requests to the engine and takes the replies from ``Session.out``.
 """
 
 # Compiled by mypyc.
@@ -194,11 +194,11 @@ class Session:
         self.defers_messages = False  # defer messages while a forked child runs the client's read
         self.reply_mode = REPLY_ON  # GATE_REPLY is set unless this is REPLY_ON
 
-        # The connection. The `Hub`, which does all client I/O, sets these fields when a client
-        # connects. The link to a master sets only `close` and `socket`.
+        # The connection. The `EventLoop`, which does all client I/O, sets these fields when a
+        # client connects. The link to a master sets only `close` and `socket`.
         self.socket = ClientSocket()
-        # Tells the `Hub` (the event loop) to serve this client, after a message was queued or the
-        # client was unblocked.
+        # Tells the event loop to serve this client, after a message was queued or the client was
+        # unblocked.
         self.wake: Callable[[], None] | None = None
         self.close: Callable[[], None] | None = None  # disconnects the client at once
         # Executes a postponed request once no command is running, ahead of the client's later
@@ -246,7 +246,7 @@ class Session:
         self.active = 0  # the last traffic in either direction, in Unix milliseconds
         self.last_read_ms = 0  # when the client last sent anything, in Unix milliseconds
 
-        # Limits and accounting. The `Hub` keeps the sizes up to date.
+        # Limits and accounting. The `EventLoop` keeps the sizes up to date.
         self.backlog_length = 0  # the requests behind the last one taken from the backlog
         # A guard may note in `mark` by when the whole backlog had arrived. The mark applies to the
         # running request as long as further marked requests are behind it.

@@ -64,7 +64,7 @@ STAGED_PREFIX: Final = b"sentrio-staged:"
 keyspace events.
 """
 STAGED_DEADLINE_MS: Final = 1
-"""The deadline of a temporary (staged) key. It is in the past, so the key is expired from the
+"""The deadline of a temporary key. It is in the past, so the key is expired from the
 start.
 """
 

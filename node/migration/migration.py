@@ -330,7 +330,7 @@ class Migration(Component):
         self.transfer_logs: list[TransferLog] = []
         self._sync = sync
         self._network = server.tls.to_nodes
-        self._hub = server.hub
+        self._loop = server.loop
         self._log = server.log
         self.asking = server.config.boolean("cluster-enabled")
         self._nursery: trio.Nursery | None = None
@@ -467,7 +467,7 @@ class Migration(Component):
         """Start the task of a migration, and postpone requests for its keys from now on."""
         if not self._jobs:
             self.engine.guards.add(STAGE_MIGRATION, self.guard)
-            self._hub.urgent.add(self)
+            self._loop.urgent.add(self)
         self._jobs[job] = None
         job.in_sync = self._sync.in_sync
         for name in job.transfer.keys:
@@ -533,7 +533,7 @@ class Migration(Component):
             self._migrating_keys.pop(name, None)
         if not self._jobs:
             engine.guards.remove(self.guard)
-            self._hub.urgent.discard(self)
+            self._loop.urgent.discard(self)
         if job.wait is not None:
             engine.blocking.finish(job.wait, reply)
         if job.on_end is not None:

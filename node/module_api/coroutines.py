@@ -49,7 +49,7 @@ class Coroutines(Component):
         self.metadata = metadata
         self.current: AsyncExecution | None = None
         self.shards: Shards | None = None
-        self._hub = server.hub
+        self._loop = server.loop
         self._suspended: dict[Session, AsyncExecution] = {}
         self._nursery: trio.Nursery | None = None
         self._relayed: list[AsyncExecution] | None = None  # a list only during `start_relayed`
@@ -184,7 +184,7 @@ class Coroutines(Component):
     def tick(self, now_ns: int) -> None:
         """Cancel the suspended reads of clients that have disconnected."""
         for session in self._suspended:
-            wait, connection = session.blocked, self._hub.connections.get(session.socket.fd)
+            wait, connection = session.blocked, self._loop.connections.get(session.socket.fd)
             if wait is not None and not wait.command.flags & WRITE:
                 if connection is not None and connection.is_abandoned:
                     self.engine.blocking.finish(wait, CANCELLED)

@@ -1,4 +1,4 @@
-/* The extension `sockets`: fast versions of the system calls that the event loop (server/hub.py)
+/* The extension `sockets`: fast versions of the system calls that the event loop (server/event_loop.py)
    makes for every request. */
 
 #include "base/platform.h"

@@ -250,7 +250,7 @@ class AppendOnlyFile(Component):
 
     async def _run_thread(self, thread: SyncThread) -> None:
         try:
-            await thread.run(self._server.hub.read_handlers)
+            await thread.run(self._server.loop.read_handlers)
         finally:
             self._nursery = self.writer.thread = None
 
@@ -305,7 +305,7 @@ class AppendOnlyFile(Component):
     def _attach(self) -> None:
         if self._reader not in self.engine.command_log.readers:
             self.engine.command_log.attach(self._reader)
-            self._server.hub.barriers.add(BARRIER_AOF, self.writer.end_batch)
+            self._server.loop.barriers.add(BARRIER_AOF, self.writer.end_batch)
         self._guard_writes()
         self._update_group_commit()
 
@@ -320,13 +320,13 @@ class AppendOnlyFile(Component):
             self._update_group_commit()
 
     def _update_group_commit(self) -> None:
-        self._server.hub.group_commit = self._wants_group_commit or self.writer.policy == ALWAYS
+        self._server.loop.group_commit = self._wants_group_commit or self.writer.policy == ALWAYS
 
     def _detach(self) -> None:
         if self._reader in self.engine.command_log.readers:
             self.engine.command_log.detach(self._reader)
-            self._server.hub.barriers.remove(BARRIER_AOF)
-        self._server.hub.group_commit = False
+            self._server.loop.barriers.remove(BARRIER_AOF)
+        self._server.loop.group_commit = False
         self.engine.command_log.file_reader = None
 
     # Loading at start.
@@ -823,7 +823,7 @@ class AppendOnlyFile(Component):
 
     def delay_flushes(self, ctx: Session, argv: list[bytes]) -> Reply:
         """DEBUG AOF-FLUSH-SLEEP: block the server before each write to the log."""
-        barriers = self._server.hub.barriers
+        barriers = self._server.loop.barriers
         self._flush_sleep_seconds = leading_integer(argv[2]) / 1e6
         if self._flush_sleep_seconds > 0:
             barriers.add(BARRIER_DEBUG_SLEEP, self._sleep)

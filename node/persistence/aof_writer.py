@@ -1,7 +1,7 @@
 """Appends logged changes to the append-only file, and syncs them.
 
 Changes are buffered and written once per batch, before the batch's replies are sent
-(the hub calls :meth:`AofWriter.flush` first). Each batch gets a checksum
+(the event loop calls :meth:`AofWriter.flush` first). Each batch gets a checksum
 (:mod:`.aof_checksums`). When the file is synced depends on the policy (``appendfsync``):
 
 - always: before the replies. If a write or sync fails the process exits: the data in memory already
@@ -396,7 +396,7 @@ class AofWriter:
             self._seal()
 
     def end_batch(self) -> None:
-        """Flush, unless ``is_delayed`` is set. The hub calls this before it sends replies."""
+        """Flush, unless ``is_delayed`` is set. The event loop calls this before it replies."""
         if not self.is_delayed:
             self.flush()
 

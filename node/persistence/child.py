@@ -77,7 +77,7 @@ class ForkChild(Component):
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         self._clock = server.clock
-        self._hub = server.hub
+        self._loop = server.loop
         # KIND_SNAPSHOT, KIND_REWRITE or KIND_SLOTS; empty: there is no child.
         self.kind = ""
         self.pid = 0  # process ID; 0: there is no child
@@ -90,7 +90,7 @@ class ForkChild(Component):
         self.fork_ns = 0  # how long the last fork blocked the server
         # Callbacks that run in the child before its work, to close the descriptors that it must not
         # keep open.
-        self.after_fork: list[Callable[[], object]] = [self._hub.abandon]
+        self.after_fork: list[Callable[[], object]] = [self._loop.abandon]
         self._started_ns = 0
         self._pipe = -1  # the report pipe: its read end in the parent, its write end in the child
         self._partial_line = b""  # an incomplete line from the pipe

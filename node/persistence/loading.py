@@ -122,15 +122,15 @@ class Loading(Component):
             self.engine.keyspace.inhibit_expiry(LOADING_DATA, True)
         self.engine.guards.remove(self.guard)
         self.engine.guards.add(STAGE_LOADING, self.guard)
-        # Make the connection loop (the hub) poll its sockets without blocking, so that waiting for
-        # clients does not slow down loading.
-        self._server.hub.urgent.add(self)
+        # Make the event loop poll its sockets without blocking, so that waiting for clients does
+        # not slow down loading.
+        self._server.loop.urgent.add(self)
         self.begin(0)
 
     def leave(self) -> None:
         """Stop refusing commands: the data is complete."""
         self.engine.guards.remove(self.guard)
-        self._server.hub.urgent.discard(self)
+        self._server.loop.urgent.discard(self)
         self.engine.keyspace.inhibit_expiry(LOADING_DATA, False)
         self._server.loading = False
         self._server.async_loading = False
@@ -299,7 +299,7 @@ class Loading(Component):
         keyspace: Keyspace | None = None,
         on_skip: Callable[[int, bytes], None] | None = None,
     ) -> tuple[RdbReader, RecordInserter]:
-        """Return a parser for an RDB file, and an inserter for its keys (records).
+        """Return a parser for an RDB file, and an inserter for its records.
 
         Records are inserted into ``keyspace``, by default the server's own. A replica keeps expired
         keys, since its master sends their deletion.

@@ -21,7 +21,7 @@ class DiskFeed(TaskComponent):
 
     def __init__(self, server: Server, history: History, feed: Feed, stream: AofStream) -> None:
         super().__init__(server.engine)
-        self._hub = server.hub
+        self._loop = server.loop
         self._history = history
         self._feed = feed
         self._stream = stream
@@ -31,7 +31,7 @@ class DiskFeed(TaskComponent):
     def _begin(self, replica: Replica) -> None:
         replica.session.on_drained = None
         scope = self._scopes[replica] = trio.CancelScope()
-        self._hub.urgent.add(self)
+        self._loop.urgent.add(self)
         self.spawn(self._serve, replica, scope)
 
     def remove(self, replica: Replica) -> None:
@@ -39,7 +39,7 @@ class DiskFeed(TaskComponent):
         if scope := self._scopes.pop(replica, None):
             scope.cancel()
         if not self._scopes:
-            self._hub.urgent.discard(self)
+            self._loop.urgent.discard(self)
 
     async def _serve(self, replica: Replica, scope: trio.CancelScope) -> None:
         try:

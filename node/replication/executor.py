@@ -56,9 +56,8 @@ class StreamExecutor:
     """Executes the replication stream of one connection, in ``session``.
 
     ``end`` exits the process at once with an exit code, but may return in tests. ``on_failure`` is
-    called for each command that fails. ``compare`` is called with each SCRUB frame (the master's
-    checksums of some data) at its place in the stream, and returns whether the local data differ
-    from the master's.
+    called for each command that fails. ``compare`` is called with each SCRUB frame at its place in
+    the stream, and returns whether the local data differ from the master's.
     """
 
     __slots__ = (

@@ -1,13 +1,12 @@
 """The feed: distributes the replication stream to the replicas.
 
-Each logged request is appended to the backlog at once. Before a batch's replies are sent, the hub
-calls :meth:`Feed.flush`, which joins what the batch has added, and queues the same bytes object for
-all replicas that are ONLINE.
+Each logged request is appended to the backlog at once. Before a batch's replies are sent, the event
+loop calls :meth:`Feed.flush`, which joins what the batch has added, and queues the same bytes
+object for all replicas that are ONLINE.
 
 A replica that lags after a resync is sent the backlog in chunks, and gets the next chunk whenever
 its output buffer is empty. So the data that several lagging replicas need are in memory only once.
-An archiver (a client that copies the stream for backups) is always served in this way, a few times
-per second, so it adds no work to a batch.
+An archiver is always served in this way, a few times per second, so it adds no work to a batch.
 
 If the append-only file has the stream, memory holds at most MAX_LAG_BYTES for a replica. One that
 is further behind is fed from disk (:mod:`.disk_feed`).
@@ -98,7 +97,7 @@ class Feed:
                 self._pending_start = backlog.end
                 session = self.online[0].session
                 if session.wake is not None:
-                    session.wake()  # make the hub (the event loop) run, so that it calls flush()
+                    session.wake()  # make the event loop run, so that it calls flush()
             self._pending.append(wire)
         # Trim first, because the append-only file may not have been given `wire` yet.
         if backlog.end - backlog.start > self._trim_threshold:
@@ -120,7 +119,7 @@ class Feed:
         return self._control_start if offset == self._control_end else offset
 
     def end_batch(self) -> None:
-        """Flush, unless ``is_delayed`` is set. The hub calls this before it sends replies."""
+        """Flush, unless ``is_delayed`` is set. The event loop calls this before it replies."""
         if not self.is_delayed:
             self.flush()
 
@@ -195,7 +194,7 @@ class Feed:
         replica.session.on_drained = lambda: self._catch_up(replica)
 
     def serve_archiver(self, replica: Replica) -> None:
-        """Send the stream up to the current offset to an archiver (a backup client)."""
+        """Send the stream up to the current offset to an archiver."""
         self.trim()  # otherwise the backlog would keep a burst of writes until the next burst
         replica.requested = self._history.offset
         if replica.state == CATCHING_UP and not replica.unsent and replica.session.on_drained:

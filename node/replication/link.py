@@ -8,8 +8,8 @@ A link has one of these states, which ROLE reports:
   up to a second.
 - ``connecting``, ``handshake``: an attempt is in progress (:mod:`.handshake`).
 - ``sync``: a full resync is in progress (:mod:`.transfer`).
-- ``connected``: the hub reads the stream (:mod:`.master_reader`), and a dedicated session executes
-  it. The stream is passed on unchanged to this server's backlog and replicas.
+- ``connected``: the event loop reads the stream (:mod:`.master_reader`), and a dedicated session
+  executes it. The stream is passed on unchanged to this server's backlog and replicas.
 
 The offset is always the end of the last request that was executed completely. A transaction counts
 only once all of it has been executed. So the link may break at any byte, and a partial resync
@@ -64,7 +64,7 @@ from sentrio.node.replication.handshake import (
 from sentrio.node.replication.master_reader import READ_BYTES, Halted, MasterReader
 from sentrio.node.replication.stream import StreamError
 from sentrio.node.replication.transfer import Transfer, TransferError
-from sentrio.node.server.hub import format_address
+from sentrio.node.server.event_loop import format_address
 from sentrio.node.server.server import LoadFailed
 from sentrio.node.server.waiting import wait_for_script
 from sentrio.node.system.network import (
@@ -157,8 +157,7 @@ class MasterLink:
         # may be requested.
         self.resumable = False
         self.input_bytes = 0  # bytes received from masters since CONFIG RESETSTAT
-        # A callback that gets each SCRUB frame (the master's checksums of some data), and returns
-        # whether the local data differ.
+        # A callback that gets each SCRUB frame, and returns whether the local data differ.
         self.compare: Callable[[list[bytes]], bool] = lambda _: False
         self._server = server
         self._engine = server.engine
@@ -661,7 +660,7 @@ class MasterLink:
         if sock is not None:
             limit_retransmit_interval(sock)
         reader = self._reader = MasterReader(
-            self._server.hub,
+            self._server.loop,
             executor,
             sock,
             self._on_receive,

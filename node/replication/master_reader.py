@@ -1,15 +1,15 @@
-"""Reads the master's stream in the hub, and executes it without switching tasks.
+"""Reads the master's stream in the event loop, and executes it without switching tasks.
 
-The hub reads the master's socket along with the clients' sockets, so that clients get their turn
-between two chunks of the stream. Meanwhile the link's task waits. It is woken when the connection
-breaks, and when a pause stops the stream. Without a socket that the hub can read, the task reads,
-and passes the data to :meth:`MasterReader.take`.
+The event loop reads the master's socket along with the clients' sockets, so that clients get their
+turn between two chunks of the stream. Meanwhile the link's task waits. It is woken when the
+connection breaks, and when a pause stops the stream. Without a socket that the event loop can read,
+the task reads, and passes the data to :meth:`MasterReader.take`.
 
 A busy master sends a small chunk after every few writes. Waking up for each would cost several
-times more than executing it. So while chunks arrive in quick succession, the hub delays the next
-read by up to a millisecond. There is no delay while this server's own clients are active, since
-they may read what the master has just written, or after REPLCONF GETACK, since a client is then
-blocked in WAIT.
+times more than executing it. So while chunks arrive in quick succession, the event loop delays the
+next read by up to a millisecond. There is no delay while this server's own clients are active,
+since they may read what the master has just written, or after REPLCONF GETACK, since a client is
+then blocked in WAIT.
 """
 
 # Compiled by mypyc.
@@ -21,7 +21,7 @@ from typing import Final
 
 from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.replication.executor import StreamExecutor
-from sentrio.node.server.hub import Hub
+from sentrio.node.server.event_loop import EventLoop
 
 READ_BYTES: Final = 16 * 1024
 # A synchronous replica acknowledges each read, which costs both servers as much as many writes.
@@ -57,7 +57,7 @@ class MasterReader:
         "_on_halt",
         "_on_getack",
         "_on_frame",
-        "_hub",
+        "_loop",
         "_engine",
         "_executor",
         "sock",
@@ -75,7 +75,7 @@ class MasterReader:
 
     def __init__(
         self,
-        hub: Hub,
+        loop: EventLoop,
         executor: StreamExecutor,
         sock: socket.socket | None,
         on_receive: Callable[[int], None],
@@ -91,11 +91,11 @@ class MasterReader:
         self.ack_requested = False
         # True if every chunk is acknowledged, because the master's replies wait for this replica.
         self.acknowledges_all = False
-        # Why the event loop (hub) stopped reading: OSError, EOFError, StreamError, Halted, or any
-        # other exception if there is a bug. None: no failure.
+        # Why the event loop stopped reading: OSError, EOFError, StreamError, Halted, or any other
+        # exception if there is a bug. None: no failure.
         self.failure: Exception | None = None
-        self._hub = hub
-        self._engine = hub.engine
+        self._loop = loop
+        self._engine = loop.engine
         self._executor = executor
         self.sock = sock
         # The bound method is cached, because it is called for each chunk.
@@ -133,12 +133,12 @@ class MasterReader:
         )
 
     def begin(self) -> None:
-        """Let the hub read the socket, until reading halts or :meth:`end` is called."""
+        """Let the event loop read the socket, until reading halts or :meth:`end` is called."""
         assert self.sock is not None
         assert not self._listening
         assert not self._ended
         self._listening = True
-        self._hub.read_handlers.add(self.sock.fileno(), self.on_readable)
+        self._loop.read_handlers.add(self.sock.fileno(), self.on_readable)
 
     def end(self) -> None:
         """Stop reading, and execute nothing more, not even data that has already arrived."""
@@ -149,7 +149,7 @@ class MasterReader:
         if self._listening:
             assert self.sock is not None
             self._listening = False
-            self._hub.read_handlers.remove(self.sock.fileno())
+            self._loop.read_handlers.remove(self.sock.fileno())
 
     def on_readable(self) -> bool:
         """Read and execute a chunk. Return whether the event loop should delay the next read."""
@@ -159,7 +159,7 @@ class MasterReader:
     def _has_active_clients(self) -> bool:
         """Return whether clients have sent requests recently."""
         now = self._engine.ended_ns
-        reads = self._hub.statistics.reads
+        reads = self._loop.statistics.reads
         if reads != self._client_reads:
             self._client_reads = reads
             self._client_read_ns = now

@@ -112,7 +112,7 @@ class MasterSide(Component):
         self._history = history
         self._config = server.config
         self._log = server.log
-        self._hub = server.hub
+        self._loop = server.loop
         self._pause = pause
         self._restart = restart
         self._control = control
@@ -128,8 +128,8 @@ class MasterSide(Component):
         self.full_syncs = 0
         self.partial_syncs = 0
         self.failed_partial_syncs = 0
-        # Whether an archiver (a client that copies the stream for backups) has reported to this
-        # node, and the monotonic time up to which its archive is complete (None if still empty).
+        # Whether an archiver has reported to this node, and the monotonic time up to which its
+        # archive is complete (None if still empty).
         self.is_archived = False
         self._archived_ns: int | None = None
         self._archiver_skew_ms = 0  # how far the archiver's clock is ahead; 0 if it agrees
@@ -147,7 +147,7 @@ class MasterSide(Component):
         # The monotonic time since which there has been no replica, for repl-backlog-ttl. It is
         # meaningless while a replica is connected.
         self._no_replicas_since_ns = self.engine.clock.monotonic_ns()
-        self._hub.barriers.add(BARRIER_REPLICAS, self._feed.end_batch)
+        self._loop.barriers.add(BARRIER_REPLICAS, self._feed.end_batch)
         self._config.on_change(("repl-backlog-size", "client-output-buffer-limit"), self.configure)
         self.configure()
 
@@ -283,7 +283,7 @@ class MasterSide(Component):
             self._archiver_skew_ms = integer(value)
         else:
             memory = bounded_integer(value, 0, MAX_RESTORE_MEMORY_BYTES)
-            self._hub.set_restoring(ctx, True)
+            self._loop.set_restoring(ctx, True)
             for notify in self.on_restore:
                 notify(ctx, memory)
 
@@ -433,7 +433,7 @@ class MasterSide(Component):
             raise ReplyError(refusals.REPLICA_DIVERGED)
         self._sync.check_promotion()
         self._control.promote()
-        who = describe(ctx, self._hub).decode(errors="replace")
+        who = describe(ctx, self._loop).decode(errors="replace")
         self._log.notice(f"MASTER MODE enabled (failover request from '{who}')")
 
     def _check_request(self, ctx: Session) -> None:
@@ -495,11 +495,11 @@ class MasterSide(Component):
         session.set_gate(GATE_NO_KEYSPACE, True)
         session.set_gate(GATE_REPLY, True)
         session.reply_mode = REPLY_NEVER
-        self._hub.prefer(session, True)
+        self._loop.prefer(session, True)
         self._feed.replicas[session.id] = replica
         if self._config.boolean("repl-disable-tcp-nodelay") and not session.socket.is_unix:
             with contextlib.suppress(OSError):
-                self._hub.connections[session.socket.fd].sock.setsockopt(
+                self._loop.connections[session.socket.fd].sock.setsockopt(
                     socket.IPPROTO_TCP, socket.TCP_NODELAY, 0
                 )
 
@@ -509,7 +509,7 @@ class MasterSide(Component):
         Call this only once the replica has loaded its data. Until then, the replica may read
         nothing for a long time, which must not be treated as an outage.
         """
-        connection = self._hub.connections.get(replica.session.socket.fd)
+        connection = self._loop.connections.get(replica.session.socket.fd)
         if connection is not None:
             limit_retransmit_interval(connection.sock)
 
@@ -590,7 +590,7 @@ class MasterSide(Component):
     def _check_lag(self, replica: Replica) -> None:
         """Disconnect a replica whose unsent backlog exceeds the output buffer limits.
 
-        The event loop (hub) enforces these limits only on data already queued for the connection.
+        The event loop enforces these limits only on data already queued for the connection.
         """
         session = replica.session
         kept = self._feed.measure_lag(replica)
@@ -657,11 +657,11 @@ class MasterSide(Component):
 
     @property
     def replicas(self) -> list[Replica]:
-        """All replicas whose PSYNC or SYNC was accepted, except archivers (backup clients)."""
+        """All replicas whose PSYNC or SYNC was accepted, except archivers."""
         return [replica for replica in self._feed.replicas.values() if not replica.is_archiver]
 
     def _list_fed(self) -> list[Replica]:
-        """Return all clients that are sent the stream: replicas and archivers (backup clients)."""
+        """Return all clients that are sent the stream: replicas and archivers."""
         return list(self._feed.replicas.values())
 
     def list_successors(self) -> list[Replica]:

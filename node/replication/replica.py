@@ -169,9 +169,10 @@ class Replica:
             session.wake()
 
     def kill(self) -> None:
-        """Disconnect the replica in the hub's next batch, instead of at once.
+        """Disconnect the replica in the event loop's next batch, instead of at once.
 
-        Use this instead of :meth:`disconnect` while the hub is serving the replica's connection.
+        Use this instead of :meth:`disconnect` while the event loop is serving the replica's
+        connection.
         """
         session = self.session
         session.killed = True

@@ -381,7 +381,7 @@ class Replication(Component):
             raise ReplyError(b"ERR REPLICAOF not allowed in cluster mode.")
         if self.failover.state != NO_FAILOVER:
             raise ReplyError(b"ERR REPLICAOF not allowed while failing over.")
-        who = describe(ctx, self._server.hub, argv).decode(errors="replace")
+        who = describe(ctx, self._server.loop, argv).decode(errors="replace")
         if argv[1].lower() == b"no" and argv[2].lower() == b"one":
             return self._promote_on_request(ctx, argv, who)
         if ctx.client_class == CLASS_REPLICA and not ctx.monitor:

@@ -4,7 +4,7 @@ Behaviour and log lines follow ``startBgsaveForReplication``, ``sendBulkToSlave`
 ``updateSlavesWaitingBgsave`` and ``shouldStartChildReplication`` in replication.c of Redis 7.2.
 Unlike in Redis, `repl-diskless-sync-delay` does not apply to a client that wants only the snapshot,
 because a backup keeps writes paused until every master has forked. Nor does the delay apply to an
-archiver (a client that copies the stream for backups).
+archiver.
 """
 
 from __future__ import annotations

@@ -96,7 +96,7 @@ def _placeholder(ctx: Session, argv: list[bytes]) -> Reply:
     """Do nothing.
 
     This is the handler of the placeholder commands that represent scripts in the engine's
-    pre-execution checks (guards). It is never called.
+    guards. It is never called.
     """
 
 
@@ -338,8 +338,8 @@ class Runner:
     ) -> bytes | None:
         """Return the error for a script that cannot run now, or None.
 
-        The engine's pre-execution checks (guards) have already considered the script's flags. But
-        in a transaction, the script may have been loaded or replaced since then.
+        The engine's guards have already considered the script's flags. But in a transaction, the
+        script may have been loaded or replaced since then.
         """
         engine = self.engine
         check = script.check

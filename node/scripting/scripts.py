@@ -76,7 +76,7 @@ class Scripts(Component):
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
-        self._hub = server.hub
+        self._loop = server.loop
         self._config = server.config
         self._log = server.log
         self.runner = Runner(self.engine)
@@ -107,12 +107,12 @@ class Scripts(Component):
             while True:
                 await self._suspended.wait()
                 self._suspended = trio.Event()
-                self._hub.urgent.add(self)
+                self._loop.urgent.add(self)
                 while suspension.is_active:
                     await trio.lowlevel.checkpoint()
                     self._check_busy_threshold()
                     suspension.resume()
-                self._hub.urgent.discard(self)
+                self._loop.urgent.discard(self)
         finally:
             self._abandon()
 

@@ -1,1 +1,1 @@
-"""A running server: the hub, which serves all client connections, and the process."""
+"""A running server: the event loop, which serves all client connections, and the process."""

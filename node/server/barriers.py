@@ -27,14 +27,14 @@ BARRIER_INVALIDATIONS: Final = 70  # BCAST tracking clients are sent invalidatio
 
 
 class Barriers:
-    """The barriers of a hub, at most one for each stage.
+    """The barriers of an event loop, at most one for each stage.
 
     A barrier may add and remove barriers. That takes effect with the next batch.
 
     Example::
 
-        hub.barriers.add(BARRIER_AOF, writer.flush)  # from now on, before all replies
-        hub.barriers.remove(BARRIER_AOF)
+        loop.barriers.add(BARRIER_AOF, writer.flush)  # from now on, before all replies
+        loop.barriers.remove(BARRIER_AOF)
     """
 
     __slots__ = ("_by_stage", "_ordered")

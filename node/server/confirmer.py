@@ -1,4 +1,4 @@
-"""The hub's interface to synchronous replication."""
+"""The event loop's interface to synchronous replication."""
 
 # Compiled by mypyc.
 from __future__ import annotations

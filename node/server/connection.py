@@ -1,4 +1,4 @@
-"""A client's connection, as the hub sees it."""
+"""A client's connection, as the event loop sees it."""
 
 # Compiled by mypyc with -O2.
 from __future__ import annotations
@@ -14,7 +14,7 @@ from sentrio.node.protocol.resp import RequestParser
 from sentrio.node.system.wire import SocketWire, Wire
 
 if TYPE_CHECKING:
-    from sentrio.node.server.hub import Hub
+    from sentrio.node.server.event_loop import EventLoop
 
 # A client that half-closes its socket does so right after its last request. A close that comes
 # later than this means that the client has given up.
@@ -26,7 +26,7 @@ class Connection:
     """A client's connection: the socket, requests to execute, and replies to send."""
 
     __slots__ = (
-        "hub",
+        "loop",
         "sock",
         "wire",
         "fd",
@@ -50,16 +50,16 @@ class Connection:
     )
 
     def __init__(
-        self, hub: Hub, sock: socket.socket, session: Session, wire: Wire | None = None
+        self, loop: EventLoop, sock: socket.socket, session: Session, wire: Wire | None = None
     ) -> None:
-        self.hub = hub
+        self.loop = loop
         self.sock = sock
-        self.wire: Wire = wire or hub.open_wire(sock)
-        # The key in `Hub.connections`, equal to `session.socket.fd`. It is the socket's descriptor,
-        # or negative if the socket was closed while requests are still being executed.
+        self.wire: Wire = wire or loop.open_wire(sock)
+        # The key in `EventLoop.connections`, equal to `session.socket.fd`. It is the socket's
+        # descriptor, or negative if the socket was closed while requests are still being executed.
         self.fd = sock.fileno()
         self.session = session
-        self.parser = RequestParser(hub.limits.bulk_size)
+        self.parser = RequestParser(loop.limits.bulk_size)
         # Requests that arrived while the client was blocked, or that exceeded the number of
         # requests that one client may execute before others are served. Unless the client is
         # blocked, nothing more is read until they have been executed.
@@ -69,11 +69,11 @@ class Connection:
         # arrives while all earlier requests are answered (`is_at_rest`). Only routers use it.
         self.pipeline_length = 0
         # Replies that the socket has not accepted yet. While there are any, `watched` includes
-        # WRITABLE, unless the first item is the empty placeholder added by `Hub.hold_output`.
+        # WRITABLE, unless the first item is the empty placeholder added by `EventLoop.hold_output`.
         self.unsent: deque[bytes | memoryview] = deque()
-        self.is_pending = False  # the connection is in `Hub.pending`
-        self.is_runnable = False  # the connection is in `Hub.runnable`
-        self.is_throttled = False  # reading is paused for backpressure (`Hub._is_saturated`)
+        self.is_pending = False  # the connection is in `EventLoop.pending`
+        self.is_runnable = False  # the connection is in `EventLoop.runnable`
+        self.is_throttled = False  # reading is paused for backpressure (`EventLoop._is_saturated`)
         # On a router: data that followed a login, and are parsed once a node has answered it.
         self.unparsed = b""
         self.ignores_input = False  # further requests are read, but not executed
@@ -81,7 +81,7 @@ class Connection:
         self.input_ended_ms = 0  # when the end of the input was noticed, by the wall clock
         self.output_lost = False  # the connection is broken: discard all replies
         self.watched = 0  # the events that the poller reports; 0: the socket is not registered
-        self.closed = False  # the event loop (hub) has dropped the connection
+        self.closed = False  # the event loop has dropped the connection
         # Sends TLS close_notify before the socket is closed. None: the connection is not encrypted.
         self.shutdown_tls: Callable[[], None] | None = None
 
@@ -100,7 +100,7 @@ class Connection:
 
     @property
     def has_held_output(self) -> bool:
-        """True if replies wait for `Hub.release_output`."""
+        """True if replies wait for `EventLoop.release_output`."""
         return len(self.unsent) > 1 and len(self.unsent[0]) == 0
 
     @property
@@ -138,13 +138,13 @@ class Connection:
         """Have the event loop serve this client, after a message was queued or it was unblocked."""
         if not self.is_pending and not self.closed:
             self.is_pending = True
-            self.session.active = self.hub.engine.keyspace.now
-            self.hub.pending.append(self)
-            self.hub.wake()
+            self.session.active = self.loop.engine.keyspace.now
+            self.loop.pending.append(self)
+            self.loop.wake()
 
     def close(self) -> None:
         """Disconnect the client at once, discarding its requests and replies."""
-        self.hub.drop(self)
+        self.loop.drop(self)
 
     def close_socket(self) -> None:
         """Close the socket.

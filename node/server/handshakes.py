@@ -1,8 +1,8 @@
-"""TLS handshakes of clients, before the hub serves them.
+"""TLS handshakes of clients, before the event loop serves them.
 
-Until its handshake completes, a connection has no session, and the hub only forwards its events.
-Handshakes never block, so a peer that is slow, sends plain text or has the wrong certificate does
-not hold up other clients.
+Until its handshake completes, a connection has no session, and the event loop only forwards its
+events. Handshakes never block, so a peer that is slow, sends plain text or has the wrong
+certificate does not hold up other clients.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ import contextlib
 import socket
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.server.hub import format_address
+from sentrio.node.server.event_loop import format_address
 from sentrio.node.system.poller import READABLE, WRITABLE
 from sentrio.node.system.tls_wire import TlsWire, describe_tls_error
 
 if TYPE_CHECKING:
-    from sentrio.node.server.hub import Hub
+    from sentrio.node.server.event_loop import EventLoop
     from sentrio.node.server.tls import Tls
 
 # How long a handshake may take. Each handshake takes about a millisecond, so this is long enough
@@ -25,29 +25,29 @@ HANDSHAKE_TIMEOUT_NS: Final = 30_000_000_000
 
 
 class TlsHandshakes:
-    """The TLS handshakes that are in progress on the sockets of one hub."""
+    """The TLS handshakes that are in progress on the sockets of one event loop."""
 
-    def __init__(self, hub: Hub, tls: Tls) -> None:
+    def __init__(self, loop: EventLoop, tls: Tls) -> None:
         self.timeout_ns = HANDSHAKE_TIMEOUT_NS
-        self._hub = hub
+        self._loop = loop
         self._tls = tls
         self._open: dict[int, TlsHandshake] = {}  # by descriptor, oldest first
 
     def begin(self, sock: socket.socket, peer: object) -> None:
         """Begin the handshake with a client that has just connected."""
-        hub = self._hub
-        if not hub.has_room() or len(self._open) >= hub.limits.max_clients:
-            hub.statistics.refused += 1
+        loop = self._loop
+        if not loop.has_room() or len(self._open) >= loop.limits.max_clients:
+            loop.statistics.refused += 1
             sock.close()  # an error cannot be sent before the handshake
             return
         assert self._tls.clients is not None
         with contextlib.suppress(OSError):  # the client may already have left
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        wire = TlsWire(sock, hub.open_wire(sock), self._tls.clients, True)
+        wire = TlsWire(sock, loop.open_wire(sock), self._tls.clients, True)
         fd = sock.fileno()
-        self._open[fd] = TlsHandshake(self, sock, peer, wire, hub.engine.ended_ns)
-        hub.event_handlers[fd] = self._open[fd].handle_events
-        hub.poller.register(fd, READABLE)
+        self._open[fd] = TlsHandshake(self, sock, peer, wire, loop.engine.ended_ns)
+        loop.event_handlers[fd] = self._open[fd].handle_events
+        loop.poller.register(fd, READABLE)
 
     def tick(self, now_ns: int) -> None:
         """Close connections whose handshakes take too long."""
@@ -66,7 +66,7 @@ class TlsHandshakes:
         sock = handshake.sock
         with contextlib.suppress(OSError):
             local = format_address(sock.getsockname()).decode()
-            self._hub.engine.log.warning(
+            self._loop.engine.log.warning(
                 f"Error accepting a client connection: {reason} "
                 f"(addr={format_address(handshake.peer).decode()} laddr={local})"
             )
@@ -74,22 +74,22 @@ class TlsHandshakes:
         sock.close()
 
     def finish(self, handshake: TlsHandshake) -> None:
-        """Hand a client whose handshake is complete over to the event loop (:class:`Hub`)."""
+        """Hand a client whose handshake is complete over to the event loop."""
         self._remove(handshake)
-        hub = self._hub
+        loop = self._loop
         wire = handshake.wire
-        connection = hub.adopt(handshake.sock, handshake.peer, wire)
+        connection = loop.adopt(handshake.sock, handshake.peer, wire)
         if connection is not None and not connection.closed:
             connection.shutdown_tls = wire.close
             self._tls.admit(connection.session, wire)
             # The first request may have arrived with the end of the handshake.
-            hub.read_now(connection)
+            loop.read_now(connection)
 
     def _remove(self, handshake: TlsHandshake) -> None:
         fd = handshake.sock.fileno()
         del self._open[fd]
-        del self._hub.event_handlers[fd]
-        self._hub.poller.unregister(fd)
+        del self._loop.event_handlers[fd]
+        self._loop.poller.unregister(fd)
 
     def close(self) -> None:
         """Close all connections whose handshakes are in progress."""
@@ -126,4 +126,4 @@ class TlsHandshake:
         wanted = WRITABLE if self.wire.wants_write else READABLE
         if wanted != self._events:
             self._events = wanted
-            self._owner._hub.poller.modify(self.sock.fileno(), wanted)
+            self._owner._loop.poller.modify(self.sock.fileno(), wanted)

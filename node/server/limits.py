@@ -1,4 +1,4 @@
-"""The hub's connection limits and network statistics."""
+"""The event loop's connection limits and network statistics."""
 
 # Compiled by mypyc.
 from __future__ import annotations
@@ -37,7 +37,7 @@ class NetworkStatistics:
     )
 
     def __init__(self) -> None:
-        self.cycles = 0  # the number of batches that the event loop (hub) has run
+        self.cycles = 0  # the number of batches that the event loop has run
         self.accepted = 0  # connections, including some that were refused afterwards
         self.refused = 0
         self.input = 0  # bytes received

@@ -1,9 +1,10 @@
 """Read handlers for sockets that are not clients, such as the stream from a master.
 
-The hub polls these sockets together with its clients, so no task has to be woken for their data.
+The event loop polls these sockets together with its clients, so no task has to be woken for their
+data.
 
 If data arrives continuously in small amounts, a handler can ask to be *delayed*. The poller then
-ignores its socket, and the hub calls the handler after its next wait for clients, about a
+ignores its socket, and the event loop calls the handler after its next wait for clients, about a
 millisecond later at most. One wake-up then covers all the data that has arrived meanwhile.
 """
 
@@ -19,7 +20,7 @@ DELAY_NS: Final = 1_000_000
 
 
 class ReadHandlers:
-    """The read handlers of one hub, by descriptor. They share the hub's poller.
+    """The read handlers of one event loop, by descriptor. They share the event loop's poller.
 
     delayed     the descriptors whose handlers have asked for their next call to be delayed
     delay_end   when their delay ends, in monotonic nanoseconds

@@ -1,4 +1,4 @@
-"""A running server: an engine, its components and the hub, in one trio nursery."""
+"""A running server: an engine, its components and the event loop, in one trio nursery."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ from sentrio.node.keyspace.data_type import DataType, TypeRegistry
 from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.protocol.resp import NO_REPLY, Reply
+from sentrio.node.server.event_loop import EventLoop
 from sentrio.node.server.handshakes import TlsHandshakes
-from sentrio.node.server.hub import Hub
 from sentrio.node.server.tls import Tls
 from sentrio.node.server.warmup import Warmup
 from sentrio.node.structures.collection import Limits
@@ -102,11 +102,12 @@ class CannotListen(Exception):
 
 
 class Server:
-    """One server: an engine, its components and the hub, with their life cycle.
+    """One server: an engine, its components and the event loop, with their life cycle.
 
     Data nodes, routers and sentinels are all instances of this class, and differ only in the
     components that ``build`` returns. ``build`` receives the server, from which the components take
-    the engine, the hub and the configuration. The components are installed in the order returned.
+    the engine, the event loop and the configuration. The components are installed in the order
+    returned.
 
     ``clock``, ``network`` and ``files`` are the interfaces to the operating system, which tests and
     the simulator replace. ``seed`` makes all random choices reproducible, including IDs. ``types``
@@ -116,7 +117,7 @@ class Server:
 
     1. The constructor builds and installs the components. It raises ConfigFileError if the
        configuration is invalid.
-    2. :meth:`run` opens the listeners (``listen_hooks``) and starts the tasks: the hub, the
+    2. :meth:`run` opens the listeners (``listen_hooks``) and starts the tasks: the event loop, the
        periodic work, the timeouts of blocked clients, and ``Component.run`` of each component.
     3. The data is loaded (``loaders``, then ``loaded_hooks``). Clients can already connect.
     4. :meth:`shut_down` runs ``shutdown_checks``, ``shutdown_delays`` and ``shutdown_hooks``, and
@@ -154,11 +155,11 @@ class Server:
         keyspace = Keyspace(config.integer(count), TypeRegistry(types), self.limits, seed)
         self.engine = Engine(config, clock, log, keyspace)
         self.run_id = f"{keyspace.random.getrandbits(160):040x}"  # the `run_id` in INFO
-        self.hub = Hub(self.engine, network)
+        self.loop = EventLoop(self.engine, network)
         self.stall_watch = network.open_stall_watch()  # not started until a component needs it
         self.engine.recorder.mark = self.stall_watch.mark
         self.tls = Tls(config, log, network)
-        self._handshakes = TlsHandshakes(self.hub, self.tls)
+        self._handshakes = TlsHandshakes(self.loop, self.tls)
 
         # Listening.
         self.ports: list[int] = []  # the TCP port for clients, if any
@@ -197,7 +198,7 @@ class Server:
 
         # Periodic work.
         self._tick_scope = trio.CancelScope()  # its deadline is the time of the next tick
-        self._ticked_cycles = 0  # ``hub.statistics.cycles`` at the last tick
+        self._ticked_cycles = 0  # ``loop.statistics.cycles`` at the last tick
         self._counts = (0, 0)  # heartbeats and other commands at the last `reconsider_idling`
         self.is_undisturbed = False  # idle since the last tick, with no requests but heartbeats
         self._active_components: tuple[Component, ...] = ()  # those that need every tick
@@ -270,11 +271,11 @@ class Server:
         values.stream_node_max_entries = config.integer("stream-node-max-entries")
         values.zset_max_listpack_entries = config.integer("zset-max-listpack-entries")
         values.zset_max_listpack_value = config.integer("zset-max-listpack-value")
-        limits = self.hub.limits
+        limits = self.loop.limits
         limits.max_clients = config.integer("maxclients")
         limits.query_buffer = config.integer("client-query-buffer-limit")
         limits.bulk_size = config.integer("proto-max-bulk-len")
-        for connection in self.hub.connections.values():
+        for connection in self.loop.connections.values():
             if not connection.session.modes.is_restoring:
                 connection.parser.bulk_limit = limits.bulk_size
         limits.keep_alive = config.integer("tcp-keepalive")
@@ -342,13 +343,13 @@ class Server:
     ) -> None:
         """Accept clients from all ``listeners``. Those that are also in ``encrypted`` use TLS."""
         for listener in listeners:
-            self.hub.add_listener(listener, partial(self.receive_socket, listener in encrypted))
+            self.loop.add_listener(listener, partial(self.receive_socket, listener in encrypted))
 
     def _serve_socket(self, is_encrypted: bool, sock: socket.socket, peer: object) -> None:
         if is_encrypted:
             self._handshakes.begin(sock, peer)
         else:
-            self.hub.adopt(sock, peer)
+            self.loop.adopt(sock, peer)
 
     def listen_on_port(self, port: int, kind: str, directive: str = "bind") -> list[socket.socket]:
         """Return sockets that listen on ``port`` at all addresses of a directive.
@@ -393,7 +394,7 @@ class Server:
             return
         if self.config.integer("tls-port") and self.tls.clients is None:
             self.tls.configure()
-        for listener in self.hub.take_tcp_listeners():
+        for listener in self.loop.take_tcp_listeners():
             listener.close()
         try:
             plain, encrypted = self._open_listeners()
@@ -403,7 +404,7 @@ class Server:
 
     def count_clients(self) -> int:
         """Return how many clients are connected, or in their TLS handshake."""
-        return len(self.hub.connections) + self._handshakes.count
+        return len(self.loop.connections) + self._handshakes.count
 
     # Running and shutting down.
 
@@ -444,7 +445,7 @@ class Server:
                 nursery.cancel_scope.cancel()
         finally:
             self._handshakes.close()
-            self.hub.close()
+            self.loop.close()
             self.stall_watch.stop()
         if failed:
             raise LoadFailed
@@ -455,7 +456,7 @@ class Server:
             await load()
 
     async def _serve_clients(self) -> None:
-        hub = self.hub
+        loop = self.loop
         wait_ready = self.network.wait_ready
         note_progress = self.stall_watch.note_progress
         # Execute the first request only when all other tasks have started. Tasks run in random
@@ -463,12 +464,12 @@ class Server:
         for _ in range(2):
             await trio.lowlevel.checkpoint()
         while True:
-            idle = hub.serve()
+            idle = loop.serve()
             note_progress()
-            if hub.idling:
+            if loop.idling:
                 self.reconsider_idling()
             if idle:
-                await wait_ready(hub.poller)
+                await wait_ready(loop.poller)
             else:
                 await trio.lowlevel.checkpoint()
 
@@ -526,14 +527,14 @@ class Server:
 
     async def _run_ticks(self) -> None:
         """Do the periodic work of all components ``hz`` times a second, or less often if idle."""
-        hub = self.hub
+        loop = self.loop
         wait = 0.0
         slow_tick_at = 0.0
         while True:
             with trio.move_on_after(wait or 1.0 / self.config.integer("hz")) as self._tick_scope:
                 await trio.sleep_forever()
             self.stall_watch.note_progress()
-            hub.idling = False
+            loop.idling = False
             wait = 0.0
             if self.engine.cron_paused:
                 continue
@@ -546,15 +547,15 @@ class Server:
             self._tick(components)
             if self.quiet:
                 idle = self._ask_idle_time(components)
-                hub.idling = idle > 1.0 / self.config.integer("hz")
+                loop.idling = idle > 1.0 / self.config.integer("hz")
                 # Wake on a whole second, so that all idle servers on the host wake together.
                 # Running on a CPU that is already awake is much cheaper.
-                wait = min(idle, until_whole_second(self.clock.wall())) if hub.idling else 0.0
-            self.is_undisturbed = hub.idling
+                wait = min(idle, until_whole_second(self.clock.wall())) if loop.idling else 0.0
+            self.is_undisturbed = loop.idling
 
     def reconsider_idling(self) -> None:
         """Leave idle mode if there were many requests, or a component now has periodic work."""
-        many = self.hub.statistics.cycles - self._ticked_cycles > MAX_IDLE_BATCHES
+        many = self.loop.statistics.cycles - self._ticked_cycles > MAX_IDLE_BATCHES
         # Asking all components costs several times as much as answering a heartbeat.
         if not many and self._has_served_only_heartbeats():
             return
@@ -585,14 +586,14 @@ class Server:
 
     def end_idling(self) -> None:
         """Return to periodic work ``hz`` times a second, because a component has work to do."""
-        if self.hub.idling:
-            self.hub.idling = self.is_undisturbed = False
+        if self.loop.idling:
+            self.loop.idling = self.is_undisturbed = False
             due = trio.current_time() + 1.0 / self.config.integer("hz")
             self._tick_scope.deadline = min(self._tick_scope.deadline, due)
 
     def _tick(self, components: tuple[Component, ...]) -> None:
         engine = self.engine
-        cycles = self.hub.statistics.cycles
+        cycles = self.loop.statistics.cycles
         self.quiet = cycles - self._ticked_cycles <= MAX_IDLE_BATCHES
         self._ticked_cycles = cycles
         engine.refresh()

@@ -87,7 +87,7 @@ def release_pages() -> int:
 
 
 def free_spare_slabs() -> None:
-    """Free the spare empty slab of each size class. Its pages stay resident (dirty) for now."""
+    """Free the spare empty slab of each size class. Its pages stay resident for now."""
     if USE_C:
         heap.release(True)
 

@@ -58,7 +58,7 @@ class StallWatch(Protocol):
 
 
 class Sampler:
-    """Decides at each periodic check (a sample) whether the server's thread has stalled.
+    """Decides at each sample whether the server's thread has stalled.
 
     The server's thread calls :meth:`note_progress` and :meth:`mark`. The watching thread calls
     :meth:`take_sample`.

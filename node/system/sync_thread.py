@@ -1,7 +1,8 @@
 """A thread for the syncs that clients wait for, of which there may be thousands per second.
 
-It reports through a socket that the hub polls along with its clients. The result of a trio thread
-would cost more, and would be noticed only after the hub's turn, some milliseconds later.
+It reports through a socket that the event loop polls along with its clients. The result of a trio
+thread would cost more, and would be noticed only after the event loop's turn, some milliseconds
+later.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ SyncListener = Callable[[OSError | None], None]
 
 
 class Watcher(Protocol):
-    """Calls handlers when their descriptors may be readable, as ``Hub.read_handlers`` does."""
+    """Calls handlers when their descriptors may be readable, like ``EventLoop.read_handlers``."""
 
     def add(self, fd: int, handler: Callable[[], bool]) -> None: ...
 

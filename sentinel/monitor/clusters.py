@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from sentrio.sentinel.monitor.machine import SentinelMachine
 
 # This value times the number of nodes is the minimum interval between notifications to the nodes
-# that the cluster's catalog (its list of nodes and slots) has changed.
+# that the cluster's catalog has changed.
 ANNOUNCEMENT_MS_PER_NODE: Final = 3
 # In a large cluster, how long after a master's SDOWN the notification of a catalog change may be
 # delayed to wait for that master's failover.
@@ -150,7 +150,7 @@ class ClusterMonitor:
         )
 
     def _announce_epoch(self, cluster: MonitoredCluster) -> None:
-        """Notify the nodes of a new epoch of the catalog (the cluster's list of nodes and slots).
+        """Notify the nodes of a new epoch of the catalog.
 
         Larger clusters are notified less often.
         """

@@ -60,7 +60,7 @@ class Handovers:
         self._promotion = promotion
 
     def is_wanted(self, master: Master) -> bool:
-        """Return whether a failover should begin by sending FAILOVER to the master (a handover)."""
+        """Return whether a failover should begin by sending FAILOVER to the master."""
         return master.cluster is None and (
             master.has(COORDINATED_FAILOVER) or can_hand_over(master)
         )

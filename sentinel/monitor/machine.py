@@ -457,9 +457,8 @@ class SentinelMachine:
     ) -> tuple[str, ...]:
         """React to a node's SYNC-CATALOG request, which may have changed its cluster's topology.
 
-        The catalog is the list of a cluster's nodes and slots that the sentinels store. This
-        sentinel's Paxos acceptor has already handled the request. Return the IDs of the cluster's
-        nodes that are down.
+        This sentinel's Paxos acceptor has already handled the request. Return the IDs of the
+        cluster's nodes that are down.
         """
         self._enter(now)
         return self.cluster_monitor.process_catalog_request(request, has_changed)

@@ -58,8 +58,7 @@ REWRITE_DELAY_MS: Final = 500  # the delay between a role change and CONFIG REWR
 # How long to wait for a node's INFO to show it as the master, after the sentinels have recorded its
 # promotion.
 SUCCESSOR_TIMEOUT_MS: Final = PROMOTION_MS
-# A master's requests to change its in-sync set (ballots) are ignored once it has left a PING
-# unanswered for this long.
+# A master's ballots are ignored once it has left a PING unanswered for this long.
 PROBE_TIMEOUT_MS: Final = MAX_ROUND_TRIP_MS
 # How long after a master's SDOWN its requests to change the in-sync set are still ignored, so that
 # a failover has time to complete.
@@ -128,7 +127,7 @@ class RecordFollower:
         return None
 
     def process_vote(self, shard: str, *, is_new_client: bool) -> None:
-        """Reload a shard's record (its master and in-sync set) after a SYNC-VOTE request."""
+        """Reload a shard's record after a SYNC-VOTE request."""
         machine = self._machine
         for master in list(self._state.masters.values()):
             if (master.sync_shard or master.name) != shard:

@@ -500,7 +500,7 @@ class SentinelState:
         self.masters: dict[str, Master] = {}  # by name, the masters of shards included
         self.clusters: dict[str, MonitoredCluster] = {}  # by name; no master has the same name
         self.acceptor = Acceptor()  # the in-sync sets of shards with synchronous replication
-        # The catalogs (lists of nodes and slots) of clusters, by catalog ID.
+        # The catalogs of clusters, by catalog ID.
         self.catalogs: dict[str, CatalogAcceptor] = {}
         # Options of SENTINEL CONFIG. If announce_ip is "", hellos contain the local IP of the
         # connection. If announce_port is 0, they contain ``port``.

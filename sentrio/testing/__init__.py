@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from sentrio.testing.cluster import Cluster, Shard
     from sentrio.testing.cluster_node import ClusterNode
-    from sentrio.testing.errors import ConditionNotMet, NotWhole, StartFailed, Unsupported
+    from sentrio.testing.errors import ConditionNotMet, NotHealthy, StartFailed, Unsupported
     from sentrio.testing.outages import Outage
     from sentrio.testing.ports import free_port, free_port_range
     from sentrio.testing.process import RouterProcess, ServerProcess
@@ -46,7 +46,7 @@ else:
 _EXPORTS: Final = {
     "cluster": ("Cluster", "Shard"),
     "cluster_node": ("ClusterNode",),
-    "errors": ("ConditionNotMet", "NotWhole", "StartFailed", "Unsupported"),
+    "errors": ("ConditionNotMet", "NotHealthy", "StartFailed", "Unsupported"),
     "outages": ("Outage",),
     "ports": ("free_port", "free_port_range"),
     "process": ("RouterProcess", "ServerProcess"),
@@ -66,7 +66,7 @@ __all__ = [
     "Cluster",
     "ClusterNode",
     "ConditionNotMet",
-    "NotWhole",
+    "NotHealthy",
     "Outage",
     "ProxiedPort",
     "Proxy",

@@ -15,7 +15,7 @@ from sentrio.node.client.topology import View, parse_view
 from sentrio.node.config.router import concerns_routing
 from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS, find_ranges, format_slots
 from sentrio.testing.cluster_node import ClusterNode
-from sentrio.testing.errors import NotWhole, Unsupported
+from sentrio.testing.errors import NotHealthy, Unsupported
 from sentrio.testing.group import FAILOVER_TIMEOUT_MS, PERIODS, ServerGroup, list_available
 from sentrio.testing.in_sync import SyncInfo, check_in_sync
 from sentrio.testing.outages import kill_all
@@ -64,9 +64,9 @@ class Shard(FaultTarget):
         """The shard's master, followed by its replicas."""
         return [self.master, *self.replicas]
 
-    def wait_until_whole(self, timeout: float = TIMEOUT) -> None:
-        """Wait until the cluster is healthy. Raises NotWhole after ``timeout`` seconds."""
-        self._cluster.wait_until_whole(timeout)
+    def wait_until_healthy(self, timeout: float = TIMEOUT) -> None:
+        """Wait until the cluster is healthy. Raises NotHealthy after ``timeout`` seconds."""
+        self._cluster.wait_until_healthy(timeout)
 
 
 class Cluster(ServerGroup[ClusterNode]):
@@ -293,7 +293,7 @@ class Cluster(ServerGroup[ClusterNode]):
         for replica in replicas or {}:
             self.nodes[replica].wait_until_synchronized()
         if self.sentinels:
-            self.wait_until_whole()
+            self.wait_until_healthy()
         return self
 
     def meet(self, node: ClusterNode) -> None:
@@ -325,8 +325,8 @@ class Cluster(ServerGroup[ClusterNode]):
     def wait_for_agreement(self, timeout: float = TIMEOUT) -> None:
         """Wait until all running nodes report the same topology and `cluster_state:ok`.
 
-        Unlike :meth:`wait_until_whole`, this method also compares epochs and failure flags, and it
-        ignores links and sentinels. Raises TimeoutError after ``timeout`` seconds.
+        Unlike :meth:`wait_until_healthy`, this method also compares epochs and failure flags, and
+        it ignores links and sentinels. Raises TimeoutError after ``timeout`` seconds.
         """
 
         def agree() -> bool:
@@ -341,7 +341,7 @@ class Cluster(ServerGroup[ClusterNode]):
 
     # Cluster health.
 
-    def _check_whole(
+    def _check_healthy(
         self, nodes: Sequence[ClusterNode], sentinels: Sequence[SentinelProcess]
     ) -> None:
         requests = (("CLUSTER", "NODES"), ("CLUSTER", "INFO"), ("INFO", "replication"))
@@ -352,9 +352,9 @@ class Cluster(ServerGroup[ClusterNode]):
         statuses = {node: SyncInfo(node, found[2]) for node, found in replies.items()}
         for node, (_, state, _) in replies.items():
             if parse_info(raise_if_error(state))["cluster_state"] != "ok":
-                raise NotWhole(f"{node.name} reports that the cluster is down")
+                raise NotHealthy(f"{node.name} reports that the cluster is down")
             if statuses[node].fields.get("master_link_status", "up") != "up":
-                raise NotWhole(f"{node.name} is not connected to its master")
+                raise NotHealthy(f"{node.name} is not connected to its master")
         in_sync: set[str] = set()
         for node, view in views.items():
             if view.own.id in masters:
@@ -375,26 +375,26 @@ class Cluster(ServerGroup[ClusterNode]):
         replicas: set[str],
         in_sync: set[str],
     ) -> None:
-        """Raise NotWhole unless the sentinel knows enough to fail over every master."""
+        """Raise NotHealthy unless the sentinel knows enough to fail over every master."""
         known = set()
         for shard in shards:
             master = shard["master"]
             known.add(master["id"])
             if master["flags"] != "master":
-                raise NotWhole(f"{sentinel.name} reports {master['port']} as {master['flags']}")
+                raise NotHealthy(f"{sentinel.name} reports {master['port']} as {master['flags']}")
             if int(shard["num-other-sentinels"]) < len(self.sentinels) - 1:
-                raise NotWhole(f"{sentinel.name} does not know all other sentinels")
+                raise NotHealthy(f"{sentinel.name} does not know all other sentinels")
         if known != masters:
-            raise NotWhole(f"{sentinel.name} does not know all masters")
+            raise NotHealthy(f"{sentinel.name} does not know all masters")
         if replicas - {replica["id"] for shard in shards for replica in shard["replicas"]}:
-            raise NotWhole(f"{sentinel.name} does not know all replicas")
+            raise NotHealthy(f"{sentinel.name} does not know all replicas")
         for replica in (replica for shard in shards for replica in shard["replicas"]):
             if replica["id"] in in_sync and not replica["slave-priority"]:
-                raise NotWhole(f"{sentinel.name} does not know that {replica['port']} is in sync")
+                raise NotHealthy(f"{sentinel.name} does not know that {replica['port']} is in sync")
             # A sentinel does not promote a replica until it has seen the replica's first sync
             # complete.
             if replica["id"] in replicas - in_sync and replica["master-link-status"] != "ok":
-                raise NotWhole(f"{sentinel.name} does not see {replica['port']} as connected")
+                raise NotHealthy(f"{sentinel.name} does not see {replica['port']} as connected")
 
     def _has_first_shape(self) -> bool:
         assert self._last_view is not None
@@ -416,7 +416,7 @@ class Cluster(ServerGroup[ClusterNode]):
     def shards(self) -> list[Shard]:
         """All shards in the order of their slots, as the first available node sees them.
 
-        Raises NotWhole if no node is available.
+        Raises NotHealthy if no node is available.
         """
         return self._list_shards(self._find_node().view())
 
@@ -434,22 +434,22 @@ class Cluster(ServerGroup[ClusterNode]):
     def _find_node(self) -> ClusterNode:
         for node in list_available(self.nodes):
             return node
-        raise NotWhole("No node is available")
+        raise NotHealthy("No node is available")
 
     @property
     def masters(self) -> list[ClusterNode]:
-        """The masters, in the order of their slots. Raises NotWhole if no node is available."""
+        """The masters, in the order of their slots. Raises NotHealthy if no node is available."""
         return [shard.master for shard in self.shards]
 
     @property
     def replicas(self) -> list[ClusterNode]:
-        """The replicas of all shards. Raises NotWhole if no node is available."""
+        """The replicas of all shards. Raises NotHealthy if no node is available."""
         return [node for shard in self.shards for node in shard.replicas]
 
     def shard_of(self, key: str | bytes) -> Shard:
         """Return the shard that owns a key's slot.
 
-        Raises LookupError if the slot is not assigned, and NotWhole if no node is available.
+        Raises LookupError if the slot is not assigned, and NotHealthy if no node is available.
         """
         slot = self._find_node().call("CLUSTER", "KEYSLOT", key)
         for shard in self.shards:
@@ -460,7 +460,8 @@ class Cluster(ServerGroup[ClusterNode]):
     def master_of(self, key: str | bytes) -> ClusterNode:
         """Return the master of a key's shard.
 
-        Raises LookupError if the key's slot is not assigned, and NotWhole if no node is available.
+        Raises LookupError if the key's slot is not assigned, and NotHealthy if no node is
+        available.
 
         Example::
 
@@ -471,7 +472,7 @@ class Cluster(ServerGroup[ClusterNode]):
     def replica_of(self, key: str | bytes) -> ClusterNode:
         """Return the first replica of a key's shard.
 
-        Raises LookupError if the shard has no replica, and NotWhole if no node is available.
+        Raises LookupError if the shard has no replica, and NotHealthy if no node is available.
 
         Example::
 
@@ -502,7 +503,7 @@ class Cluster(ServerGroup[ClusterNode]):
         Return once the cluster is healthy again.
 
         Raises LookupError if the shard has no replica, ErrorReply if the replica refuses,
-        TimeoutError if the replica is not promoted, and NotWhole if the cluster does not recover.
+        TimeoutError if the replica is not promoted, and NotHealthy if the cluster does not recover.
 
         Example::
 
@@ -511,7 +512,7 @@ class Cluster(ServerGroup[ClusterNode]):
         replica = self.replica_of(key)
         replica.call("CLUSTER", "FAILOVER")
         self.wait_until(lambda: self.master_of(key) is replica, f"the promotion of {replica.name}")
-        self.wait_until_whole()
+        self.wait_until_healthy()
 
     def reshard(self, slots: int | Iterable[int], to: ClusterNode) -> None:
         """Move slots and their keys to the master ``to``, while clients keep using them.
@@ -519,7 +520,7 @@ class Cluster(ServerGroup[ClusterNode]):
         ``slots`` is one slot number or an iterable of slot numbers. Return once the cluster is
         healthy again.
 
-        Raises ToolError if a migration fails, and NotWhole if the cluster does not recover.
+        Raises ToolError if a migration fails, and NotHealthy if the cluster does not recover.
 
         Example::
 
@@ -529,7 +530,7 @@ class Cluster(ServerGroup[ClusterNode]):
 
         wanted = {slots} if isinstance(slots, int) else set(slots)
         move_slots(to.address, self.access, wanted, to.id)
-        self.wait_until_whole()
+        self.wait_until_healthy()
 
     # The router.
 
@@ -588,7 +589,7 @@ class Cluster(ServerGroup[ClusterNode]):
     def empty(self) -> None:
         """Reset the cluster as :meth:`ServerGroup.empty` does, and also reset its router.
 
-        The router's faults end, and its scripts are flushed. Raises NotWhole, StartFailed,
+        The router's faults end, and its scripts are flushed. Raises NotHealthy, StartFailed,
         ErrorReply or OSError if the test has left the servers beyond repair.
         """
         if self._router is not None:
@@ -652,20 +653,20 @@ def summarize_topology(view: View) -> frozenset[tuple[object, ...]]:
 def _check_views(views: Mapping[ClusterNode, View]) -> set[str]:
     """Check that the nodes are connected and agree on an available owner for every slot.
 
-    Return the IDs of the masters. Raises NotWhole if a check fails.
+    Return the IDs of the masters. Raises NotHealthy if a check fails.
     """
     nodes = {view.own.id: node for node, view in views.items()}
     owners: dict[str, int] = {}
     for node, view in views.items():
         seen = dict(view.ownership())
         if seen != (owners or seen):
-            raise NotWhole(f"{node.name} does not agree on the slots")
+            raise NotHealthy(f"{node.name} does not agree on the slots")
         owners = seen
         for line in view.lines.values():
             if line.id in nodes and (line.is_failing or not line.is_connected):
-                raise NotWhole(f"{node.name} is not connected to {nodes[line.id].name}")
+                raise NotHealthy(f"{node.name} is not connected to {nodes[line.id].name}")
     if sum(owners.values()) != ALL_SLOTS:
-        raise NotWhole("Not all slots have a master")
+        raise NotHealthy("Not all slots have a master")
     if missing := owners.keys() - nodes.keys():
-        raise NotWhole(f"No replica has replaced the master {min(missing)}")
+        raise NotHealthy(f"No replica has replaced the master {min(missing)}")
     return set(owners)

@@ -383,7 +383,7 @@ class FatalError(BaseException):
 
 def _end(server: Server, code: int) -> NoReturn:
     """Stop the node without sending any pending replies, as if its process had exited."""
-    for connection in server.hub.connections.values():
+    for connection in server.loop.connections.values():
         connection.unsent.clear()
         connection.session.out.clear()
     raise FatalError("the append-only file could not be written")

@@ -7,7 +7,7 @@ class StartFailed(Exception):
     """A server did not start. The message gives the reason or the server's log."""
 
 
-class NotWhole(Exception):
+class NotHealthy(Exception):
     """A group of servers is not healthy. The message says what is missing."""
 
 

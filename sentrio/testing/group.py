@@ -17,7 +17,7 @@ from sentrio.node.client.errors import ErrorReply
 from sentrio.node.config.router import concerns_routing
 from sentrio.node.protocol.words import quote
 from sentrio.testing.access import Access
-from sentrio.testing.errors import NotWhole
+from sentrio.testing.errors import NotHealthy
 from sentrio.testing.faults import prepare_clock
 from sentrio.testing.in_sync import make_directives
 from sentrio.testing.launcher import get_launcher
@@ -180,8 +180,8 @@ class ServerGroup(FaultTarget, Generic[N]):
         """Create a fixture's servers, with config files that already connect them to each other."""
 
     @abc.abstractmethod
-    def _check_whole(self, nodes: Sequence[N], sentinels: Sequence[SentinelProcess]) -> None:
-        """Raise NotWhole or ErrorReply unless the given (available) servers are healthy."""
+    def _check_healthy(self, nodes: Sequence[N], sentinels: Sequence[SentinelProcess]) -> None:
+        """Raise NotHealthy or ErrorReply unless the given servers are healthy."""
 
     def _has_first_shape(self) -> bool:
         """Return whether a healthy fixture still has its initial topology."""
@@ -193,7 +193,7 @@ class ServerGroup(FaultTarget, Generic[N]):
         """Start all servers, wait until they answer, and return the group.
 
         A fixture also waits until it is healthy. Raises StartFailed if a server does not start, and
-        NotWhole if a fixture does not become healthy.
+        NotHealthy if a fixture does not become healthy.
         """
         try:
             if self._is_fixture:
@@ -234,7 +234,7 @@ class ServerGroup(FaultTarget, Generic[N]):
 
     def _form_fixture(self) -> None:
         """Wait until the servers, which have just started, work together."""
-        self.wait_until_whole()
+        self.wait_until_healthy()
 
     def stop(self) -> None:
         """Kill all servers and remove their data. A fixture can start again, with new servers.
@@ -362,8 +362,8 @@ class ServerGroup(FaultTarget, Generic[N]):
 
     # Waiting.
 
-    def wait_until_whole(self, timeout: float = TIMEOUT) -> None:
-        """Wait until the group is whole (healthy). Raises NotWhole after ``timeout`` seconds.
+    def wait_until_healthy(self, timeout: float = TIMEOUT) -> None:
+        """Wait until the group is healthy. Raises NotHealthy after ``timeout`` seconds.
 
         Servers that are killed, paused or cut off are ignored. So while a master has such a fault,
         this method waits for the failover. It waits longer while nodes load or copy their data.
@@ -371,7 +371,7 @@ class ServerGroup(FaultTarget, Generic[N]):
         Example::
 
             with cluster.masters[0].killed():
-                cluster.wait_until_whole()  # a replica has been promoted
+                cluster.wait_until_healthy()  # a replica has been promoted
         """
         problem = ""
         try:
@@ -386,7 +386,7 @@ class ServerGroup(FaultTarget, Generic[N]):
             # that a test has changed.
             for server in () if self._is_fixture else self.members:
                 server.disconnect()
-        raise NotWhole(f"Not whole after {timeout:g} s: {problem}")
+        raise NotHealthy(f"Not healthy after {timeout:g} s: {problem}")
 
     def wait_until(
         self, condition: Callable[..., object], what: str = "it", timeout: float = TIMEOUT
@@ -420,15 +420,15 @@ class ServerGroup(FaultTarget, Generic[N]):
     def _find_problem(self) -> str:
         """Return why the group is unhealthy, or an empty string if it is healthy."""
         try:
-            self._check_whole(list_available(self.nodes), list_available(self.sentinels))
-        except (NotWhole, ErrorReply) as problem:
+            self._check_healthy(list_available(self.nodes), list_available(self.sentinels))
+        except (NotHealthy, ErrorReply) as problem:
             return str(problem)
         return ""
 
     def _ask(self, servers: Iterable[P], *requests: Request) -> dict[P, list[Reply]]:
         """Send the same requests to several servers at once, and return the replies of each.
 
-        Error replies are returned, not raised. Raises NotWhole if a server does not answer.
+        Error replies are returned, not raised. Raises NotHealthy if a server does not answer.
         """
         asked, replies, problem = [], {}, ""
         for server in servers:
@@ -444,7 +444,7 @@ class ServerGroup(FaultTarget, Generic[N]):
             except OSError as error:
                 problem = f"{server.name} does not answer: {error}"
         if problem:
-            raise NotWhole(problem)
+            raise NotHealthy(problem)
         return replies
 
     # Between tests.
@@ -454,7 +454,7 @@ class ServerGroup(FaultTarget, Generic[N]):
 
         Data, functions and scripts are flushed, the configuration is restored, and all faults end.
         Roles are not restored. If a test has changed slots or users, or added servers, all servers
-        are replaced. Raises NotWhole, StartFailed, ErrorReply or OSError if the test has left the
+        are replaced. Raises NotHealthy, StartFailed, ErrorReply or OSError if the test has left the
         servers beyond repair.
         """
         if self.members != self._first_members:
@@ -468,10 +468,10 @@ class ServerGroup(FaultTarget, Generic[N]):
         start_all(self.members)
         for _ in range(MAX_DISCONNECTIONS):
             if self._find_problem():
-                self.wait_until_whole()
+                self.wait_until_healthy()
             # Retry if a connection is closed: after a failover, each sentinel disconnects the
             # clients of the former master.
-            with suppress(NotWhole, ConnectionError):
+            with suppress(NotHealthy, ConnectionError):
                 return self._reset()
         return self._reset()
 
@@ -487,7 +487,7 @@ class ServerGroup(FaultTarget, Generic[N]):
             if raise_if_error(role)[0] == "master":
                 masters.append(node)
         if any("sync" in name or name.endswith("-priority") for name in restored):
-            self.wait_until_whole()  # restoring these settings changes the in-sync sets
+            self.wait_until_healthy()  # restoring these settings changes the in-sync sets
         # Flush only the masters, which propagate the flush. A replica may disconnect a client that
         # writes to it.
         wait = ("WAIT", self._replica_count, REPLICA_TIMEOUT_MS)

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 from sentrio.node.client.codec import Reply, raise_if_error
 from sentrio.node.client.info import parse_info
-from sentrio.testing.errors import NotWhole
+from sentrio.testing.errors import NotHealthy
 from sentrio.testing.process import ServerProcess
 
 
@@ -42,7 +42,7 @@ def make_directives(
 def check_in_sync(
     master: SyncInfo, replicas: Sequence[SyncInfo], sentinels: Sequence[ServerProcess]
 ) -> list[ServerProcess]:
-    """Check that a master is serving and its in-sync set is complete. Raises NotWhole.
+    """Check that a master is serving and its in-sync set is complete. Raises NotHealthy.
 
     Return the eligible replicas, all of which must be in the set. ``sentinels`` lists all sentinels
     of the group. If all Sentrio sentinels are available, all of them must store the set. If no
@@ -54,12 +54,12 @@ def check_in_sync(
         return []
     name, fields = master.node.name, master.fields
     if fields["sync_state"] not in ("serving", "read-only"):
-        raise NotWhole(f"{name} has the sync_state {fields['sync_state']}")
+        raise NotHealthy(f"{name} has the sync_state {fields['sync_state']}")
     if available == len(voters) and int(fields["sync_sentinels_ok"]) < available:
-        raise NotWhole(f"Only {fields['sync_sentinels_ok']} sentinels store the set of {name}")
+        raise NotHealthy(f"Only {fields['sync_sentinels_ok']} sentinels store the set of {name}")
     eligible = [replica for replica in replicas if replica.is_eligible]
     for replica in eligible:
         is_current = replica.fields["sync_epoch"] == fields["sync_epoch"]
         if not is_current or replica.fields["sync_member"] != "1":
-            raise NotWhole(f"{replica.node.name} is not in the in-sync set of {name}")
+            raise NotHealthy(f"{replica.node.name} is not in the in-sync set of {name}")
     return [replica.node for replica in eligible]

@@ -68,10 +68,10 @@ class Outage(abc.ABC):
     def end(self) -> None:
         """Remove the fault, and wait until all servers work together again.
 
-        Raises NotWhole if the servers do not recover, and the errors of :meth:`repair`.
+        Raises NotHealthy if the servers do not recover, and the errors of :meth:`repair`.
         """
         self.repair()
-        self._target.wait_until_whole()
+        self._target.wait_until_healthy()
 
     def repair(self) -> None:
         """Remove the fault if it is still active, without waiting for recovery.

@@ -132,7 +132,7 @@ def start_sentrio_sentinels(_sentrio_pool: FixturePool) -> Iterator[Callable[...
     """A function that starts a master, replicas and sentinels for this test alone.
 
     The function takes the keyword arguments of `sentrio.testing.Sentinels`, such as ``replicas``
-    and ``sentinels``. It raises StartFailed or NotWhole if the servers do not come up.
+    and ``sentinels``. It raises StartFailed or NotHealthy if the servers do not come up.
 
     Example::
 
@@ -150,7 +150,7 @@ def start_sentrio_cluster(_sentrio_pool: FixturePool) -> Iterator[Callable[..., 
     """A function that starts a cluster for this test alone.
 
     The function takes the keyword arguments of `sentrio.testing.Cluster`, such as ``shards`` and
-    ``replicas``. It raises StartFailed or NotWhole if the cluster does not come up.
+    ``replicas``. It raises StartFailed or NotHealthy if the cluster does not come up.
 
     Example::
 

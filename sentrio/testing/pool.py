@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
 from sentrio.node.client.errors import ErrorReply
-from sentrio.testing.errors import NotWhole, StartFailed
+from sentrio.testing.errors import NotHealthy, StartFailed
 from sentrio.testing.group import ServerGroup
 from sentrio.testing.programs import Directives
 
@@ -33,13 +33,13 @@ class FixturePool:
 
         If an earlier test has broken the fixture beyond repair, a new fixture replaces it.
 
-        Raises StartFailed or NotWhole if a new fixture does not come up.
+        Raises StartFailed or NotHealthy if a new fixture does not come up.
         """
         group = self._groups.get(kind)
         if group is not None:
             try:
                 group.empty()
-            except (ErrorReply, NotWhole, OSError, StartFailed) as error:
+            except (ErrorReply, NotHealthy, OSError, StartFailed) as error:
                 name = kind.__name__
                 text = f"An earlier test has broken the shared {name}. This one gets a new one: "
                 warnings.warn(f"{text}{str(error)[:MAX_ERROR_CHARACTERS]}", stacklevel=2)

@@ -531,13 +531,13 @@ class ServerProcess(FaultTarget):
         is_isolated = any(outage.isolates for outage in self.outages)
         return not is_isolated and not self.is_paused and self.is_running
 
-    def wait_until_whole(self, timeout: float = TIMEOUT) -> None:
+    def wait_until_healthy(self, timeout: float = TIMEOUT) -> None:
         """Wait until the server's group, if it has one, is healthy.
 
-        Raises NotWhole after ``timeout`` seconds without progress.
+        Raises NotHealthy after ``timeout`` seconds without progress.
         """
         if self.group:
-            self.group.wait_until_whole(timeout)
+            self.group.wait_until_healthy(timeout)
 
     def set_disk_full(self, is_full: bool) -> None:
         """Make all of the server's file writes fail, or succeed again.

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
 from sentrio.node.client.codec import parse_pairs, raise_if_error
-from sentrio.testing.errors import NotWhole
+from sentrio.testing.errors import NotHealthy
 from sentrio.testing.group import FAILOVER_TIMEOUT_MS, ServerGroup, list_available
 from sentrio.testing.in_sync import SyncInfo, check_in_sync
 from sentrio.testing.outages import start_all
@@ -149,7 +149,7 @@ class Sentinels(ServerGroup[ServerProcess]):
         ``down_after_ms`` and ``failover_timeout_ms`` set `down-after-milliseconds` and
         `failover-timeout`. The default of ``down_after_ms`` is 2000, scaled by
         :func:`scale_timeout`. :class:`SentinelProcess` describes the other arguments. Return the
-        group. Raises StartFailed and NotWhole.
+        group. Raises StartFailed and NotHealthy.
 
         Example::
 
@@ -169,10 +169,10 @@ class Sentinels(ServerGroup[ServerProcess]):
         # Configure the masters last, because their replicas must be ready first.
         for node in sorted(nodes, key=masters.__contains__):
             self._configure_sync(node)
-        self.wait_until_whole()
+        self.wait_until_healthy()
         return self
 
-    def _check_whole(
+    def _check_healthy(
         self, nodes: Sequence[ServerProcess], sentinels: Sequence[SentinelProcess]
     ) -> None:
         replies = self._ask(nodes, ("INFO", "replication"))
@@ -185,9 +185,9 @@ class Sentinels(ServerGroup[ServerProcess]):
             known = parse_pairs(first)
             epochs.add(known["config-epoch"])
             if int(known["port"]) != master.port or known["flags"] != "master":
-                raise NotWhole(f"{sentinel.name} reports {known['port']} as {known['flags']}")
+                raise NotHealthy(f"{sentinel.name} reports {known['port']} as {known['flags']}")
             if int(known["num-other-sentinels"]) < len(self.sentinels) - 1:
-                raise NotWhole(f"{sentinel.name} does not know all other sentinels")
+                raise NotHealthy(f"{sentinel.name} does not know all other sentinels")
             healthy = {
                 int(replica["port"]): replica["slave-priority"]
                 for replica in map(parse_pairs, raise_if_error(second))
@@ -195,51 +195,51 @@ class Sentinels(ServerGroup[ServerProcess]):
             }
             for node in nodes:
                 if node is not master and node.port not in healthy:
-                    raise NotWhole(f"{sentinel.name} does not see {node.name} as a replica")
+                    raise NotHealthy(f"{sentinel.name} does not see {node.name} as a replica")
                 if node in in_sync and healthy[node.port] == "0":
-                    raise NotWhole(f"{sentinel.name} does not know that {node.name} is in sync")
+                    raise NotHealthy(f"{sentinel.name} does not know that {node.name} is in sync")
         if len(epochs) > 1:
-            raise NotWhole("The sentinels do not agree on the master's epoch")
+            raise NotHealthy("The sentinels do not agree on the master's epoch")
 
     def _check_roles(self, roles: Mapping[ServerProcess, Mapping[str, str]]) -> ServerProcess:
-        """Return the only master. Raises NotWhole unless all other nodes replicate from it."""
+        """Return the only master. Raises NotHealthy unless all other nodes replicate from it."""
         masters = [node for node, fields in roles.items() if fields["role"] == "master"]
         if len(masters) != 1:
-            raise NotWhole(f"{len(masters)} servers are masters")
+            raise NotHealthy(f"{len(masters)} servers are masters")
         (master,) = masters
         for node, fields in roles.items():
             if node is not master:
                 if int(fields["master_port"]) != master.port:
-                    raise NotWhole(f"{node.name} is not a replica of {master.name}")
+                    raise NotHealthy(f"{node.name} is not a replica of {master.name}")
                 if fields["master_link_status"] != "up":
-                    raise NotWhole(f"{node.name} is not connected to its master")
+                    raise NotHealthy(f"{node.name} is not connected to its master")
         return master
 
     @property
     def master(self) -> ServerProcess:
         """The master, as the first available sentinel sees it.
 
-        Raises NotWhole if no sentinel is available, and LookupError if that sentinel does not
+        Raises NotHealthy if no sentinel is available, and LookupError if that sentinel does not
         monitor the group.
         """
         return self.node_at(self._find_sentinel().master_port(self.service))
 
     @property
     def replicas(self) -> list[ServerProcess]:
-        """All data servers except :attr:`master`. Raises NotWhole if no sentinel is available."""
+        """All data servers except :attr:`master`. Raises NotHealthy if no sentinel is available."""
         master = self.master
         return [node for node in self.nodes if node is not master]
 
     def _find_sentinel(self) -> SentinelProcess:
         for sentinel in list_available(self.sentinels):
             return sentinel
-        raise NotWhole("No sentinel is available")
+        raise NotHealthy("No sentinel is available")
 
     def failover(self) -> None:
-        """Force a failover with SENTINEL FAILOVER, and wait until the group is whole.
+        """Force a failover with SENTINEL FAILOVER, and wait until the group is healthy.
 
         Raises ErrorReply if the sentinel refuses, TimeoutError if no replica is promoted, and
-        NotWhole if the group does not recover.
+        NotHealthy if the group does not recover.
 
         Example::
 
@@ -250,7 +250,7 @@ class Sentinels(ServerGroup[ServerProcess]):
         before = self.master
         self._find_sentinel().call("SENTINEL", "FAILOVER", self.service)
         self.wait_until(lambda: self.master is not before, "a new master")
-        self.wait_until_whole()
+        self.wait_until_healthy()
 
     def client(self, **options: Any) -> redis.Redis:
         """Return a new redis-py client, which asks the sentinels for the master.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from sentrio.testing.errors import NotWhole
+from sentrio.testing.errors import NotHealthy
 from sentrio.testing.group import ServerGroup
 from sentrio.testing.process import ServerProcess
 from sentrio.testing.programs import Command
@@ -30,11 +30,11 @@ class Server(ServerGroup[ServerProcess]):
     def _prepare_fixture(self, command: Command) -> None:
         self._create_node(command).configure()
 
-    def _check_whole(
+    def _check_healthy(
         self, nodes: Sequence[ServerProcess], sentinels: Sequence[SentinelProcess]
     ) -> None:
         if not nodes:
-            raise NotWhole("The server has ended")
+            raise NotHealthy("The server has ended")
         self._ask(nodes, ("PING",))
 
     @property

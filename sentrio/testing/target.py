@@ -17,7 +17,7 @@ class FaultTarget(abc.ABC):
     """One or several servers into which a test can inject faults.
 
     Each fault lasts for a `with` block, or for an `async with` block in trio and asyncio. Leaving
-    the block waits until all servers work together again, and raises NotWhole if they do not.
+    the block waits until all servers work together again, and raises NotHealthy if they do not.
     """
 
     @property
@@ -26,8 +26,8 @@ class FaultTarget(abc.ABC):
         """The servers that a fault of this target affects."""
 
     @abc.abstractmethod
-    def wait_until_whole(self, timeout: float = TIMEOUT) -> None:
-        """Wait until all servers work together again. Raises NotWhole after ``timeout`` seconds."""
+    def wait_until_healthy(self, timeout: float = TIMEOUT) -> None:
+        """Wait until all servers work together. Raises NotHealthy after ``timeout`` seconds."""
 
     def killed(self) -> Outage:
         """Kill the servers with SIGKILL, and start them again when the block ends.
@@ -62,7 +62,7 @@ class FaultTarget(abc.ABC):
         Example::
 
             with cluster.masters[0].cut_off():
-                cluster.wait_until_whole()  # a replica has been promoted
+                cluster.wait_until_healthy()  # a replica has been promoted
         """
         return Cut(self, others)
 

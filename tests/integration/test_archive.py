@@ -15,8 +15,8 @@ import pytest
 import trio
 
 from sentrio.cluster.operator.archive.following import Follower
-from sentrio.cluster.operator.archive.marking import Marker
-from sentrio.cluster.operator.archive.segments import MAX_MARK_DISTANCE_MS, SegmentName
+from sentrio.cluster.operator.archive.positions import PositionReader
+from sentrio.cluster.operator.archive.segments import MAX_POINT_DISTANCE_MS, SegmentName
 from sentrio.cluster.operator.archive.spool import Spool
 from sentrio.cluster.operator.archive.times import format_time, read_clock
 from sentrio.cluster.operator.backup.attempts import Unavailable
@@ -68,22 +68,22 @@ def server() -> Iterator[ServerProcess]:
 
 
 class Bank:
-    """Transfers and ordered writes, and the marks that were set meanwhile."""
+    """Transfers and ordered writes, and the restore points that were set meanwhile."""
 
     def __init__(self, archive: Archive, workers: list[Teller], stepper: Stepper) -> None:
         self._archive = archive
         self._workers = workers
         self._stepper = stepper
-        self._steps: dict[str, tuple[int, int]] = {}  # at least and at most, by a mark's time
+        self._steps: dict[str, tuple[int, int]] = {}  # at least and at most, by a point's time
 
-    def note_mark(self) -> None:
+    def note_restore_point(self) -> None:
         wait_for_progress(*self._workers, self._stepper)
         acknowledged = self._stepper.done
-        time = self._archive.wait_for_mark()
+        time = self._archive.wait_for_restore_point()
         self._steps[time] = acknowledged, self._stepper.done + 1
 
     def audit(self, target: ServerProcess) -> None:
-        """Restore each noted mark, and assert that it is one instant, and the right one."""
+        """Restore each noted point, and assert that it is one instant, and the right one."""
         keys = [*ACCOUNTS, *STEPS]
         for time, (least, most) in self._steps.items():
             outcome = expect(self._archive.restore(target, time, "--flush"))
@@ -103,24 +103,24 @@ def running_bank(cluster: Cluster, archive: Archive) -> Iterator[Bank]:
 
 
 @pytest.mark.parametrize("rounds", [1, long(6)])
-def test_every_mark_restores_a_consistent_state(
+def test_every_restore_point_is_a_consistent_state(
     sentrio_cluster: Cluster, archive: Archive, node: ServerProcess, rounds: int
 ) -> None:
     """Transactions run, slots move, masters die, and the archiver is killed."""
     cluster = sentrio_cluster
     with running_bank(cluster, archive) as bank:
         for _ in range(rounds):
-            cluster.wait_until_whole(300)  # Under load, a replica may take long to catch up.
+            cluster.wait_until_healthy(300)  # Under load, a replica may take long to catch up.
             with archive.following(cluster.nodes[0]):
-                bank.note_mark()
+                bank.note_restore_point()
                 with Mover(cluster) as mover:
                     while not mover.done and not mover.has_failed:
-                        bank.note_mark()
+                        bank.note_restore_point()
                 victim = cluster.master_of(SECOND)
                 victim.kill()
-                bank.note_mark()
+                bank.note_restore_point()
             with archive.following(cluster.nodes[0]):
-                bank.note_mark()
+                bank.note_restore_point()
             victim.recover()
     bank.audit(node)
 
@@ -145,16 +145,16 @@ def test_a_flush_is_undone_with_all_kinds_of_data(archive: Archive) -> None:
     with make_cluster(2) as source, Client(source.router) as client:
         write(client, "old")
         with archive.following(source[0]) as archiver:
-            archive.wait_for_mark()
+            archive.wait_for_restore_point()
             write(client, "new")
             assert client("FUNCTION", "LOAD", LIBRARY) == b"shop"
             assert client("FT.CREATE", "fields", "SCHEMA", "f", "TAG") == OK
             assert client("TS.CREATE", "a") == client("TS.CREATE", "b") == OK  # on two shards
             assert client("TS.CREATERULE", "a", "b", "AGGREGATION", "sum", 10) == OK
             assert client("TS.MADD", "a", 1, 1, "a", 11, 2) == [1, 11]
-            time = archive.wait_for_mark()
+            time = archive.wait_for_restore_point()
             assert client("FLUSHALL") == OK
-            archive.wait_for_mark()
+            archive.wait_for_restore_point()
             stop(archiver)
     with make_cluster(3) as target, Client(target.router) as client:
         error = expect(archive.restore(target[0], time), 4, "--loadmodule").document["error"]
@@ -179,13 +179,13 @@ def test_a_flush_is_undone_with_all_kinds_of_data(archive: Archive) -> None:
             assert client("HPEXPIRETIME", f"{name}:hash", "FIELDS", 1, "f") == [4_000_000_000_000]
 
 
-def test_a_mark_waits_for_a_prepared_transaction(
+def test_a_restore_point_waits_for_a_prepared_transaction(
     sentrio_cluster: Cluster, archive: Archive, node: ServerProcess
 ) -> None:
     """Its coordinator hangs after one COMMIT, so the other shard has to ask for the outcome."""
     committed, prepared, _ = sentrio_cluster.masters
     with archive.following(committed) as archiver:
-        archive.wait_for_mark()
+        archive.wait_for_restore_point()
         stop(archiver)
     with Client(committed) as link, Client(prepared) as participant:
         participant(*make_prepare(participant, b"t1", [b"SET", SECOND, b"paid"], FIRST))
@@ -200,8 +200,8 @@ def test_a_mark_waits_for_a_prepared_transaction(
         began = read_clock()
         with archive.following(committed):
             wait_until(is_awaited, "the archiver's lock", timeout=90)
-            archive.wait_for_mark()
-    first = min(time for time in archive.marks if time > began)
+            archive.wait_for_restore_point()
+    first = min(time for time in archive.points if time > began)
     expect(archive.restore(node, format_time(first)))
     assert node.call("MGET", FIRST, SECOND) == ["paid", "paid"]
 
@@ -215,9 +215,9 @@ def test_a_write_that_a_failover_rolls_back_is_never_restored(
     master.call("CONFIG", "SET", "sync-replica-timeout", 600_000)
     history = master.info()["master_replid"]
     with archive.following(master) as archiver, Client(master) as client, ExitStack() as faults:
-        archive.wait_for_mark()
-        # During the last lease, a mark could include a sentinel's message that no replica gets.
-        # Such a mark is correct, but the successor could not continue its log.
+        archive.wait_for_restore_point()
+        # During the last lease, a restore point could include a sentinel's message that no replica
+        # gets. Such a restore point is correct, but the successor could not continue its log.
         archiver.send_signal(signal.SIGSTOP)
         master.call("SET", "key", "confirmed")
         faults.enter_context(master.cut_off(*group.replicas))
@@ -240,13 +240,14 @@ def test_a_write_that_a_failover_rolls_back_is_never_restored(
         wait_until(lambda: group.master.info()["sync_state"] == "serving", "the new master")
         assert not group.master.call("EXISTS", "rolled-back")
         group.master.call("SET", "after", 1)
-        archive.wait_for_mark()
+        archive.wait_for_restore_point()
         # On a busy machine, a second failover may follow before the archiver has seen the first.
         assert len(archive.snapshots) == 1 or group.master.info()["master_replid2"] != history
-    # Only the marks around the failover: a slow machine has many, and takes long to restore each.
-    marks = archive.marks
-    first = bisect_right(marks, killed)
-    for time in marks[first - 1 : first + 1]:
+    # Only the restore points around the failover: a slow machine has many, and takes long to
+    # restore each.
+    points = archive.points
+    first = bisect_right(points, killed)
+    for time in points[first - 1 : first + 1]:
         expect(archive.restore(node, format_time(time), "--flush"))
         assert not node.call("EXISTS", "rolled-back")
     expect(archive.restore(node, "latest", "--flush"))
@@ -287,27 +288,27 @@ def test_the_master_is_found_after_two_failovers(sentrio_sentinels: Sentinels) -
     trio.run(find)
 
 
-def test_a_deposed_master_gets_no_mark(sentrio_sentinels: Sentinels) -> None:
+def test_a_deposed_master_gets_no_restore_point(sentrio_sentinels: Sentinels) -> None:
     """Only the archiver reaches it. Its offset stays the same, while its successor takes writes."""
     group = sentrio_sentinels
     master, replicas = group.master, list(group.replicas)
     master.call("CONFIG", "SET", "repl-ping-replica-period", 3600)
 
-    async def mark() -> None:
+    async def read_positions() -> None:
         pool = NodePool(SystemNetwork(), Address(*master.address), Credentials(), scale_timeout(3))
         with closing(pool), ExitStack() as faults:
             masters = await (await Servers.connect(pool)).find_masters()
-            marker = Marker(pool, 1.0)
-            await marker.read(masters)
+            reader = PositionReader(pool, 1.0)
+            await reader.read(masters)
             faults.enter_context(master.cut_off(*group.sentinels, *replicas))
             wait_until(
                 lambda: any(each.info()["role"] == "master" for each in replicas), timeout=60
             )
             with pytest.raises((ExceptionGroup, ErrorReply, Unreachable, Unavailable)) as raised:
-                await marker.read(masters)
+                await reader.read(masters)
             assert isinstance(find_failure(raised.value), ErrorReply | Unreachable | Unavailable)
 
-    trio.run(mark)
+    trio.run(read_positions)
 
 
 def test_another_cluster_is_refused_and_recovers_from_the_archive(
@@ -315,7 +316,7 @@ def test_another_cluster_is_refused_and_recovers_from_the_archive(
 ) -> None:
     with make_managed_cluster(1) as lost, archive.following(lost.form(1)[0]) as archiver:
         lost[0].call("SET", "key", "kept")
-        archive.wait_for_mark()
+        archive.wait_for_restore_point()
         stop(archiver)
     names = archive.list_names("log"), archive.snapshots
     with make_managed_cluster(1) as cluster:
@@ -327,7 +328,7 @@ def test_another_cluster_is_refused_and_recovers_from_the_archive(
         assert (archive.list_names("log"), archive.snapshots) == names
         successor = Archive(tmp_path / "successor", archive.log)
         with successor.following(new):
-            time = successor.wait_for_mark()
+            time = successor.wait_for_restore_point()
         expect(successor.restore(new, time, "--flush"))
         assert new.call("GET", "key") == "kept"
 
@@ -336,26 +337,26 @@ def test_another_cluster_is_refused_and_recovers_from_the_archive(
 @pytest.mark.parametrize("folder", ["log", "snapshots"])
 def test_a_lost_object_is_noticed(server: ServerProcess, archive: Archive, folder: str) -> None:
     with archive.following(server, "--retention", "4s") as archiver:
-        archive.wait_for_mark()
+        archive.wait_for_restore_point()
 
         def is_noticed() -> bool:
             names = [name for name in archive.list_names(folder) if PARTIAL_SUFFIX not in name]
             if "has disappeared" in archive.log.read_text():
                 return True
-            # Again and again, because a renewal may replace the track before the next listing.
+            # Again and again, because a renewal may replace the chain before the next listing.
             for name in names:
                 Path(archive.location, name).unlink(missing_ok=True)
             return False
 
         wait_until(is_noticed, "the warning", 90, interval=0.1)
-        archive.wait_for_mark()
+        archive.wait_for_restore_point()
         stop(archiver)
     expect(run_tool("restore", "--verify", archive.location, "--to", "latest", "--json"))
 
 
 def test_a_second_archiver_is_noticed(server: ServerProcess, archive: Archive) -> None:
     with archive.following(server, "--retention", "4s"):
-        archive.wait_for_mark()
+        archive.wait_for_restore_point()
         assert "Another archiver" not in archive.log.read_text()
         Path(archive.location, str(SegmentName(10**6, "ff", 10**6, 0, 0))).touch()
         archive.wait_for_message("Another archiver")
@@ -386,7 +387,7 @@ def test_snapshots_run_one_at_a_time_and_need_free_disk_space(
                 await until(lambda: uploads and turn.statistics().tasks_waiting)
                 assert server.info()["sync_full"] == "1"
                 may_finish.set()
-                await until(lambda: all(each.usable_track for each in followers))
+                await until(lambda: all(each.usable_chain for each in followers))
                 nursery.cancel_scope.cancel()
             monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=100, free=9))
             with pytest.raises(Unavailable, match="no room"):
@@ -401,7 +402,7 @@ def test_archiver_does_not_count_as_a_replica(server: ServerProcess, archive: Ar
     assert "archive_age_seconds" not in server.info()
     with archive.following(server), Client(server) as client:
         assert client("SET", "key", 1) == OK
-        archive.wait_for_mark()
+        archive.wait_for_restore_point()
         assert client("WAIT", 1, 300) == 0
         assert server.info()["connected_slaves"] == "0"
         assert server.call("ROLE")[2] == []
@@ -416,14 +417,14 @@ def test_a_restart_continues_and_leaves_a_gap(
 ) -> None:
     with archive.following(server) as archiver:
         server.call("RPUSH", "list", 1)
-        archive.wait_for_mark()
+        archive.wait_for_restore_point()
         stop(archiver)
     end = archive.ranges[-1][1]
     server.call("RPUSH", "list", 2)
-    wait_until(lambda: read_clock() > end + MAX_MARK_DISTANCE_MS, "a gap")
+    wait_until(lambda: read_clock() > end + MAX_POINT_DISTANCE_MS, "a gap")
     with archive.following(server):
         server.call("RPUSH", "list", 3)
-        time = archive.wait_for_mark()
+        time = archive.wait_for_restore_point()
     assert len(archive.snapshots) == 1
     for missing in (archive.ranges[0][0] - 1, end + 1, read_clock() + 3_600_000):
         outcome = expect(archive.restore(node, format_time(missing)), 4, "does not cover")
@@ -442,11 +443,11 @@ def test_a_master_that_has_lost_its_data_gets_a_new_snapshot(
     server.call("CONFIG", "SET", "save", "")
     with archive.following(server):
         server.call("SET", "lost", 1)
-        before = archive.wait_for_mark()
+        before = archive.wait_for_restore_point()
         server.kill()
         server.start()
         server.call("SET", "new", 1)
-        after = archive.wait_for_mark()
+        after = archive.wait_for_restore_point()
     for time, keys in ((before, ["lost"]), (after, ["new"])):
         expect(archive.restore(node, time, "--flush"))
         assert node.call("KEYS", "*") == keys
@@ -458,13 +459,13 @@ def test_a_stopped_archiver_is_dropped_at_the_output_limit(
 ) -> None:
     server.call("CONFIG", "SET", "client-output-buffer-limit", "replica 2mb 0 0")
     with archive.following(server) as archiver:
-        archive.wait_for_mark()
+        archive.wait_for_restore_point()
         archiver.send_signal(signal.SIGSTOP)
         for number in range(40):
             server.call("SET", number, "x" * 500_000)
         wait_until(lambda: not server.call("CLIENT", "LIST", "TYPE", "replica"), "its end")
         archiver.send_signal(signal.SIGCONT)
-        time = archive.wait_for_mark()
+        time = archive.wait_for_restore_point()
     assert expect(archive.restore(node, time)).document["keys"] == 40
 
 
@@ -472,11 +473,11 @@ def test_a_pattern_selects_the_keys(
     server: ServerProcess, archive: Archive, node: ServerProcess
 ) -> None:
     with archive.following(server):
-        archive.wait_for_mark()
+        archive.wait_for_restore_point()
         server.call("MSET", "draft", "old", "order:1", "old")
         server.call("RENAME", "draft", "cart:1")
         server.call("FUNCTION", "LOAD", LIBRARY)
-        time = archive.wait_for_mark()
+        time = archive.wait_for_restore_point()
     node.call("MSET", "cart:1", "new", "order:1", "new")
     assert archive.restore(node, time, "--match", "cart:*", "--flush").code == 2
     outcome = expect(archive.restore(node, time, "--match", "cart:*", "--replace"))
@@ -490,10 +491,10 @@ def test_a_pattern_selects_the_keys(
 
 def test_damage_is_refused(server: ServerProcess, archive: Archive, node: ServerProcess) -> None:
     with archive.following(server):
-        archive.wait_for_mark()
+        archive.wait_for_restore_point()
         server.call("SET", "balance", "1000.00")
-        time = archive.wait_for_mark()
-        archive.wait_for_mark()
+        time = archive.wait_for_restore_point()
+        archive.wait_for_restore_point()
     expect(run_tool("restore", "--verify", archive.location, "--to", time, "--json"))
     expect(run_tool("restore", "--verify", archive.location, "--json"), 4, "--to")
     folder = Path(archive.location)
@@ -513,7 +514,7 @@ def test_a_restarted_archiver_does_not_build_on_damage(
     server: ServerProcess, archive: Archive
 ) -> None:
     with archive.following(server):
-        archive.wait_for_mark()
+        archive.wait_for_restore_point()
     Path(archive.location, archive.snapshots[0]).write_bytes(b"damaged")
     with archive.following(server):
         archive.wait_for_message("its checksum does not match")
@@ -527,11 +528,11 @@ def test_the_retention_deletes_only_what_no_recent_time_needs(
 ) -> None:
     with archive.following(server, "--retention", "2s") as archiver:
         server.call("INCR", "counter")
-        archive.wait_for_mark()
+        archive.wait_for_restore_point()
         first = archive.snapshots[0]
         server.call("INCR", "counter")
         wait_until(lambda: first not in archive.snapshots, "the retention", timeout=90)
-        archive.wait_for_mark()
+        archive.wait_for_restore_point()
         stop(archiver)
     for time in archive.ranges[0][0], archive.ranges[-1][1]:
         expect(archive.restore(node, format_time(time), "--flush"))

@@ -61,7 +61,7 @@ def test_large_snapshots_and_the_retention(archive: Archive, node: ServerProcess
     with ServerProcess(node_command(), "--rdbcompression", "no") as server:
         server.call("SET", "large", value)
         with archive.following(server, "--retention", "10s") as archiver:
-            archive.wait_for_mark()
+            archive.wait_for_restore_point()
             first = archive.snapshots[0]
             wait_until(lambda: first not in archive.snapshots, "the retention", 120, interval=0.5)
             stop(archiver)
@@ -84,7 +84,7 @@ def test_an_outage_stalls_nothing_and_leaves_no_gap(
     with make_managed_cluster(2) as cluster:
         router = cluster.form(2).router
         with archive.following(cluster[0], AWS_ENDPOINT_URL=endpoint) as archiver:
-            archive.wait_for_mark()
+            archive.wait_for_restore_point()
             process = psutil.Process(archiver.pid)
             before = process.memory_info().rss
             getattr(link, fault)()
@@ -98,11 +98,12 @@ def test_an_outage_stalls_nothing_and_leaves_no_gap(
             wait_until(lambda: read_clock() > written + 14_000, "a long outage", 60)
             healed = read_clock()
             link.heal()
-            archive.wait_for_mark()
+            archive.wait_for_restore_point()
             ranges = archive.ranges
             wait_until(lambda: read_age(cluster[0]) < 15, "the archive to catch up")
     assert len(archive.snapshots) == 2
-    # A busy machine may delay single marks, but the outage has lasted for ten seconds more.
+    # A busy machine may delay single restore points, but the outage has lasted for ten seconds
+    # more.
     time = next(max(first, written + 4000) for first, last in ranges if last >= written + 4000)
     assert time < healed
     expect(archive.restore(node, format_time(time)))
@@ -118,7 +119,7 @@ def test_a_slow_store_stalls_nothing_and_gets_everything(
         router = cluster.form(2).router
         endpoint = f"http://127.0.0.1:{proxy.add('store', [port])[0]}"
         with archive.following(cluster[0], AWS_ENDPOINT_URL=endpoint) as archiver:
-            archive.wait_for_mark()
+            archive.wait_for_restore_point()
             process = psutil.Process(archiver.pid)
             before = process.memory_info().rss
             proxy.slow(["store"], 2000)
@@ -143,7 +144,7 @@ def test_a_slow_store_stalls_nothing_and_gets_everything(
             assert json.loads(status.stdout)["archive_age"] >= 15
             assert archive.ranges[-1][1] < written
             proxy.heal()
-            time = archive.wait_for_mark()
+            time = archive.wait_for_restore_point()
             wait_until(lambda: read_age(cluster[0]) < 15, "the archive to catch up")
     assert len(archive.snapshots) == 2
     expect(archive.restore(node, time))
@@ -160,7 +161,7 @@ def test_a_long_outage_leaves_a_gap(
         ServerProcess(node_command()) as server,
         archive.following(server, AWS_ENDPOINT_URL=endpoint) as archiver,
     ):
-        archive.wait_for_mark()
+        archive.wait_for_restore_point()
         process = psutil.Process(archiver.pid)
         before = process.memory_info().rss
         link.refuse()
@@ -173,7 +174,7 @@ def test_a_long_outage_leaves_a_gap(
         assert process.memory_info().rss - before < MAX_GROWTH_BYTES
         server.call("SET", "key", "last")
         link.heal()
-        time = archive.wait_for_mark()
+        time = archive.wait_for_restore_point()
     expect(archive.restore(node, format_time(lost)), 4, "does not cover")
     expect(archive.restore(node, time))
     assert node.call("GET", "key") == "last"

@@ -38,7 +38,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster, 
 
 @pytest.fixture
 def cluster(shared: tuple[Cluster, str]) -> Cluster:
-    shared[0].wait_until_whole()
+    shared[0].wait_until_healthy()
     for master in shared[0].masters:
         master.call("FLUSHALL")
     return shared[0]

@@ -70,7 +70,7 @@ class Containers:
         for node in self.nodes:
             node.stop()
 
-    def is_whole(self) -> bool:
+    def is_healthy(self) -> bool:
         """Return whether each node reports the cluster as up, and all nodes as connected.
 
         The nodes have to be listed at their current addresses.
@@ -141,7 +141,7 @@ def test_forming_growing_and_other_addresses(containers: Containers) -> None:
         assert node.wait_for_exit() == 0, node.log
         node.host = f"127.0.1.{number + 1}"
     containers.start()
-    wait_until(containers.is_whole, "a cluster that has found itself again", 100)
+    wait_until(containers.is_healthy, "a cluster that has found itself again", 100)
     containers.check()
     assert {node.id for node in containers.nodes} == before
     assert sum(node.is_master for node in containers.nodes) == 3

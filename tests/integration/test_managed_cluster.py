@@ -109,7 +109,7 @@ def test_an_interrupted_creation_is_completed_with_the_nodes_in_any_order() -> N
             last.call("CLUSTER", "BOOTSTRAP", last.id, last.call("CLUSTER", "MYSHARDID"), "0-1")
         cluster.sentinels[0].start()
         tool("create", *(node.endpoint for node in cluster.nodes), "--yes")
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
 
 
 def test_the_kind_of_a_cluster_is_fixed() -> None:

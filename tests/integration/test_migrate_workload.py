@@ -220,10 +220,10 @@ class Journey:
         archive, router = Archive(self._folder / "archive", self._folder / "log"), cluster.router
         with archive.following(router):
             with self._serve(router, router):
-                archive.wait_for_mark()
+                archive.wait_for_restore_point()
                 self._disturb(cluster)
-                earlier, moment = list(self.orders), archive.wait_for_mark()
-            archive.wait_for_mark()
+                earlier, moment = list(self.orders), archive.wait_for_restore_point()
+            archive.wait_for_restore_point()
         latest = read_data(cluster.masters)
         for when, orders in ((moment, earlier), ("latest", self.orders)):
             router.call("FLUSHALL")

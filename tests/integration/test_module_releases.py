@@ -59,7 +59,7 @@ def test_a_value_never_moves_to_a_shard_that_cannot_read_it(tmp_path: Path, padd
         new, old = cluster.master_of("a"), cluster.master_of("b")
         path.write_text(SOURCE.format(version=2, padding=padding))
         new.restart()
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         for request in (
             ("TILL.MOVE", "a", "b"),
             ("TILL.MOVE", "b", "a"),
@@ -74,7 +74,7 @@ def test_a_value_never_moves_to_a_shard_that_cannot_read_it(tmp_path: Path, padd
         wait_until(lambda: both in "".join(list_findings(cluster)), "a finding about the releases")
 
         old.restart()
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         call("TILL.MOVE", "a", "b")
         assert [call("TILL.ADD", key, 0) for key in "ab"] == [9, 11]
 
@@ -103,7 +103,7 @@ def test_a_slot_stays_while_a_node_of_its_target_cannot_read_its_values(tmp_path
         )
 
         target.restart()
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         words = ["--from", source.id, "--to", cluster.master_of("b").id, "--slots", "8000", "--yes"]
         command = [*SENTRIO, "cluster", "reshard", source.endpoint, *words, "--json"]
         report = json.loads(subprocess.run(command, capture_output=True, check=False).stdout)

@@ -25,7 +25,7 @@ def test_check_reports_what_the_scrub_has_found_and_repaired() -> None:
         scrub(master)
         wait_until(lambda: not log.exists(), "the rewrite")
         wait_until(lambda: replica.call("DBSIZE") == 2, "the resync")
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         (kept,) = log.parent.glob("*.damaged-*")
         assert b"9000.00" in kept.read_bytes()
         findings = read_json("cluster", "check", master.endpoint)["findings"]

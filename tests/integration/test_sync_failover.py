@@ -33,7 +33,7 @@ def test_killed_masters_are_replaced_without_a_timeout(group: Sentinels) -> None
         old.kill()
         group.wait_until(partial(is_replaced, group, old), "a new master")
         old.start()  # as a master, by its config file
-        group.wait_until_whole()
+        group.wait_until_healthy()
     assert group.master.call("INCR", "kills") == 3
 
 
@@ -41,7 +41,7 @@ def test_sentinels_follow_a_promotion_that_none_of_them_has_led(group: Sentinels
     old, new = group.master, group.replicas[0]
     old.call("SET", "kept", 1)
     new.call("REPLICAOF", "NO", "ONE")
-    group.wait_until_whole()
+    group.wait_until_healthy()
     assert group.master is new
     assert new.call("INCR", "kept") == 2
     line = f"replicaof {new.ip} {new.port}"

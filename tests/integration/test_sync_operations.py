@@ -55,7 +55,7 @@ def test_check_and_top_follow_a_shard_that_loses_a_member_for_good(tmp_path: Pat
         assert f"needs an operator. Start {replica.endpoint}" in shown["warnings"][0]
         wait_until(lambda: "refuses requests: this node has restarted" in master.log, "the reason")
         master.call("FAILOVER", "ACCEPT-LOSS")
-        cluster.wait_until_whole()
+        cluster.wait_until_healthy()
         # The check still fails, because the shard cannot fail over without its replica.
         assert check() == (False, "disk", {"sole-member", "sync-loss"})
         assert master.call("GET", "order:1") == "paid"
@@ -75,7 +75,7 @@ def test_sentinels_that_have_lost_their_files_become_voters_again() -> None:
         wait_until(lambda: master.info()["sync_sentinels_ok"] == "0", "the loss of the voters")
         assert master.call("GET", "order:1") == "paid"
         master.call("FAILOVER", "ACCEPT-LOSS")
-        shop.wait_until_whole()
+        shop.wait_until_healthy()
         with master.killed():
             assert shop.client().get("order:1") == b"paid"
 
@@ -103,7 +103,7 @@ def test_restoring_a_master_with_sentinels(source: str, tmp_path: Path) -> None:
         assert shop.client().get("order:1") == b"paid"
         master.call("CONFIG", "SET", "appendonly", "yes")
         replica.start()
-        shop.wait_until_whole()
+        shop.wait_until_healthy()
         assert shop.master is master
         with master.killed():
             assert shop.client().get("order:1") == b"paid"
@@ -118,5 +118,5 @@ def test_a_node_refuses_to_ignore_the_log_that_has_its_data() -> None:
             master.restart()
         del master.directives[-2:]
         master.start()
-        shop.wait_until_whole()
+        shop.wait_until_healthy()
         assert master.call("GET", "order:1") == "paid"

@@ -207,7 +207,7 @@ def test_a_paused_master_that_was_replaced_acknowledges_and_reads_nothing(group:
             reader.send("GET", "k")
         assert code(writer.read()) in (b"UNCONFIRMED", b"READONLY")
         assert code(reader.read()) == b"READONLY"
-    group.wait_until_whole()
+    group.wait_until_healthy()
     assert group.master is new
     assert ask(old, "GET", "k") == b"new"
 
@@ -228,7 +228,7 @@ def test_only_a_member_is_promoted_unless_the_loss_is_accepted(group: Sentinels)
         assert ask(new, "FAILOVER", "ACCEPT-LOSS") == OK
         assert ask(new, "SET", "k", "v") == OK
         assert "operator" in field(new, "sync_last_loss")
-    group.wait_until_whole()
+    group.wait_until_healthy()
     assert group.master is new
 
 
@@ -239,7 +239,7 @@ def test_a_planned_failover_keeps_both_members_and_dismisses_clients(group: Sent
         assert client("SET", "k", "v") == OK
         assert ask(old, "FAILOVER") == OK
         assert client.read_rest() == b""
-    group.wait_until_whole()
+    group.wait_until_healthy()
     assert group.master is new
     assert (int(field(new, "sync_epoch")), field(new, "sync_replicas")) == (epoch + 1, "1")
     with Client(old) as client:
@@ -303,7 +303,7 @@ def test_after_a_crash_of_all_members_the_shard_waits_for_all(policy: str) -> No
         assert code(ask(replica, "REPLICAOF", "NO", "ONE")) == b"REFUSED"
 
         master.start()
-        group.wait_until_whole()
+        group.wait_until_healthy()
         assert ask(group.master, "INCR", "k") == 2
         assert bool(field(group.master, "sync_last_loss")) == (policy == "everysec")
         group.master.call("CONFIG", "RESETSTAT")
@@ -354,7 +354,7 @@ def test_a_transaction_that_demotes_the_master_acknowledges_no_write(group: Sent
         client("SET", "k", "lost")
         reply = client("EXEC")
     assert ask(new, "REPLICAOF", "NO", "ONE") == OK
-    group.wait_until_whole()
+    group.wait_until_healthy()
     assert code(reply) == b"UNCONFIRMED"
 
 

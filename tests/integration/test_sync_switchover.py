@@ -67,7 +67,7 @@ def hand_over(group: Sentinels) -> None:
     old = group.master
     group.sentinels[0].call("SENTINEL", "FAILOVER", group.service, "COORDINATED")
     wait_until(lambda: group.master is not old, "a new master")
-    group.wait_until_whole()
+    group.wait_until_healthy()
 
 
 @pytest.mark.parametrize("restarts", [True, long(False)])
@@ -78,7 +78,7 @@ def test_rolling_switchover_loses_no_writes(restarts: bool) -> None:
         with Writer(group.client()) as writer:
             for sentinel in group.sentinels if restarts else ():
                 sentinel.restart()
-                group.wait_until_whole()
+                group.wait_until_healthy()
             for node in (new, old):
                 writer.wait_for_more()
                 if not restarts:
@@ -88,13 +88,13 @@ def test_rolling_switchover_loses_no_writes(restarts: bool) -> None:
                         hand_over(group)
                     edit_config(group, node)
                     node.restart()
-                group.wait_until_whole()
+                group.wait_until_healthy()
             writer.wait_for_more()
             master = group.master
             assert master is (new if restarts else old)
             assert master.info()["sync_guarantee"] == "replicas"
             master.kill()
-            group.wait_until_whole()
+            group.wait_until_healthy()
             writer.wait_for_more()
         found = set(map(int, group.master.call("SMEMBERS", "numbers")))
         assert set(writer.acknowledged) - found == set()

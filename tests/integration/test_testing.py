@@ -216,7 +216,7 @@ def test_a_cluster_replaces_a_killed_master(sentrio_cluster: Cluster) -> None:
     master, replica = sentrio_cluster.master_of("order:1"), sentrio_cluster.replica_of("order:1")
     with master.killed():
         client.set("order:1", "paid")
-        sentrio_cluster.wait_until_whole()
+        sentrio_cluster.wait_until_healthy()
         assert sentrio_cluster.master_of("order:1") is replica
     assert sentrio_cluster.replica_of("order:1") is master
     assert client.get("order:1") == "paid"
@@ -239,7 +239,7 @@ def test_master_cut_off_from_the_cluster_is_replaced(sentrio_cluster: Cluster) -
     with master.cut_off(*others):
         # Only clients reach it.
         assert master.client().ping()
-        sentrio_cluster.wait_until_whole()
+        sentrio_cluster.wait_until_healthy()
         assert sentrio_cluster.master_of("order:1") is not master
     assert sentrio_cluster.replica_of("order:1") is master
 
@@ -279,7 +279,7 @@ def test_emptying_returns_all_replicas_to_the_in_sync_set(sentrio_cluster: Clust
     master, replica = sentrio_cluster.shard_of("order:1").members
     replica.call("CONFIG", "SET", "sync-eligible", "no")
     wait_until(lambda: master.info()["sync_guarantee"] == "disk", "the replica's removal")
-    sentrio_cluster.wait_until_whole()
+    sentrio_cluster.wait_until_healthy()
     sentrio_cluster.empty()
     for node in sentrio_cluster.nodes:
         assert (node.info()["sync_guarantee"], node.info()["sync_member"]) == ("replicas", "1")

@@ -21,7 +21,7 @@ from sentrio.node.persistence.child import ChildExit, ForkChild
 from sentrio.node.replication.history import History
 from sentrio.node.replication.link import MasterLink
 from sentrio.node.replication.replication import Replication
-from sentrio.node.server.hub import Hub
+from sentrio.node.server.event_loop import EventLoop
 from sentrio.node.server.server import Server, ShutdownRefused, ShutdownRequest
 from sentrio.node.services.slow_reads.execution import Work
 from sentrio.node.system.log import Log
@@ -362,9 +362,11 @@ class Machine(Process):
         self.child = SimulatedChild(server, self)
         return self.child
 
-    def _start_read_child(self, network: HostNetwork, hub: Hub, work: Work) -> SimulatedReadChild:
+    def _start_read_child(
+        self, network: HostNetwork, loop: EventLoop, work: Work
+    ) -> SimulatedReadChild:
         self.slow_reads += 1
-        return SimulatedReadChild(self.timeline, self.draw, network, self.read_pace, hub, work)
+        return SimulatedReadChild(self.timeline, self.draw, network, self.read_pace, loop, work)
 
     def _end(self, code: int) -> None:
         """End the process at once, at the node's own request."""

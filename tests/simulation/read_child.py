@@ -8,7 +8,7 @@ import random
 from collections.abc import Callable
 from typing import Final
 
-from sentrio.node.server.hub import Hub
+from sentrio.node.server.event_loop import EventLoop
 from sentrio.node.services.slow_reads.execution import ChildReport, Work
 from sentrio.node.system.network import Network
 from sentrio.node.system.poller import READABLE
@@ -31,7 +31,7 @@ class SimulatedReadChild:
         draw: random.Random,
         network: Network,
         pace: float | None,
-        hub: Hub,
+        loop: EventLoop,
         work: Work,
     ) -> None:
         if pace is None and draw.random() < FORK_FAILURE_RATE:
@@ -42,7 +42,7 @@ class SimulatedReadChild:
         self._chunk_bytes = len(self._rest) // CHUNKS + 1
         self._timeline = timeline
         self._pace = draw.choice(PACES_SECONDS) if pace is None else pace
-        self._hub = hub
+        self._loop = loop
         self._is_watched = False
         # The first is readable while the next chunk is due.
         self._bell, self._button = network.pair()
@@ -58,13 +58,13 @@ class SimulatedReadChild:
         if self._is_watched == (on_readable is not None):
             return
         self._is_watched = on_readable is not None
-        hub, fd = self._hub, self._bell.fileno()
+        loop, fd = self._loop, self._bell.fileno()
         if on_readable is None:
-            hub.poller.unregister(fd)
-            del hub.event_handlers[fd]
+            loop.poller.unregister(fd)
+            del loop.event_handlers[fd]
         else:
-            hub.event_handlers[fd] = lambda events: on_readable()
-            hub.poller.register(fd, READABLE)
+            loop.event_handlers[fd] = lambda events: on_readable()
+            loop.poller.register(fd, READABLE)
 
     def read(self) -> bytes:
         if not self._bell.recv(1):

@@ -17,7 +17,7 @@ import trio
 from sentrio.node.client.info import parse_info
 from sentrio.node.config import Config
 from sentrio.node.protocol.replies import ReplySplitter
-from sentrio.node.server.hub import SHORT_POLL_TIMEOUT_MS
+from sentrio.node.server.event_loop import SHORT_POLL_TIMEOUT_MS
 from sentrio.node.server.server import Server
 from sentrio.node.system.log import Log
 from tests.simulation.clockwork import run
@@ -120,20 +120,20 @@ class _WouldBlock(Exception):
 class _LingeringRouter(Helper):
     """A router that waits for more requests before it starts a batch, as a real one does.
 
-    The hub waits inside its poll, where no virtual time can pass. So that poll leaves the hub with
-    an exception, and the hub is entered again after the wait.
+    The event loop waits inside its poll, where no virtual time can pass. So that poll leaves the
+    event loop with an exception, and the event loop is entered again after the wait.
     """
 
     program = "router"
 
     def _compose(self, config: Config, log: Log, network: HostNetwork, seed: int) -> Server:
         server = super()._compose(config, log, network, seed)
-        hub, serve_clients, has_waited = server.hub, server._serve_clients, False
+        loop, serve_clients, has_waited = server.loop, server._serve_clients, False
 
         def poll(timeout_ms: int) -> Any:
             nonlocal has_waited
-            ready = hub.poller.poll(timeout_ms)
-            has_waited = bool(timeout_ms and hub.is_lingering and not ready and not has_waited)
+            ready = loop.poller.poll(timeout_ms)
+            has_waited = bool(timeout_ms and loop.is_lingering and not ready and not has_waited)
             if has_waited:
                 raise _WouldBlock
             return ready
@@ -144,9 +144,9 @@ class _LingeringRouter(Helper):
                     await serve_clients()
                 except _WouldBlock:
                     with trio.move_on_at(self.clock.read() + SHORT_POLL_TIMEOUT_MS / 1000):
-                        await network.wait_ready(hub.poller)
+                        await network.wait_ready(loop.poller)
 
-        hub._poll = poll
+        loop._poll = poll
         vars(server)["_serve_clients"] = serve
         return server
 

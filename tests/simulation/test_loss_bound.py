@@ -25,7 +25,7 @@ async def count_writes(machine: Machine, client: LocalClient, seconds: float) ->
             return count
         client.read()
         assert machine.server is not None
-        machine.server.hub.barriers.run()  # as for a client on a socket
+        machine.server.loop.barriers.run()  # as for a client on a socket
         await trio.sleep(0.1)
     return int(10 * seconds)
 

@@ -42,9 +42,9 @@ async def expect_indexes(scene: Scene, *names: bytes) -> None:
 
     def agrees(node: Process) -> bool:
         metadata = get_modules(node).metadata
-        stamp = get_machine(node).catalog.definitions.find_stamp((MODULES, b""))
+        version = get_machine(node).catalog.definitions.find_version((MODULES, b""))
         indexes = sorted(entry.removeprefix(b"index:") for entry in metadata.get("search"))
-        return indexes == [*names] and stamp == metadata.revision.version
+        return indexes == [*names] and version == metadata.revision.version
 
     await scene.cluster.settle()
     await scene.cluster.wait_until(lambda: all(map(agrees, scene.cluster.nodes)))

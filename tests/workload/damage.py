@@ -197,7 +197,7 @@ class DamageWorkload:
                     process.start()
             self.counts["with a good copy" if has_good_copy else "without a good copy"] += 1
             await shard.insist(partial(self._await_service, has_good_copy))
-            await shard.insist(self._await_whole)
+            await shard.insist(self._await_healthy)
             nursery.cancel_scope.cancel()
         await self.verify(has_good_copy)
 
@@ -294,7 +294,7 @@ class DamageWorkload:
             await shard.call(best, "FAILOVER", "ACCEPT-LOSS")
         await shard.find_serving_master(shard.nodes)
 
-    async def _await_whole(self) -> None:
+    async def _await_healthy(self) -> None:
         """Raise NotYet until all servers take part. Install a sentinel again if it cannot run.
 
         Its file is also its configuration, which nothing but the operator can supply.
@@ -318,7 +318,7 @@ class DamageWorkload:
         return is_waiting and self.counts["lose"] > 0
 
     async def verify(self, has_good_copy: bool) -> None:
-        """Check the data of all nodes, once the shard is whole and idle. Raises Broken."""
+        """Check the data of all nodes, once the shard is healthy and idle. Raises Broken."""
         shard = self.shard
         master: Process = await shard.insist(shard.find_whole_master)
         if has_good_copy and (loss := (await shard.read_report(master)).get("sync_last_loss")):

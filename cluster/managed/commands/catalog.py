@@ -107,7 +107,7 @@ class CatalogCommands(ManagedFamily):
     def announce_epoch(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return OK, and poll the sentinels if this node's copy of their catalog is older.
 
-        The arguments are the catalog's ID and its latest epoch (version).
+        The arguments are the catalog's ID and its latest epoch.
         """
         cluster = self._mode
         cluster.machine.now = cluster.now()

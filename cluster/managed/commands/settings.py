@@ -52,7 +52,7 @@ class SettingsCommand(ManagedFamily):
             return OK
         if not self._mode.changes.prepare(ctx):
             return postpone(ctx, argv)
-        proposals = {Proposal(key, entry.stamp, None, entry.stamp) for key, entry in entries}
+        proposals = {Proposal(key, entry.version, None, entry.version) for key, entry in entries}
         sharing.propose(sorted(proposals))
         return self._mode.changes.await_change(
             ctx, argv, lambda: proposals.isdisjoint(definitions.proposals)

@@ -78,8 +78,8 @@ class TransactionCommands(ManagedFamily):
     def transaction(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Run a coordinator's request. Return a status, the fencing token, and the steps' replies.
 
-        A step is one operation of the transaction. The token changes when another shard may have
-        been told that a transaction will never commit.
+        The token changes when another shard may have been told that a transaction will never
+        commit.
         """
         transactions = self._mode.transactions
         assert ctx.running is not None

@@ -28,7 +28,7 @@ POLL_SECONDS: Final = 0.005
 class CatalogedMetadata:
     """Keeps this node's metadata of modules in sync with the catalog's entry for it.
 
-    The stamp of that entry is the version of the revision that it holds.
+    The version of that entry is the version of the revision that it holds.
     """
 
     def __init__(self, cluster: ManagedCluster, metadata: Metadata) -> None:
@@ -47,7 +47,7 @@ class CatalogedMetadata:
         entry = self._sharing.definitions.entries.get(KEY)
         if entry is None:
             return INITIAL
-        if entry.stamp != self._parsed.version:
+        if entry.version != self._parsed.version:
             try:
                 self._parsed = parse_revision(entry.content)
             except ValueError:

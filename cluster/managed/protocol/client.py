@@ -20,8 +20,7 @@ from sentrio.node.replication.sync.protocol.timing import DECISION_TIMEOUT_MS, F
 
 # The intervals for polling all sentinels. IDLE is the normal one. ALERT applies while a node of
 # this node's shard seems to be down, and FAST while a command or a change of this shard's slots
-# waits for the catalog (the sentinels' table of nodes and slots), or while the catalog lists this
-# node as failed.
+# waits for the catalog, or while the catalog lists this node as failed.
 IDLE_POLL_MS: Final = 10_000
 ALERT_POLL_MS: Final = ANSWER_TIMEOUT_MS
 # While a node of another shard seems to be down, the nodes space their polls so that the whole
@@ -209,8 +208,8 @@ class CatalogClient:
             return None
         myself = machine.myself
         inputs = (myself.slots, myself.config_epoch, myself.master, myself.ip)
-        if (*inputs, self.definitions.version) != self._planned or is_urgent:
-            self._planned = (*inputs, self.definitions.version)
+        if (*inputs, self.definitions.generation) != self._planned or is_urgent:
+            self._planned = (*inputs, self.definitions.generation)
             follower.report = planner.report()
             draft = planner.plan(follower, follower.report)
             voters = planner.find_voters(follower)

@@ -1,7 +1,7 @@
 """The catalog entries for settings, users, function libraries and indexes.
 
-The key of such a *definition* is ``<kind>/<name>``, and its value is ``<stamp> <content>``, with
-name and content in Base64. The *stamp* distinguishes two changes with the same content, and says
+The key of such a *definition* is ``<kind>/<name>``, and its value is ``<version> <content>``, with
+name and content in Base64. The *version* distinguishes two changes with the same content, and says
 when a change was made. Its low 32 bits identify the proposer, and its high bits are Unix
 milliseconds.
 """
@@ -17,8 +17,7 @@ from sentrio.catalog.contents import Changes
 DIRECTIVE: Final = "directive"  # the content is the value of CONFIG GET
 USER: Final = "user"  # the content is the line of ACL LIST, or empty for a deleted user
 LIBRARY: Final = "library"  # the content is the code, or empty for a deleted library
-# A single entry without a name. Its content is the current revision (snapshot) of the modules'
-# metadata.
+# A single entry without a name. Its content is the current revision of the modules' metadata.
 MODULES: Final = "modules"
 KINDS: Final = (DIRECTIVE, USER, LIBRARY, MODULES)
 
@@ -38,53 +37,54 @@ Key = tuple[str, bytes]
 class Definition(NamedTuple):
     """The value of a definition's entry in the catalog."""
 
-    stamp: int
+    version: int
     content: bytes
 
     @property
     def time_ms(self) -> int:
         """When the change was made, in Unix milliseconds."""
-        return self.stamp >> PROPOSER_BITS
+        return self.version >> PROPOSER_BITS
 
 
 class Proposal(NamedTuple):
     """A change of a definition that this node proposes. A ``content`` of None removes the entry.
 
-    The proposal is dropped if the entry has a stamp above ``max_stamp``. Setting ``max_stamp`` to
-    the stamp of the entry that the change was based on makes the proposal a compare-and-set.
+    The proposal is dropped if the entry has a version above ``max_version``. Setting
+    ``max_version`` to the version of the entry that the change was based on makes the proposal a
+    compare-and-set.
     """
 
     key: Key
-    stamp: int
+    version: int
     content: bytes | None
-    max_stamp: int
+    max_version: int
 
 
 class Definitions:
     """A node's copy of the definitions, and the changes to them that the node proposes.
 
-    ``version`` is incremented whenever the entries or the proposals change.
+    ``generation`` is incremented whenever the entries or the proposals change.
 
     >>> definitions = Definitions()
-    >>> definitions.propose([Proposal((USER, b"app"), 7, b"on", max_stamp=0)])
+    >>> definitions.propose([Proposal((USER, b"app"), 7, b"on", max_version=0)])
     >>> changes = definitions.list_changes()
     >>> changes
     {'user/YXBw': '7 b24='}
     >>> definitions.apply(changes)
     >>> definitions.entries, definitions.proposals
-    ({('user', b'app'): Definition(stamp=7, content=b'on')}, [])
+    ({('user', b'app'): Definition(version=7, content=b'on')}, [])
     """
 
     def __init__(self) -> None:
         self.entries: dict[Key, Definition] = {}
         self.proposals: list[Proposal] = []
         self.size = 0  # the bytes of all entries
-        self.version = 0
+        self.generation = 0
 
-    def find_stamp(self, key: Key) -> int:
-        """Return an entry's stamp, which identifies its last change, or 0 if it is missing."""
+    def find_version(self, key: Key) -> int:
+        """Return an entry's version, which identifies its last change, or 0 if it is missing."""
         entry = self.entries.get(key)
-        return 0 if entry is None else entry.stamp
+        return 0 if entry is None else entry.version
 
     def select(self, *kinds: str) -> dict[Key, Definition]:
         """Return the entries of these kinds."""
@@ -96,7 +96,7 @@ class Definitions:
         A proposal is a change of a directive, a user, a function library or the modules' metadata.
         """
         self.proposals = list(filter(self._is_open, [*self.proposals, *proposals]))
-        self.version += 1
+        self.generation += 1
 
     def apply(self, changes: Changes) -> None:
         """Apply catalog changes to the definitions. A malformed value counts as a deletion.
@@ -121,7 +121,7 @@ class Definitions:
     def clear(self) -> None:
         """Forget all entries and proposals."""
         self.entries, self.proposals, self.size = {}, [], 0
-        self.version += 1
+        self.generation += 1
 
     def list_changes(self) -> Changes:
         """Return the catalog changes that carry out the latest proposal for each key.
@@ -134,10 +134,10 @@ class Definitions:
             tombstones = [
                 key for key, entry in self.select(USER, LIBRARY).items() if not entry.content
             ]
-            tombstones.sort(key=self.find_stamp)
+            tombstones.sort(key=self.find_version)
             changes = dict.fromkeys(map(_format_key, tombstones[:-MAX_TOMBSTONES]))
-        for key, stamp, content, _ in sorted(self.proposals, key=lambda each: each.stamp):
-            value = None if content is None else f"{stamp} {b64encode(content).decode()}"
+        for key, version, content, _ in sorted(self.proposals, key=lambda each: each.version):
+            value = None if content is None else f"{version} {b64encode(content).decode()}"
             changes[_format_key(key)] = value
         return changes
 
@@ -145,8 +145,8 @@ class Definitions:
         entry = self.entries.get(proposal.key)
         if entry is None:
             return proposal.content is not None
-        is_decided = entry.stamp == proposal.stamp and proposal.content is not None
-        return not is_decided and entry.stamp <= proposal.max_stamp
+        is_decided = entry.version == proposal.version and proposal.content is not None
+        return not is_decided and entry.version <= proposal.max_version
 
 
 def measure(key: Key, content: bytes) -> int:
@@ -167,8 +167,8 @@ def _parse_key(text: str) -> Key | None:
 
 
 def _parse_value(text: str) -> Definition | None:
-    stamp, _, content = text.partition(" ")
+    version, _, content = text.partition(" ")
     try:
-        return Definition(int(stamp), b64decode(content, validate=True))
+        return Definition(int(version), b64decode(content, validate=True))
     except ValueError:
         return None

@@ -47,8 +47,8 @@ UNDECIDED: Final = "Waiting for a majority of the sentinels, which decides who o
 def is_grant_valid(move: SlotMove, topology: CatalogTopology) -> bool:
     """Return whether the catalog lets the target take the slots that the source has granted.
 
-    The catalog is the sentinels' table of slot owners. In it, the source's shard must still own the
-    slots, and must not have revoked the grant by setting its ``fence`` to a later epoch.
+    The source's shard must still own the slots, and must not have revoked the grant by
+    setting its ``fence`` to a later epoch.
     """
     source = topology.shards.get(move.source_shard)
     return (

@@ -42,9 +42,9 @@ class Baseline:
         # line overrides a rewritten file, so the next start may see either.
         self._started = self._read_values(DIRECTIVE) | self._read_values(USER)
         self._saved = dict(self._started)
-        # The last seen stamp (version) of each entry in the sentinels' catalog.
-        self._stamps: dict[Key, int] = {}
-        # The stamps (versions) of the catalog entries that a local edit overrides.
+        # The last seen version of each entry in the sentinels' catalog.
+        self._versions: dict[Key, int] = {}
+        # The versions of the catalog entries that a local edit overrides.
         self._overridden: dict[Key, int] = {}
         self._is_dirty = False
         self._was_damaged = False
@@ -53,23 +53,23 @@ class Baseline:
     @property
     def has_restrictions(self) -> bool:
         """Whether the catalog may restrict clients, by ACL users or by `min-replicas-to-write`."""
-        has_users = any(kind == USER for kind, _ in self._stamps)
-        return self._was_damaged or has_users or MIN_REPLICAS in self._stamps
+        has_users = any(kind == USER for kind, _ in self._versions)
+        return self._was_damaged or has_users or MIN_REPLICAS in self._versions
 
     def load(self) -> dict[Key, int]:
         """Read the checksum file, and return the catalog entries that local edits override.
 
         The catalog holds the cluster-wide settings on the sentinels. Each entry is returned with
-        its stamp, which identifies the overridden version.
+        its version, which identifies the overridden version.
         """
         server = self._server
         try:
             content = COMMENT_SEAL.check(read_file(self._path, server.files))
-            for kind, name, stamp, was_edited, *checksums in json.loads(content):
+            for kind, name, version, was_edited, *checksums in json.loads(content):
                 key = kind, name.encode("latin-1")
-                self._stamps[key] = int(stamp)
+                self._versions[key] = int(version)
                 if was_edited or self._checksum(self._started, key) not in checksums:
-                    self._overridden[key] = int(stamp)
+                    self._overridden[key] = int(version)
             self._has_file = True
         except FileNotFoundError:
             pass
@@ -91,28 +91,28 @@ class Baseline:
         self._is_dirty = True
         self.save()
 
-    def record(self, stamps: dict[Key, int]) -> None:
-        """Record the stamps (versions) of the directives and users in the sentinels' catalog."""
-        if stamps != self._stamps:
-            self._stamps = stamps
+    def record(self, versions: dict[Key, int]) -> None:
+        """Record the versions of the directives and users in the sentinels' catalog."""
+        if versions != self._versions:
+            self._versions = versions
             self._is_dirty = True
 
     def note_saved(self, kind: str) -> None:
         """Note that the node's current directives or users (``kind``) were saved to its files."""
         others = {key: value for key, value in self._saved.items() if key[0] != kind}
         self._saved = others | self._read_values(kind)
-        self._is_dirty |= bool(self._stamps)
+        self._is_dirty |= bool(self._versions)
         self.save()
 
     def save(self) -> None:
-        """Write the stamps (versions) and checksums to the file if they have changed."""
+        """Write the versions and checksums to the file if they have changed."""
         if not self._is_dirty:
             return
         self._is_dirty = False
         rows = [
-            [key[0], key[1].decode("latin-1"), stamp, self._overridden.get(key) == stamp]
+            [key[0], key[1].decode("latin-1"), version, self._overridden.get(key) == version]
             + [self._checksum(values, key) for values in (self._started, self._saved)]
-            for key, stamp in self._stamps.items()
+            for key, version in self._versions.items()
         ]
         try:
             content = COMMENT_SEAL.add(json.dumps(rows).encode())

@@ -49,7 +49,7 @@ class Sharing(TaskComponent):
         self._changes = changes
         self._transactions = transactions
         self._proposer = int(server.run_id, 16) % (1 << PROPOSER_BITS)
-        self._last_ms = 0  # the time in the latest stamp (version) that this node has made
+        self._last_ms = 0  # the time in the latest version that this node has made
         self._is_behind = False  # whether a callback in `followers` has work left
         self._uncommitted: set[Proposal] = set()
         self._has_warned = False
@@ -138,18 +138,18 @@ class Sharing(TaskComponent):
         if size > 0 and self.definitions.size + size > MAX_DEFINITION_BYTES:
             raise ReplyError(refusals.CATALOG_IS_FULL)
 
-    def make_stamp(self, key: Key) -> int:
-        """Return a stamp later than the entry's current one and all that this node has issued.
+    def make_version(self, key: Key) -> int:
+        """Return a version later than the entry's current one and all that this node has issued.
 
-        A stamp orders changes. It combines a time in milliseconds with the proposer's ID.
+        A version orders changes. It combines a time in milliseconds with the proposer's ID.
         """
-        known_ms = max(self._last_ms, self.definitions.find_stamp(key) >> PROPOSER_BITS)
+        known_ms = max(self._last_ms, self.definitions.find_version(key) >> PROPOSER_BITS)
         self._last_ms = max(known_ms + 1, self.engine.keyspace.now)
         return self._last_ms << PROPOSER_BITS | self._proposer
 
-    def has_made(self, stamp: int) -> bool:
-        """Return whether this node issued the stamp (see :meth:`make_stamp`)."""
-        return stamp % (1 << PROPOSER_BITS) == self._proposer
+    def has_made(self, version: int) -> bool:
+        """Return whether this node issued the version (see :meth:`make_version`)."""
+        return version % (1 << PROPOSER_BITS) == self._proposer
 
     def propose(self, proposals: Sequence[Proposal]) -> None:
         """Propose changes to the sentinels' catalog.

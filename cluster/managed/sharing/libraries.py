@@ -1,8 +1,9 @@
 """Keeps the function libraries of a shard equal to those in the catalog.
 
 Libraries are part of a shard's data, so its master logs each change together with the library's new
-stamp. A change through a router is logged first, and proposed to the catalog once it is committed.
-If the master fails in between, its successor finds the change in the log, and proposes it.
+version. A change through a router is logged first, and proposed to the catalog once it is
+committed. If the master fails in between, its successor finds the change in the log, and proposes
+it.
 
 Cluster clients and transactions change a library directly at each master. Such a library is removed
 from the catalog, because the catalog's code would be outdated.
@@ -40,13 +41,13 @@ ADOPTED: Final = "adopted"  # this version has reached the sentinels' catalog
 CHANGED: Final = "changed"  # its code must still be proposed to the sentinels' catalog
 WITHDRAWN: Final = "withdrawn"  # it must still be removed from the sentinels' catalog
 
-States = dict[bytes, tuple[int, str]]  # the stamp (version) and the state, by the library's name
+States = dict[bytes, tuple[int, str]]  # the version and the state, by the library's name
 
 
 class SharedLibraries(Component):
     """Proposes changed function libraries to the catalog, and loads the catalog's libraries.
 
-    Each library's stamp (version) and state, such as ``ADOPTED``, are stored in the shard's log
+    Each library's version and state, such as ``ADOPTED``, are stored in the shard's log
     (:class:`LoggedState`).
     """
 
@@ -60,7 +61,7 @@ class SharedLibraries(Component):
         # code, so this node's limits must not refuse it.
         self._session.from_master = True
         self._states: States = {}
-        self._reviewed = -1  # the version of `Sharing.definitions` with which all states agree
+        self._reviewed = -1  # the generation of `Sharing.definitions` with which all states agree
         self._sharing.followers.append(self._follow)
         self.engine.keyspace.logged_states[LOG_NAME] = self
 
@@ -107,9 +108,9 @@ class SharedLibraries(Component):
                 continue
             entry = sharing.definitions.entries.get(key)
             if is_shared:
-                changes[name] = sharing.make_stamp(key), CHANGED
+                changes[name] = sharing.make_version(key), CHANGED
             elif name in self._states if entry is None else entry.content != code:
-                changes[name] = sharing.make_stamp(key), WITHDRAWN
+                changes[name] = sharing.make_version(key), WITHDRAWN
         if changes:
             self._log(self._states | changes)
             sharing.propose_logged(self._list_proposals())
@@ -119,9 +120,9 @@ class SharedLibraries(Component):
         code = self._list_code()
         return [
             Proposal(
-                (LIBRARY, name), stamp, code.get(name, b"") if state == CHANGED else None, stamp
+                (LIBRARY, name), version, code.get(name, b"") if state == CHANGED else None, version
             )
-            for name, (stamp, state) in self._states.items()
+            for name, (version, state) in self._states.items()
             if state != ADOPTED
         ]
 
@@ -129,14 +130,14 @@ class SharedLibraries(Component):
 
     def _follow(self) -> bool:
         sharing = self._sharing
-        if not sharing.check_trust() or self._reviewed == sharing.definitions.version:
+        if not sharing.check_trust() or self._reviewed == sharing.definitions.generation:
             return False
         entries = {key[1]: entry for key, entry in sharing.definitions.select(LIBRARY).items()}
         states = self._merge(entries)
         if states != self._states and sharing.may_log:
             self._adopt(states, entries)
         if states == self._states and all(state == ADOPTED for _, state in states.values()):
-            self._reviewed = sharing.definitions.version
+            self._reviewed = sharing.definitions.generation
             return False
         if sharing.may_log:
             sharing.propose_logged(self._list_proposals())
@@ -147,11 +148,11 @@ class SharedLibraries(Component):
 
         ``entries`` are the function libraries that the sentinels store in the cluster's catalog.
         """
-        states = {name: (entry.stamp, ADOPTED) for name, entry in entries.items()}
-        for name, (stamp, state) in self._states.items():
-            is_later = name in entries and stamp > entries[name].stamp
+        states = {name: (entry.version, ADOPTED) for name, entry in entries.items()}
+        for name, (version, state) in self._states.items():
+            is_later = name in entries and version > entries[name].version
             if is_later or (state == CHANGED and name not in entries):
-                states[name] = stamp, state
+                states[name] = version, state
         return states
 
     def _adopt(self, states: States, entries: dict[bytes, Definition]) -> None:
@@ -162,9 +163,9 @@ class SharedLibraries(Component):
         present = self._list_code()
         outdated = [
             name
-            for name, (stamp, state) in states.items()
+            for name, (version, state) in states.items()
             if state == ADOPTED
-            and stamp != self._states.get(name, (0, ""))[0]
+            and version != self._states.get(name, (0, ""))[0]
             and entries[name].content != present.get(name, b"")
         ]
         propagation = self.engine.propagation
@@ -209,10 +210,10 @@ class SharedLibraries(Component):
         self._reviewed = -1
         try:
             rows = json.loads(entry or b"[]")
-            self._states = {name.encode(): (int(stamp), state) for name, stamp, state in rows}
+            self._states = {name.encode(): (int(version), state) for name, version, state in rows}
         except (ValueError, TypeError, AttributeError):
             self._states = {}
-            self.engine.log.warning("Ignoring the malformed stamps of function libraries")
+            self.engine.log.warning("Ignoring the malformed versions of function libraries")
 
     replay = restore
 

@@ -1,7 +1,6 @@
 """Decides which of a router's requests go through the catalog, and which go to each node.
 
-The catalog is the record of the cluster that the sentinels keep. It includes the directives, users
-and function libraries that all nodes share.
+The catalog includes the directives, users and function libraries that all nodes share.
 """
 
 from __future__ import annotations

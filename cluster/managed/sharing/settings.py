@@ -73,9 +73,9 @@ class SharedSettings(Component):
         self._sharing = sharing
         self._access = access
         self._scrub = scrub
-        # The stamps (version numbers) of the catalog entries that need not be applied again.
-        self._stamps: dict[Key, int] = {}
-        self._reviewed = -1  # the version of `Sharing.definitions` that has been applied
+        # The versions of the catalog entries that need not be applied again.
+        self._versions: dict[Key, int] = {}
+        self._reviewed = -1  # the generation of `Sharing.definitions` that has been applied
         self._refusing_until_ns = 0
         self._serves_reads = False  # whether that time has passed without the catalog
         self._sharing.followers.append(self._follow)
@@ -96,14 +96,14 @@ class SharedSettings(Component):
                     self._execute, command, command.handler, recorders[command.name]
                 )
         self._baseline = Baseline(self._server, self._state.myself.name)
-        self._stamps = self._baseline.load()
+        self._versions = self._baseline.load()
         self._baseline.add_to(self._scrub)
         # If the default user's password was edited in this node's own configuration, remove the
         # password's entries from the sentinels' catalog. Otherwise a node that joins later would
         # get the old password from the catalog.
         self._removals = [
-            Proposal(key, stamp, None, stamp)
-            for key, stamp in self._stamps.items()
+            Proposal(key, version, None, version)
+            for key, version in self._versions.items()
             if key in (REQUIREPASS, (USER, DEFAULT))
         ]
         if self._baseline.has_restrictions and self._sharing.scope != NOTHING:
@@ -150,9 +150,9 @@ class SharedSettings(Component):
         is_relative = is_awaited and command.name in USER_CHANGES
         proposals = []
         for key, content in changes.items():
-            stamp = self._stamps[key] = sharing.make_stamp(key)
-            max_stamp = sharing.definitions.find_stamp(key) if is_relative else stamp
-            proposals.append(Proposal(key, stamp, content, max_stamp))
+            version = self._versions[key] = sharing.make_version(key)
+            max_version = sharing.definitions.find_version(key) if is_relative else version
+            proposals.append(Proposal(key, version, content, max_version))
         sharing.propose(proposals)
         if not is_awaited:
             return reply
@@ -188,8 +188,8 @@ class SharedSettings(Component):
         if not set(proposals).isdisjoint(definitions.proposals):
             return NO_REPLY
         for proposal in proposals if is_relative else ():
-            stamp = definitions.find_stamp(proposal.key)
-            if stamp < proposal.stamp or not self._sharing.has_made(stamp):
+            version = definitions.find_version(proposal.key)
+            if version < proposal.version or not self._sharing.has_made(version):
                 return OVERTAKEN
         return reply
 
@@ -222,15 +222,17 @@ class SharedSettings(Component):
 
     def _follow(self) -> bool:
         definitions = self._sharing.definitions
-        if not self._sharing.check_trust() or self._reviewed == definitions.version:
+        if not self._sharing.check_trust() or self._reviewed == definitions.generation:
             return False
         removals, self._removals = self._removals, []
         if removals:
             self._sharing.propose(removals)
         entries = definitions.select(DIRECTIVE, USER)
         proposed = {each.key for each in definitions.proposals}
-        self._stamps = {
-            key: stamp for key, stamp in self._stamps.items() if key in entries or key in proposed
+        self._versions = {
+            key: version
+            for key, version in self._versions.items()
+            if key in entries or key in proposed
         }
         # Sorting puts directives before users. `requirepass` changes the default user, so that
         # user's own entry must be applied after it.
@@ -246,15 +248,15 @@ class SharedSettings(Component):
                     "it at this node's own port."
                 )
         self._revoke_logins(users)
-        self._baseline.record({key: entry.stamp for key, entry in entries.items()})
+        self._baseline.record({key: entry.version for key, entry in entries.items()})
         is_complete = all(self._has(key, entries[key]) for key in due)
         if is_complete:
             self._stop_refusing()
-        self._reviewed = definitions.version if is_complete else 0
+        self._reviewed = definitions.generation if is_complete else 0
         return not is_complete
 
     def _has(self, key: Key, entry: Definition) -> bool:
-        return self._stamps.get(key) == entry.stamp
+        return self._versions.get(key) == entry.version
 
     def _apply(self, key: Key, entry: Definition) -> str:
         """Apply a directive or user from the sentinels' catalog. Return any error's text, or ""."""
@@ -268,7 +270,7 @@ class SharedSettings(Component):
             return ""  # the node is loading its data, so the entry is applied later
         except (SetError, UsersFileError) as error:
             fault = str(error)
-        self._stamps[key] = entry.stamp
+        self._versions[key] = entry.version
         return fault
 
     def _apply_directive(self, name: str, value: bytes) -> None:

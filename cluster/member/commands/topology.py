@@ -36,13 +36,12 @@ ShardMember: TypeAlias = tuple[NodeEndpoint, int, bool, int, bytes]
 """A shard's node: its endpoint, TLS port, whether it is a master, its offset and its health."""
 
 MAX_CACHED_AUDIENCES: Final = 16
-"""The maximum number of audiences with cached replies. An audience is a group of clients that are
-given the same server addresses.
+"""The maximum number of audiences with cached replies.
 """
 
 
 class _Replies:
-    """The cached replies for one audience (a subnet of clients that get the same addresses)."""
+    """The cached replies for one audience."""
 
     __slots__ = ("slots", "shards", "each_shard")
 
@@ -56,8 +55,8 @@ class _Replies:
 class TopologyEncoder:
     """Encodes and caches the replies to CLUSTER SLOTS and CLUSTER SHARDS.
 
-    A reply depends on ``cluster-preferred-endpoint-type``, the client's audience (its subnet) and
-    the RESP version. ``own_offset`` returns this node's replication offset.
+    A reply depends on ``cluster-preferred-endpoint-type``, the client's audience and the RESP
+    version. ``own_offset`` returns this node's replication offset.
     """
 
     __slots__ = ("_state", "_own_offset", "_uniform", "_by_audience")

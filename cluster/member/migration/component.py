@@ -1,8 +1,8 @@
 """The component that performs the I/O for the state machine of atomic slot migration.
 
-Both ends of a move are clients of the hub (:mod:`sentrio.cluster.protocol.slot_moves` has the
-protocol). The source connects to the target. Once the target accepts, the source feeds it like a
-replica: first a forked child's snapshot, then the changes to the slots. The target executes these
+Both ends of a move are clients of the event loop (:mod:`sentrio.cluster.protocol.slot_moves` has
+the protocol). The source connects to the target. Once the target accepts, the source feeds it like
+a replica: first a forked child's snapshot, then the changes to the slots. The target executes these
 commands like those of a master, and the first error fails the move.
 """
 
@@ -106,7 +106,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
     def __init__(self, server: Server, cluster: MigrationContext, node: NodeComponents) -> None:
         super().__init__(server.engine)
         self._server = server
-        self._hub = server.hub
+        self._loop = server.loop
         self._config = server.config
         self._log = server.log
         self._cluster = cluster
@@ -140,7 +140,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         self.keep_alive(now_ns)
         self._start_snapshot()
         if not self._exports:
-            self._hub.barriers.remove(BARRIER_SLOT_MIGRATION)
+            self._loop.barriers.remove(BARRIER_SLOT_MIGRATION)
 
     def keep_alive(self, now_ns: int) -> None:
         for number, move in self._senders.items():
@@ -175,7 +175,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         self.spawn(self._connect, move, target)
 
     async def _connect(self, move: SlotMove, target: ClusterNode) -> None:
-        """Ask the target to import the slots. Then let the hub serve the connection."""
+        """Ask the target to import the slots. Then let the event loop serve the connection."""
         try:
             stream = await self._dialer.ask(target, encode_message(move.request), "target")
         except Rejected as error:
@@ -186,7 +186,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
             await trio.aclose_forcefully(stream)
             return
         sock, wire = self._server.network.release_socket(stream)
-        connection = self._hub.adopt(sock, sock.getpeername(), wire, outbound=True)
+        connection = self._loop.adopt(sock, sock.getpeername(), wire, outbound=True)
         if connection is None:
             self._moves.fail(move, "This node has too many clients")
             self._cluster.settle()
@@ -205,7 +205,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         session.set_gate(GATE_NO_KEYSPACE, True)
         session.set_gate(GATE_REPLY, True)
         session.reply_mode = REPLY_NEVER
-        self._hub.prefer(session, True)
+        self._loop.prefer(session, True)
         self._senders[session.id] = move
         self._update_priority()
         replica = Replica(session)
@@ -236,9 +236,9 @@ class SlotMigration(TaskComponent, MigrationDriver):
     def _update_priority(self) -> None:
         """Give migration tasks priority over clients while a move or a pause is active."""
         if self._senders or self._pause.slots:
-            self._hub.urgent.add(self)
+            self._loop.urgent.add(self)
         else:
-            self._hub.urgent.discard(self)
+            self._loop.urgent.discard(self)
 
     def send_message(self, move: SlotMove, *words: str) -> None:
         wire = encode_message(words)
@@ -272,7 +272,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         move = self._waiting.pop(0)
         export = self._exports[move]
         stream = export.stream
-        self._hub.barriers.add(BARRIER_SLOT_MIGRATION, self._flush_all)
+        self._loop.barriers.add(BARRIER_SLOT_MIGRATION, self._flush_all)
         export.log.begin()
         export.has_log = True
         try:
@@ -417,7 +417,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         session.set_gate(GATE_REPLY, True)
         session.set_gate(GATE_RESTRICTED, False)
         session.reply_mode = REPLY_ERRORS_OBSERVED
-        self._hub.prefer(session, True)
+        self._loop.prefer(session, True)
         self._senders[session.id] = move
         self._update_priority()
         self.requests.answer(move.source, move.slots, move.name.encode())
@@ -504,7 +504,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
 
     def _collect_traffic(self) -> Fields:
         return [
-            ("total_net_cluster_slot_import_bytes", self._hub.statistics.imported),
+            ("total_net_cluster_slot_import_bytes", self._loop.statistics.imported),
             ("total_net_cluster_slot_export_bytes", self.exported_bytes),
         ]
 

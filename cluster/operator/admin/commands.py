@@ -22,8 +22,8 @@ from sentrio.cluster.operator.admin.options import (
 )
 from sentrio.cluster.operator.admin.password_commands import password
 from sentrio.cluster.operator.archive import (
+    DEFAULT_FOLLOW_PAUSE_SECONDS,
     DEFAULT_FOLLOW_TIMEOUT_SECONDS,
-    DEFAULT_MARK_PAUSE_SECONDS,
     DEFAULT_RETENTION,
 )
 from sentrio.cluster.operator.backup import DEFAULT_MAX_PAUSE_SECONDS
@@ -706,7 +706,7 @@ def call(
     metavar="SECONDS",
     help="How long writes may be paused at a time. If that is not enough, they continue, and the "
     f"backup tries again. The default is {DEFAULT_MAX_PAUSE_SECONDS:g}, or "
-    f"{DEFAULT_MARK_PAUSE_SECONDS:g} with --follow.",
+    f"{DEFAULT_FOLLOW_PAUSE_SECONDS:g} with --follow.",
 )
 @backup_options
 @click.option("--dry-run", is_flag=True, help="Show the files without writing them.")
@@ -727,7 +727,7 @@ def backup_(
     with checksums.
     """
     if follow:
-        _follow(entry, destination, retention, max_pause or DEFAULT_MARK_PAUSE_SECONDS, options)
+        _follow(entry, destination, retention, max_pause or DEFAULT_FOLLOW_PAUSE_SECONDS, options)
         return
     from sentrio.cluster.operator.backup import saving
 

@@ -1,24 +1,27 @@
 """`backup --follow` and `restore --to`: point-in-time recovery for Sentrio.
 
-A *track* is the snapshot of one shard and the replication stream that follows it. A *mark* is one
-instant of the whole deployment: for each shard, a track, an offset in it, and the shard's slots.
+A *backup chain* is the snapshot of one shard and the replication stream that follows it. A *restore
+point* is one instant of the whole deployment: for each shard, a chain, an offset in it, and the
+shard's slots.
 
-:mod:`.archiver` writes an archive. It copies the tracks from the masters (:mod:`.following`), sets
-a mark every second (:mod:`.marking`), and collects both in local files (:mod:`.spool`). Those files
-are uploaded in order, as :mod:`.segments`, to a folder or an object store (:mod:`.store`),
-and read back (:mod:`.readback`). Marks get their time from the majority of clocks (:mod:`.clock`).
+:mod:`.archiver` writes an archive. It copies the chains from the masters (:mod:`.following`), sets
+a restore point every second (:mod:`.positions`), and collects both in local files (:mod:`.spool`).
+Those files are uploaded in order, as :mod:`.segments`, to a folder or an object store
+(:mod:`.store`), and read back (:mod:`.readback`). Restore points get their time from the majority
+of clocks (:mod:`.clock`).
 
-:mod:`.recovery` reads an archive. It chooses a mark, replays each track up to the mark's offset
-(:mod:`.replay`), and so builds an ordinary backup, which `restore` loads like any other.
+:mod:`.recovery` reads an archive. It chooses a restore point, replays each chain up to the restore
+point's offset (:mod:`.replay`), and so builds an ordinary backup, which `restore` loads like any
+other.
 
-`docs/internals/archive.md` explains why a mark is consistent.
+`docs/internals/archive.md` explains why a restore point is consistent.
 """
 
 from typing import Final
 
 S3_SCHEME: Final = "s3://"
 DEFAULT_RETENTION: Final = "7d"
-DEFAULT_MARK_PAUSE_SECONDS: Final = 1.0
+DEFAULT_FOLLOW_PAUSE_SECONDS: Final = 1.0
 DEFAULT_FOLLOW_TIMEOUT_SECONDS: Final = 2.0
 """The default timeout of `backup --follow`. It is short because the archive has a gap for as long
 as the archiver waits for a hung master.

@@ -18,15 +18,15 @@ import trio
 from sentrio.cluster.operator.archive.clock import MajorityClock
 from sentrio.cluster.operator.archive.following import Follower
 from sentrio.cluster.operator.archive.inventory import SegmentInventory, is_expired
-from sentrio.cluster.operator.archive.marking import Marker, ShardPosition
-from sentrio.cluster.operator.archive.readback import verify_tracks, verify_upload
+from sentrio.cluster.operator.archive.positions import PositionReader, ShardPosition
+from sentrio.cluster.operator.archive.readback import verify_chains, verify_upload
 from sentrio.cluster.operator.archive.segments import (
     LOG_FOLDER,
-    MARK_INTERVAL_MS,
+    POINT_INTERVAL_MS,
     SNAPSHOT_FOLDER,
-    Mark,
-    ShardMark,
-    Track,
+    BackupChain,
+    RestorePoint,
+    ShardPoint,
     decode_index,
 )
 from sentrio.cluster.operator.archive.spool import Spool, SpoolFull
@@ -50,17 +50,17 @@ from sentrio.node.protocol.slots import format_slots
 
 T = TypeVar("T")
 
-MARK_LEAD_MS: Final = MARK_INTERVAL_MS // 10
-"""How long before each whole second a mark (a restore point) is set. People usually restore to a
-whole second, and a restore uses the last mark before that time.
+POINT_LEAD_MS: Final = POINT_INTERVAL_MS // 10
+"""How long before each whole second a restore point is set. People usually restore to a
+whole second, and a restore uses the last restore point before that time.
 """
-MAX_PENDING_MARKS: Final = 300  # how many restore points may wait for the streams to catch up
+MAX_PENDING_POINTS: Final = 300  # how many restore points may wait for the streams to catch up
 RETRY_SECONDS: Final = 0.2
 STORE_RETRY_SECONDS: Final = 1.0
 SURVEY_INTERVAL_SECONDS: Final = 5.0
 STOP_TIMEOUT_SECONDS: Final = 5.0  # how long the last uploads may take when the archiver stops
-MAX_TRACK_SECONDS: Final = 6 * 3600
-MIN_TRACK_BYTES: Final = 256 << 20
+MAX_CHAIN_SECONDS: Final = 6 * 3600
+MIN_CHAIN_BYTES: Final = 256 << 20
 """A shard gets a new snapshot once the replication stream since its last snapshot exceeds both this
 size and twice the size of that snapshot.
 """
@@ -105,7 +105,7 @@ class FollowRequest:
 
 
 class _Instant(NamedTuple):
-    """A pending mark (restore point): the replication ``positions`` of ``masters`` at ``time``.
+    """A pending restore point: the replication ``positions`` of ``masters`` at ``time``.
 
     ``newest`` maps each master to its newest :class:`Follower` that has stored a snapshot and is
     receiving the stream. ``read_at`` is the same instant by the monotonic clock.
@@ -218,11 +218,11 @@ class Archiver:
         with closing(await self._insist(self._open_spool)) as spool:
             spool.nodes = self._nodes
             self._unstored.clear()
-            inherited = list(spool.tracks)
+            inherited = list(spool.chains)
             self._is_verified = not inherited
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._supervise, spool, nursery)
-                nursery.start_soon(self._mark, spool)
+                nursery.start_soon(self._set_restore_points, spool)
                 nursery.start_soon(self._upload, spool, uploads)
                 try:
                     if inherited:
@@ -234,9 +234,9 @@ class Archiver:
     # Reading and writing the store.
 
     async def _open_spool(self) -> Spool:
-        """Return a :class:`Spool` (upload buffer) that continues after the archive's last segment.
+        """Return a :class:`Spool` that continues after the archive's last segment.
 
-        If possible, the spool also resumes the replication streams (:class:`Track`) in that
+        If possible, the spool also resumes the replication streams (:class:`BackupChain`) in that
         segment, so that no new snapshots are needed.
         """
         inventory, snapshots = await self._list()
@@ -256,13 +256,13 @@ class Archiver:
         except ValueError as error:
             self._warn("damage", f"Taking new snapshots. {newest} cannot be continued: {error}")
             return Spool(newest.sequence + 1, [], [])
-        tracks = [track for track in index.tracks if track.sha256 and track.name in snapshots]
-        return Spool(newest.sequence + 1, lineage, tracks)
+        chains = [chain for chain in index.chains if chain.sha256 and chain.name in snapshots]
+        return Spool(newest.sequence + 1, lineage, chains)
 
-    async def _verify_inherited(self, tracks: list[Track], end: int) -> None:
-        """Read back what earlier runs have stored of ``tracks``. Raises CannotContinue."""
+    async def _verify_inherited(self, chains: list[BackupChain], end: int) -> None:
+        """Read back what earlier runs have stored of ``chains``. Raises CannotContinue."""
         try:
-            await verify_tracks(self._store, tracks, end)
+            await verify_chains(self._store, chains, end)
         except* StoreError as errors:
             self._may_resume = False
             raise CannotContinue(f"Starting again. {find_failure(errors)}") from None
@@ -291,7 +291,7 @@ class Archiver:
             while True:
                 await self._upload_waiting(spool)
                 is_ending = scope.deadline < math.inf
-                if spool.has_marks and (is_ending or trio.current_time() >= due):
+                if spool.has_restore_points and (is_ending or trio.current_time() >= due):
                     due = trio.current_time() + self._store.upload_interval
                     spool.seal()
                 elif is_ending:
@@ -372,15 +372,16 @@ class Archiver:
     async def _audit(self, spool: Spool) -> SegmentInventory:
         """Return a summary of the segments in the store.
 
-        Raises CannotContinue if the snapshot or a segment of a current :class:`Track` is missing.
+        Raises CannotContinue if the snapshot or a segment of a current :class:`BackupChain` is
+        missing.
         """
         # Note what to expect before listing, since a listing may miss objects that are stored after
         # it has begun.
-        tracks, lineage = [track for track in spool.tracks if track.sha256], spool.stored_lineage
+        chains, lineage = [chain for chain in spool.chains if chain.sha256], spool.stored_lineage
         inventory, snapshots = await self._list()
-        for track in tracks:
-            is_stored = track.name in snapshots
-            missing = inventory.find_missing(track.sequence, lineage) if is_stored else track.name
+        for chain in chains:
+            is_stored = chain.name in snapshots
+            missing = inventory.find_missing(chain.sequence, lineage) if is_stored else chain.name
             if missing:
                 raise CannotContinue(
                     f"Starting again, because {missing} has disappeared from "
@@ -442,37 +443,36 @@ class Archiver:
             await self._pool.pipeline(address, [request])
 
     async def _supervise(self, spool: Spool, nursery: trio.Nursery) -> None:
-        """Keep one :class:`Follower` running for each master, and renew old tracks one at a time.
+        """Keep one :class:`Follower` running for each master, and renew old chains one at a time.
 
-        To renew a track (a snapshot and the stream after it), a second follower takes a new
-        snapshot of the master. Masters without slots are followed too, because a master cannot fork
-        for a snapshot once it is importing slots.
+        To renew a chain, a second follower takes a new snapshot of the master. Masters without
+        slots are followed too, because a master cannot fork for a snapshot once it is importing
+        slots.
         """
         while True:
             masters = {_identify(master): master for master in self._adopt_masters(spool)}
             for follower in self._followers:
                 if _identify(follower.master) not in masters:
                     follower.scope.cancel()
-            # Start no follower (a task that copies a master's data) until the cancelled ones have
-            # ended, since a new master may have to continue one of their tracks (a shard's snapshot
-            # and the replication stream after it).
+            # Start no follower until the cancelled ones have ended, since a new master may have to
+            # continue one of their chains.
             if not any(follower.scope.cancel_called for follower in self._followers):
                 followed = [_identify(follower.master) for follower in self._followers]
                 for key in masters.keys() - followed:
                     self._start_follower(spool, nursery, masters[key], may_resume=True)
-                for each in [each for each in self._followers if self._is_due(each.track)]:
+                for each in [each for each in self._followers if self._is_due(each.chain)]:
                     if len(self._followers) == len(masters) == len(set(followed)):
                         self._start_follower(spool, nursery, each.master, may_resume=False)
             await trio.sleep(RETRY_SECONDS)
 
-    def _is_due(self, track: Track | None) -> bool:
-        """Return whether a :class:`Track` is old or long enough to need a new snapshot."""
-        if track is None or not track.sha256:
+    def _is_due(self, chain: BackupChain | None) -> bool:
+        """Return whether a :class:`BackupChain` is old or long enough to need a new snapshot."""
+        if chain is None or not chain.sha256:
             return False
         # A snapshot from the future is renewed too, or a wrong clock could keep it forever.
-        seconds = abs(read_clock() - track.began) / 1000
-        is_long = track.end - track.start > max(MIN_TRACK_BYTES, 2 * track.size)
-        return is_long or seconds > min(MAX_TRACK_SECONDS, self._request.retention / 2)
+        seconds = abs(read_clock() - chain.began) / 1000
+        is_long = chain.end - chain.start > max(MIN_CHAIN_BYTES, 2 * chain.size)
+        return is_long or seconds > min(MAX_CHAIN_SECONDS, self._request.retention / 2)
 
     def _start_follower(
         self, spool: Spool, nursery: trio.Nursery, master: ShardMaster, *, may_resume: bool
@@ -494,83 +494,83 @@ class Archiver:
                 if follower.lacks_snapshot:
                     # Back off, because each attempt forks the master.
                     holdoff.note_failure(trio.current_time())
-                    if follower.track is not None:
-                        spool.end_track(follower.track)
+                    if follower.chain is not None:
+                        spool.end_chain(follower.chain)
             finally:
                 self._followers.remove(follower)
 
         self._followers.append(follower)
         nursery.start_soon(run)
 
-    def _list_unfollowed(self, spool: Spool) -> list[Track]:
-        followed = {each.track.name for each in self._followers if each.track is not None}
-        return [track for track in spool.tracks if track.name not in followed]
+    def _list_unfollowed(self, spool: Spool) -> list[BackupChain]:
+        followed = {each.chain.name for each in self._followers if each.chain is not None}
+        return [chain for chain in spool.chains if chain.name not in followed]
 
-    # Setting marks.
+    # Setting restore points.
 
-    async def _mark(self, spool: Spool) -> None:
-        """Set a mark (restore point) every second, even while the replication streams lag."""
-        marker = Marker(self._pool, self._request.max_pause, self._clock.read)
-        sender, receiver = trio.open_memory_channel[_Instant](MAX_PENDING_MARKS)
+    async def _set_restore_points(self, spool: Spool) -> None:
+        """Set a restore point every second, even while the replication streams lag."""
+        reader = PositionReader(self._pool, self._request.max_pause, self._clock.read)
+        sender, receiver = trio.open_memory_channel[_Instant](MAX_PENDING_POINTS)
 
-        async def add_marks() -> None:
+        async def add_restore_points() -> None:
             async for instant in receiver:
-                with self._tolerate("marks"):
-                    await self._add_mark(spool, instant)
+                with self._tolerate("restore points"):
+                    await self._add_restore_point(spool, instant)
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(add_marks)
+            nursery.start_soon(add_restore_points)
             while True:
                 delay = RETRY_SECONDS
-                with self._tolerate("marks"):
-                    if instant := await self._read_instant(spool, marker):
+                with self._tolerate("restore points"):
+                    if instant := await self._read_instant(spool, reader):
                         await sender.send(instant)
-                        elapsed = (self._clock.read() + MARK_LEAD_MS) % MARK_INTERVAL_MS
-                        delay = (MARK_INTERVAL_MS - elapsed) / 1000
+                        elapsed = (self._clock.read() + POINT_LEAD_MS) % POINT_INTERVAL_MS
+                        delay = (POINT_INTERVAL_MS - elapsed) / 1000
                 await trio.sleep(delay)
 
-    async def _read_instant(self, spool: Spool, marker: Marker) -> _Instant | None:
-        """Read the masters' current replication offsets and slots for a mark (restore point).
+    async def _read_instant(self, spool: Spool, reader: PositionReader) -> _Instant | None:
+        """Read the masters' current replication offsets and slots for a restore point.
 
-        Return None if a master that owns or imports slots has no :attr:`Follower.usable_track` yet.
+        Return None if a master that owns or imports slots has no :attr:`Follower.usable_chain` yet.
         """
-        newest = {_identify(each.master): each for each in self._followers if each.usable_track}
+        newest = {_identify(each.master): each for each in self._followers if each.usable_chain}
         masters = [each for each in self._adopt_masters(spool) if each.slots | each.importing]
         if any(_identify(master) not in newest for master in masters):
             return None
-        return _Instant(*await marker.read(masters), masters, newest, trio.current_time())
+        return _Instant(*await reader.read(masters), masters, newest, trio.current_time())
 
-    async def _add_mark(self, spool: Spool, instant: _Instant) -> None:
-        """Add a mark (restore point) once the replication streams have reached its offsets.
+    async def _add_restore_point(self, spool: Spool, instant: _Instant) -> None:
+        """Add a restore point once the replication streams have reached its offsets.
 
-        Then stop each :class:`Follower` whose master has a newer one, and end each :class:`Track`
-        that no longer has a follower.
+        Then stop each :class:`Follower` whose master has a newer one, and end each
+        :class:`BackupChain` that no longer has a follower.
         """
         time, positions, masters, newest, read_at = instant
         shards = []
         for master, position in zip(masters, positions, strict=True):
             follower = newest[_identify(master)]
-            track = follower.usable_track
-            if track is None or track.history != position.history:
+            chain = follower.usable_chain
+            if chain is None or chain.history != position.history:
                 raise Unavailable(f"{master.name} has begun a new history")
             await follower.wait_for(position.offset)
             slots, importing = format_slots(position.slots), format_slots(position.importing)
             shards.append(
-                ShardMark(track.name, position.offset, slots, importing, position.memory_limit)
+                ShardPoint(chain.name, position.offset, slots, importing, position.memory_limit)
             )
-        # Drop the mark if a master's :class:`Follower` has ended meanwhile. The next follower may
-        # have resumed the stream at an earlier offset, and so replaced the data that the mark
-        # refers to.
-        if not all(newest[_identify(master)].usable_track for master in masters):
+        # Drop the restore point if a master's :class:`Follower` has ended meanwhile. The next
+        # follower may have resumed the stream at an earlier offset, and so replaced the data that
+        # the restore point refers to.
+        if not all(newest[_identify(master)].usable_chain for master in masters):
             return
         self._unstored.append((time, read_at))
-        spool.add_mark(Mark(time, shards))
+        spool.add_restore_point(RestorePoint(time, shards))
         for follower in self._followers:
             successor = newest.get(_identify(follower.master), follower)
             if successor in self._followers[self._followers.index(follower) + 1 :]:
                 follower.scope.cancel()
-        for track in self._list_unfollowed(spool):
-            spool.end_track(track)
+        for chain in self._list_unfollowed(spool):
+            spool.end_chain(chain)
 
     # Handling errors.
 

@@ -13,7 +13,7 @@ from typing import IO, Final
 
 import trio
 
-from sentrio.cluster.operator.archive.segments import Track
+from sentrio.cluster.operator.archive.segments import BackupChain
 from sentrio.cluster.operator.archive.spool import Spool, has_room
 from sentrio.cluster.operator.backup.attempts import Unavailable
 from sentrio.cluster.operator.backup.servers import ShardMaster
@@ -85,9 +85,9 @@ class StreamReceiver:
 
 
 class Follower:
-    """Copies one master's snapshot and replication stream into a :class:`Track` of the archive.
+    """Copies one master's snapshot and replication stream into a :class:`BackupChain`.
 
-    ``track`` is set as soon as the track has been chosen. ``upload`` stores a file under a name,
+    ``chain`` is set as soon as the chain has been chosen. ``upload`` stores a file under a name,
     however long that takes. Followers that share the lock ``turn`` take their snapshots one at a
     time, so that TMPDIR needs room for only one snapshot.
     """
@@ -101,7 +101,7 @@ class Follower:
         turn: trio.Lock,
     ) -> None:
         self.master = master
-        self.track: Track | None = None
+        self.chain: BackupChain | None = None
         self.scope = trio.CancelScope()
         self._snapshot = Snapshot(pool, master)
         self._connection = self._snapshot.connection
@@ -115,24 +115,23 @@ class Follower:
         self._has_changed = trio.Event()  # set when data arrives or the connection ends
 
     @property
-    def usable_track(self) -> Track | None:
-        """The track if its snapshot is stored and its stream is being received, or else None.
+    def usable_chain(self) -> BackupChain | None:
+        """The chain if its snapshot is stored and its stream is being received, or else None.
 
-        A track is a shard's snapshot and the replication stream after it. Only a usable track may
-        be used for a mark (restore point).
+        Only a usable chain may be used for a restore point.
         """
-        return self.track if self._is_streaming and self.track and self.track.sha256 else None
+        return self.chain if self._is_streaming and self.chain and self.chain.sha256 else None
 
     @property
     def lacks_snapshot(self) -> bool:
         """Whether this follower needed a new snapshot, and has not stored it yet."""
-        return self._needs_snapshot and not (self.track and self.track.sha256)
+        return self._needs_snapshot and not (self.chain and self.chain.sha256)
 
-    async def run(self, list_unfollowed: Callable[[], Sequence[Track]]) -> None:
+    async def run(self, list_unfollowed: Callable[[], Sequence[BackupChain]]) -> None:
         """Copy the master's replication stream until ``scope`` is cancelled.
 
-        ``list_unfollowed`` returns each :class:`Track` that no other follower is writing. If a
-        partial resync can continue one of these tracks, that track is used. Otherwise a new track
+        ``list_unfollowed`` returns each :class:`BackupChain` that no other follower is writing. If
+        a partial resync can continue one of these chains, that chain is used. Otherwise a new chain
         begins with a snapshot. Raises the errors of :class:`Snapshot` and :class:`Spool`, and
         ErrorReply.
         """
@@ -146,15 +145,15 @@ class Follower:
 
     async def wait_for(self, offset: int) -> None:
         """Wait until the stream has been received up to ``offset``. Raises Unavailable."""
-        while track := self.usable_track:
-            if track.end >= offset:
+        while chain := self.usable_chain:
+            if chain.end >= offset:
                 return
             self._receiver.pull()
             self._has_changed = trio.Event()
             await self._has_changed.wait()
         raise Unavailable(f"The stream of {self.master.name} has ended")
 
-    async def _follow(self, list_unfollowed: Callable[[], Sequence[Track]]) -> None:
+    async def _follow(self, list_unfollowed: Callable[[], Sequence[BackupChain]]) -> None:
         connection = self._connection
         databases = await connection.call("CONFIG", "GET", "databases", "cluster-databases")
         info = parse_info(await connection.call("INFO", "replication"))
@@ -162,31 +161,31 @@ class Follower:
             raise Unavailable(f"{self.master.name} is no longer a master")
         await connection.call(*GREETING)
         history, offset = "?", -2
-        for track in list_unfollowed():
+        for chain in list_unfollowed():
             # A replica that has left its shard also has the shard's old replication ID. So a master
-            # without slots may continue a :class:`Track` only if the track has that master's
+            # without slots may continue a :class:`BackupChain` only if the chain has that master's
             # current replication ID.
-            is_heir = self.master.slots or track.history == info["master_replid"]
-            resumption = find_resumption(track.history, track.marked, track.end, info)
+            is_heir = self.master.slots or chain.history == info["master_replid"]
+            resumption = find_resumption(chain.history, chain.pinned, chain.end, info)
             if is_heir and resumption is not None:
-                self.track, history, offset = track, track.history, resumption
-        if self.track is None:
+                self.chain, history, offset = chain, chain.history, resumption
+        if self.chain is None:
             await self._turn.acquire()
             self._has_turn = self._needs_snapshot = True
             self._check_room()
         reply = await self._snapshot.psync(history, offset + 1)
-        if self.track and reply[0] == "+CONTINUE":
-            self.track.history, self.track.end = reply[1], offset
-            await self._stream(self.track)
+        if self.chain and reply[0] == "+CONTINUE":
+            self.chain.history, self.chain.end = reply[1], offset
+            await self._stream(self.chain)
         else:
             # If a partial resync was refused, the master has already forked, so receive this
             # snapshot without waiting for the lock that normally serializes snapshots.
             self._needs_snapshot = True
             count = max(map(int, databases[1::2]))
-            self.track = self._spool.begin_track(reply[1], int(reply[2]), count)
-            await self._copy_all(self.track)
+            self.chain = self._spool.begin_chain(reply[1], int(reply[2]), count)
+            await self._copy_all(self.chain)
 
-    async def _copy_all(self, track: Track) -> None:
+    async def _copy_all(self, chain: BackupChain) -> None:
         # Buffer the snapshot in a file, so that the transfer never waits for the store. The master
         # cannot fork again until its child has sent everything.
         with tempfile.TemporaryFile() as file:
@@ -194,12 +193,12 @@ class Follower:
             while data := await self._snapshot.read():
                 self._check_room()
                 digest.update(data)
-                track.size += await trio.to_thread.run_sync(file.write, data)
+                chain.size += await trio.to_thread.run_sync(file.write, data)
             file.flush()
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._stream, track)
-                await self._upload(track.name, file)
-                track.sha256 = digest.hexdigest()
+                nursery.start_soon(self._stream, chain)
+                await self._upload(chain.name, file)
+                chain.sha256 = digest.hexdigest()
                 file.close()
                 self._end_turn()
 
@@ -215,12 +214,12 @@ class Follower:
             self._has_turn = False
             self._turn.release()
 
-    async def _stream(self, track: Track) -> None:
+    async def _stream(self, chain: BackupChain) -> None:
         def append(data: bytes) -> None:
-            self._spool.append(track, data)
+            self._spool.append(chain, data)
             self._has_changed.set()
 
         self._is_streaming = True
         await self._receiver.run(
-            self._connection, self._snapshot.rest, append, lambda: ("REPLCONF", "ACK", track.end)
+            self._connection, self._snapshot.rest, append, lambda: ("REPLCONF", "ACK", chain.end)
         )

@@ -11,7 +11,7 @@ from typing import Final
 
 from sentrio.cluster.operator.archive.segments import (
     LOG_FOLDER,
-    MARK_INTERVAL_MS,
+    POINT_INTERVAL_MS,
     SEQUENCE_PREFIX,
     SegmentName,
     parse_segment_name,
@@ -42,7 +42,9 @@ class SegmentInventory:
                 self._oldest[segment.base] = min(segment, self._oldest.get(segment.base, segment))
                 # A second archiver's copy of a sequence number must not count twice.
                 if not any(bits >> bit & 1 for bits in runs.values()):
-                    self._durations[segment.base] += segment.last - segment.first + MARK_INTERVAL_MS
+                    self._durations[segment.base] += (
+                        segment.last - segment.first + POINT_INTERVAL_MS
+                    )
             runs[run] = runs.get(run, 0) | 1 << bit
 
     def find_missing(self, start: int, lineage: Sequence[tuple[str, int]]) -> str | None:
@@ -63,7 +65,7 @@ class SegmentInventory:
 
         Restore points are counted back from the newest, so no jump of a clock makes them expire.
         """
-        covered = -MARK_INTERVAL_MS
+        covered = -POINT_INTERVAL_MS
         for base in sorted(self._oldest, reverse=True):
             if self._is_complete(self._oldest[base]):
                 covered += self._durations[base]

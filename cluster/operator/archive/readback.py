@@ -12,8 +12,8 @@ import trio
 
 from sentrio.cluster.operator.archive.segments import (
     LOG_FOLDER,
+    BackupChain,
     SegmentName,
-    Track,
     decode_index,
     parse_segment_name,
 )
@@ -32,19 +32,19 @@ async def verify_upload(store: Store, name: str, file: IO[bytes]) -> None:
     await _verify_object(store, name, digest.hexdigest())
 
 
-async def verify_tracks(store: Store, tracks: Sequence[Track], end: int) -> None:
+async def verify_chains(store: Store, chains: Sequence[BackupChain], end: int) -> None:
     """Raise StoreError unless the snapshots, and their segments before ``end``, are intact.
 
     The error may be in an exception group.
     """
-    start = min(track.sequence for track in tracks)
+    start = min(chain.sequence for chain in chains)
 
     def select(names: Iterator[str]) -> list[SegmentName]:
         segments = filter(None, map(parse_segment_name, names))
         return [each for each in segments if start <= each.sequence < end]
 
-    for track in tracks:
-        await _verify_object(store, track.name, track.sha256)
+    for chain in chains:
+        await _verify_object(store, chain.name, chain.sha256)
     segments = await store.scan(LOG_FOLDER, select)
     for at in range(0, len(segments), CONCURRENT_READS):
         await gather(partial(_verify_segment, store), segments[at : at + CONCURRENT_READS])

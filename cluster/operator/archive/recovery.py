@@ -14,16 +14,16 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.archive.replay import replay_track
+from sentrio.cluster.operator.archive.replay import replay_chain
 from sentrio.cluster.operator.archive.segments import (
     LOG_FOLDER,
-    MAX_MARK_DISTANCE_MS,
-    Mark,
+    MAX_POINT_DISTANCE_MS,
+    BackupChain,
+    RestorePoint,
     SegmentIndex,
     SegmentListing,
     SegmentName,
-    ShardMark,
-    Track,
+    ShardPoint,
     decode_index,
     iterate_chunks,
 )
@@ -56,12 +56,12 @@ async def rebuild_backup(
     may_skip: bool,
     display: Display,
 ) -> AsyncIterator[tuple[Path, list[str]]]:
-    """Yield a temporary folder with a backup of the last mark (restore point) up to ``time``.
+    """Yield a temporary folder with a backup of the last restore point up to ``time``.
 
-    ``time`` is in Unix milliseconds, and None chooses the newest mark. ``modules`` are loaded as by
-    `loadmodule`. With ``may_skip``, the data of other modules are left out, and their descriptions
-    are yielded with the folder. Raises Refused if the archive lacks that time, is damaged, or has
-    data that may not be skipped. Can also raise Failed.
+    ``time`` is in Unix milliseconds, and None chooses the newest restore point. ``modules`` are
+    loaded as by `loadmodule`. With ``may_skip``, the data of other modules are left out, and their
+    descriptions are yielded with the folder. Raises Refused if the archive lacks that time, is
+    damaged, or has data that may not be skipped. Can also raise Failed.
 
     If the clocks have shown ``time`` more than once, ``occurrence`` must choose one, from 1.
     """
@@ -74,27 +74,27 @@ async def rebuild_backup(
         )
     segment = found[occurrence - 1]
     _, index = await _read_segment(store, segment)
-    mark = [each for each in index.marks if time is None or each.time <= time][-1]
-    tracks = {track.name: track for track in index.tracks}
+    point = [each for each in index.points if time is None or each.time <= time][-1]
+    chains = {chain.name: chain for chain in index.chains}
     try:
-        start = min(tracks[shard.track].sequence for shard in mark.shards)
+        start = min(chains[shard.chain].sequence for shard in point.shards)
         lineage = listing.list_lineage(segment, index, start)
     except ValueError as error:
         end = format_time(listing.list_ranges()[-1][1])
         raise Refused(
             f"{location} is incomplete: {error}. Choose another time, up to {end}."
         ) from None
-    display.say(f"Rebuilding the data of {format_time(mark.time)} from {location}.")
+    display.say(f"Rebuilding the data of {format_time(point.time)} from {location}.")
     with tempfile.TemporaryDirectory(prefix="sentrio-restore-") as name:
         folder = Path(name)
         omissions = Omissions()
         try:
-            await _join_streams(store, lineage, mark, tracks, folder)
+            await _join_streams(store, lineage, point, chains, folder)
             shards = [
                 await _rebuild_shard(
                     store,
                     shard,
-                    tracks[shard.track],
+                    chains[shard.chain],
                     folder,
                     number,
                     modules,
@@ -102,10 +102,10 @@ async def rebuild_backup(
                     bool(index.nodes),
                     display,
                 )
-                for number, shard in enumerate(mark.shards, 1)
+                for number, shard in enumerate(point.shards, 1)
                 if shard.slots or shard.importing
             ]
-            manifest = Manifest(format_time(mark.time), shards, None)
+            manifest = Manifest(format_time(point.time), shards, None)
             (folder / MANIFEST_NAME).write_text(json.dumps(manifest.as_json()))
         except* OSError as errors:
             raise Failed(
@@ -130,7 +130,7 @@ async def _find_segments(
 
     If ``time`` is very recent, wait briefly for a running archiver to store that segment.
     """
-    timeout = 2 * (round(store.upload_interval * 1000) + MAX_MARK_DISTANCE_MS)
+    timeout = 2 * (round(store.upload_interval * 1000) + MAX_POINT_DISTANCE_MS)
     is_repeated = False
     while True:
         listing = await store.scan(LOG_FOLDER, SegmentListing)
@@ -176,37 +176,37 @@ async def _read_segment(store: Store, name: SegmentName) -> tuple[bytes, Segment
 async def _join_streams(
     store: Store,
     lineage: Sequence[SegmentName],
-    mark: Mark,
-    tracks: Mapping[str, Track],
+    point: RestorePoint,
+    chains: Mapping[str, BackupChain],
     folder: Path,
 ) -> None:
-    """Write each shard's replication stream to a file, up to its offset in ``mark``."""
+    """Write each shard's replication stream to a file, up to its offset in ``point``."""
     with ExitStack() as stack:
         files = {
-            shard.track: stack.enter_context(_stream_path(folder, shard.track).open("wb"))
-            for shard in mark.shards
+            shard.chain: stack.enter_context(_stream_path(folder, shard.chain).open("wb"))
+            for shard in point.shards
         }
         for at in range(0, len(lineage), CONCURRENT_SEGMENTS):
             names = lineage[at : at + CONCURRENT_SEGMENTS]
             for content, index in await gather(lambda name: _read_segment(store, name), names):
                 for chunk, data in iterate_chunks(content, index):
-                    if file := files.get(chunk.track):
-                        position = chunk.offset - tracks[chunk.track].start
+                    if file := files.get(chunk.chain):
+                        position = chunk.offset - chains[chunk.chain].start
                         if position > file.tell():
-                            raise _refuse_damage(store, chunk.track, "its stream has a hole")
+                            raise _refuse_damage(store, chunk.chain, "its stream has a hole")
                         file.seek(position)
                         file.write(data)
-        for shard in mark.shards:
-            length = shard.offset - tracks[shard.track].start
-            if length > files[shard.track].tell():
-                raise _refuse_damage(store, shard.track, "its stream ends early")
-            files[shard.track].truncate(length)
+        for shard in point.shards:
+            length = shard.offset - chains[shard.chain].start
+            if length > files[shard.chain].tell():
+                raise _refuse_damage(store, shard.chain, "its stream ends early")
+            files[shard.chain].truncate(length)
 
 
 async def _rebuild_shard(
     store: Store,
-    shard: ShardMark,
-    track: Track,
+    shard: ShardPoint,
+    chain: BackupChain,
     folder: Path,
     number: int,
     modules: Sequence[str],
@@ -214,29 +214,29 @@ async def _rebuild_shard(
     is_sharded: bool,
     display: Display,
 ) -> ManifestEntry:
-    snapshot, stream = folder / "snapshot", _stream_path(folder, track.name)
+    snapshot, stream = folder / "snapshot", _stream_path(folder, chain.name)
     with snapshot.open("wb") as file:
-        await store.get(track.name, file)
-    if _describe(snapshot).sha256 != track.sha256:
-        raise _refuse_damage(store, track.name, "its checksum does not match")
+        await store.get(chain.name, file)
+    if _describe(snapshot).sha256 != chain.sha256:
+        raise _refuse_damage(store, chain.name, "its checksum does not match")
     result = folder / SHARD_NAME.format(number)
     with result.open("wb") as file:
-        keys = await replay_track(
-            snapshot, stream, file, track.databases, modules, omissions, is_sharded, display.say
+        keys = await replay_chain(
+            snapshot, stream, file, chain.databases, modules, omissions, is_sharded, display.say
         )
-    # Free the server object that `replay_track` created. It holds a whole shard's data, and
+    # Free the server object that `replay_chain` created. It holds a whole shard's data, and
     # reference cycles keep it alive until a collection.
     gc.collect()
     snapshot.unlink()
     stream.unlink()
     slots, importing = parse_slots(shard.slots), parse_slots(shard.importing)
     return ManifestEntry(
-        _describe(result), slots, importing, keys, track.name, "Sentrio", shard.memory_limit
+        _describe(result), slots, importing, keys, chain.name, "Sentrio", shard.memory_limit
     )
 
 
-def _stream_path(folder: Path, track: str) -> Path:
-    return folder / f"{Path(track).stem}.stream"
+def _stream_path(folder: Path, chain: str) -> Path:
+    return folder / f"{Path(chain).stem}.stream"
 
 
 def _describe(path: Path) -> FileEntry:

@@ -44,7 +44,7 @@ READ_BYTES: Final = 128 << 10
 SKIPPED: Final = frozenset((b"CLUSTER", b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH"))
 
 
-async def replay_track(
+async def replay_chain(
     snapshot: Path,
     stream: Path,
     result: IO[bytes],
@@ -85,7 +85,7 @@ async def replay_track(
             "each of them with --loadmodule."
         ) from None
     finally:
-        server.hub.close()
+        server.loop.close()
 
 
 def _compose(databases: int, modules: Sequence[str]) -> tuple[Server, Loading]:

@@ -1,9 +1,9 @@
 """The format of an archive, and the names of its objects. This module does no I/O.
 
-    snapshots/SEQUENCE-RANDOM.rdb          the beginning of a track: an ordinary RDB file
+    snapshots/SEQUENCE-RANDOM.rdb          the beginning of a chain: an ordinary RDB file
     log/SEQUENCE-RUN-BASE-FIRST-LAST       a segment
 
-A segment has chunks of the tracks' streams, then a :class:`SegmentIndex` as JSON, the index's
+A segment has chunks of the chains' streams, then a :class:`SegmentIndex` as JSON, the index's
 length in 8 bytes, and the SHA-256 of everything before. A segment's name includes the times that it
 covers, so a time can be found from a listing without reading any object.
 """
@@ -23,22 +23,22 @@ SNAPSHOT_FOLDER: Final = "snapshots"
 FORMAT: Final = 1
 LENGTH_BYTES: Final = 8
 DIGEST_BYTES: Final = 32
-MARK_INTERVAL_MS: Final = 1000
-MAX_MARK_DISTANCE_MS: Final = 3 * MARK_INTERVAL_MS
-"""A mark (a restore point) covers the time until the next mark. If the next mark is further away
+POINT_INTERVAL_MS: Final = 1000
+MAX_POINT_DISTANCE_MS: Final = 3 * POINT_INTERVAL_MS
+"""A restore point covers the time until the next one. If that is further away
 than this, the archive has a gap.
 """
 SEGMENT_NAME: Final = re.compile(rf"{LOG_FOLDER}/(\d+)-([0-9a-f]+)-(\d+)-(\d+)-(\d+)")
 SEQUENCE_PREFIX: Final = re.compile(r"\w+/(\d{12})-")
 
 
-class Track(msgspec.Struct):
+class BackupChain(msgspec.Struct):
     """A shard's snapshot, and its replication stream from the offset ``start`` to ``end``.
 
     - ``name`` is the name of the snapshot's object in the store.
     - ``sequence`` is the first segment that may have chunks of the stream.
     - ``history`` is the replication ID, which a failover changes.
-    - ``marked`` is the greatest offset that a restore point (:class:`Mark`) refers to. A failover
+    - ``pinned`` is the greatest offset that a restore point refers to. A failover
       may replace the data after that offset.
     - ``began`` is when the snapshot was taken, in Unix milliseconds.
     - ``size`` is the snapshot's size in bytes.
@@ -50,7 +50,7 @@ class Track(msgspec.Struct):
     history: str
     start: int
     end: int
-    marked: int
+    pinned: int = msgspec.field(name="marked")
     began: int
     databases: int
     size: int = 0
@@ -58,35 +58,35 @@ class Track(msgspec.Struct):
 
 
 class Chunk(msgspec.Struct, array_like=True):
-    """``size`` bytes of a shard's replication stream, in the :class:`Track` named ``track``.
+    """``size`` bytes of a shard's replication stream, in the :class:`BackupChain` named ``chain``.
 
     They replace any data that was archived earlier from the replication offset ``offset`` on.
     """
 
-    track: str
+    chain: str
     offset: int
     size: int
 
 
-class ShardMark(msgspec.Struct, array_like=True):
-    """A shard's :class:`Track` name, replication offset and slots at a restore point.
+class ShardPoint(msgspec.Struct, array_like=True):
+    """A shard's :class:`BackupChain` name, replication offset and slots at a restore point.
 
     ``slots`` are the slots that it owns, and ``importing`` the slots that are moving to it key by
     key. Both are ranges such as "0-5,7-7". ``memory_limit`` is the master's `maxmemory`.
     """
 
-    track: str
+    chain: str
     offset: int
     slots: str
     importing: str
     memory_limit: int = 0
 
 
-class Mark(msgspec.Struct, array_like=True):
-    """A restore point: the state of all shards at ``time``, in Unix milliseconds."""
+class RestorePoint(msgspec.Struct, array_like=True):
+    """The state of all shards at ``time``, in Unix milliseconds."""
 
     time: int
-    shards: list[ShardMark]
+    shards: list[ShardPoint]
 
 
 class SegmentIndex(msgspec.Struct):
@@ -100,9 +100,9 @@ class SegmentIndex(msgspec.Struct):
 
     format: int
     ancestors: list[tuple[str, int]]
-    tracks: list[Track]
+    chains: list[BackupChain] = msgspec.field(name="tracks")
     chunks: list[Chunk]
-    marks: list[Mark]
+    points: list[RestorePoint] = msgspec.field(name="marks")
     nodes: list[str]
 
 
@@ -188,8 +188,8 @@ class SegmentListing:
         """Return the segment whose restore points were written last, even if it is incomplete."""
         # Of two runs that share the last sequence number, the later one has replaced the other.
         starts = {each.run: each.sequence for each in reversed(self.segments)}
-        marked = (each for each in self.segments if each.last)
-        return max(marked, key=lambda each: (each.sequence, starts[each.run]), default=None)
+        dated = (each for each in self.segments if each.last)
+        return max(dated, key=lambda each: (each.sequence, starts[each.run]), default=None)
 
     def find(self, time: int) -> list[SegmentName]:
         """Return the segment that has the last restore point at or before ``time``.
@@ -214,7 +214,7 @@ class SegmentListing:
         period: list[SegmentName] = []
         for segment in self.restorable:
             period = by_run.get(segment.run, period)
-            if not period or not 0 <= segment.first - period[-1].last <= MAX_MARK_DISTANCE_MS:
+            if not period or not 0 <= segment.first - period[-1].last <= MAX_POINT_DISTANCE_MS:
                 period = []
                 periods.append(period)
             period.append(segment)

@@ -15,20 +15,20 @@ from typing import IO, Final, NamedTuple
 
 from sentrio.cluster.operator.archive.segments import (
     FORMAT,
-    MAX_MARK_DISTANCE_MS,
+    MAX_POINT_DISTANCE_MS,
     SNAPSHOT_FOLDER,
+    BackupChain,
     Chunk,
-    Mark,
+    RestorePoint,
     SegmentIndex,
     SegmentName,
-    Track,
     encode_trailer,
 )
 from sentrio.cluster.operator.archive.times import read_clock
 from sentrio.cluster.operator.deployment.errors import Failed
 
 SEGMENT_BYTES: Final = 8 << 20
-MAX_SEGMENT_MARKS: Final = 300
+MAX_SEGMENT_POINTS: Final = 300
 MAX_WAITING_SEGMENTS: Final = 128
 """The maximum number of segments waiting for upload: about a gigabyte of writes, or ten hours of a
 quiet cluster.
@@ -62,16 +62,16 @@ class Sealed(NamedTuple):
 class Spool:
     """Buffers segments in temporary files until they are uploaded.
 
-    One segment is open for writing. ``waiting`` has the sealed segments, oldest first. ``tracks``
-    has each replication stream (:class:`Track`) that is being copied or may be resumed. ``nodes``
-    are the node IDs to record in each segment. The methods raise OSError and SpoolFull, after which
-    the spool must be closed.
+    One segment is open for writing. ``waiting`` has the sealed segments, oldest first. ``chains``
+    has each replication stream (:class:`BackupChain`) that is being copied or may be resumed.
+    ``nodes`` are the node IDs to record in each segment. The methods raise OSError and SpoolFull,
+    after which the spool must be closed.
     """
 
     def __init__(
-        self, sequence: int, ancestors: list[tuple[str, int]], tracks: list[Track]
+        self, sequence: int, ancestors: list[tuple[str, int]], chains: list[BackupChain]
     ) -> None:
-        self.tracks = tracks
+        self.chains = chains
         self.nodes: list[str] = []
         self.waiting: deque[Sealed] = deque()
         self.run = os.urandom(4).hex()
@@ -86,58 +86,58 @@ class Spool:
         self._size = 0
         self._is_damaged = False  # a write has failed, so the chunks do not describe the file
         self._chunks: list[Chunk] = []
-        self._marks: list[Mark] = []
+        self._points: list[RestorePoint] = []
 
     @property
-    def has_marks(self) -> bool:
+    def has_restore_points(self) -> bool:
         """Whether the open segment has any restore points."""
-        return bool(self._marks)
+        return bool(self._points)
 
     @property
     def stored_lineage(self) -> list[tuple[str, int]]:
         """The archiver runs whose segments are needed, each with its last uploaded sequence."""
         return [*self._ancestors, (self.run, self._sequence - len(self.waiting) - 1)]
 
-    def begin_track(self, history: str, offset: int, databases: int) -> Track:
-        """Add and return a :class:`Track` whose snapshot is at this replication ID and offset."""
+    def begin_chain(self, history: str, offset: int, databases: int) -> BackupChain:
+        """Add and return a chain whose snapshot is at this replication ID and offset."""
         name = f"{SNAPSHOT_FOLDER}/{self._sequence:012d}-{os.urandom(6).hex()}.rdb"
-        track = Track(
+        chain = BackupChain(
             name, self._sequence, history, offset, offset, offset, read_clock(), databases
         )
-        self.tracks.append(track)
-        return track
+        self.chains.append(chain)
+        return chain
 
-    def end_track(self, track: Track) -> None:
-        """Remove a :class:`Track`.
+    def end_chain(self, chain: BackupChain) -> None:
+        """Remove a :class:`BackupChain`.
 
-        If a restore point in the open segment refers to the track, that segment is sealed first.
+        If a restore point in the open segment refers to the chain, that segment is sealed first.
         """
-        if any(shard.track == track.name for mark in self._marks for shard in mark.shards):
+        if any(shard.chain == chain.name for point in self._points for shard in point.shards):
             self.seal()
-        self.tracks.remove(track)
+        self.chains.remove(chain)
 
-    def append(self, track: Track, data: bytes) -> None:
-        """Append ``data`` to the replication stream of a :class:`Track`."""
+    def append(self, chain: BackupChain, data: bytes) -> None:
+        """Append ``data`` to the replication stream of a :class:`BackupChain`."""
         last = self._chunks[-1] if self._chunks else None
-        if last and last.track == track.name and last.offset + last.size == track.end:
+        if last and last.chain == chain.name and last.offset + last.size == chain.end:
             last.size += len(data)
         else:
-            self._chunks.append(Chunk(track.name, track.end, len(data)))
-        track.end += len(data)
+            self._chunks.append(Chunk(chain.name, chain.end, len(data)))
+        chain.end += len(data)
         self._write(data)
         if self._size >= SEGMENT_BYTES:
             self.seal()
 
-    def add_mark(self, mark: Mark) -> None:
+    def add_restore_point(self, point: RestorePoint) -> None:
         """Add a restore point. The streams must already have been appended up to its offsets."""
-        if self._marks:
-            is_gapless = 0 <= mark.time - self._marks[-1].time <= MAX_MARK_DISTANCE_MS
-            if not is_gapless or len(self._marks) >= MAX_SEGMENT_MARKS:
+        if self._points:
+            is_gapless = 0 <= point.time - self._points[-1].time <= MAX_POINT_DISTANCE_MS
+            if not is_gapless or len(self._points) >= MAX_SEGMENT_POINTS:
                 self.seal()
-        self._marks.append(mark)
-        offsets = {shard.track: shard.offset for shard in mark.shards}
-        for track in self.tracks:
-            track.marked = offsets.get(track.name, track.marked)
+        self._points.append(point)
+        offsets = {shard.chain: shard.offset for shard in point.shards}
+        for chain in self.chains:
+            chain.pinned = offsets.get(chain.name, chain.pinned)
 
     def seal(self) -> None:
         """Complete the open segment, and open the next."""
@@ -150,13 +150,13 @@ class Spool:
         # filled the disk.
         if self.waiting and not has_room(0.5):
             raise SpoolFull("its disk is nearly full")
-        base = min((track.sequence for track in self.tracks), default=self._sequence)
+        base = min((chain.sequence for chain in self.chains), default=self._sequence)
         self._ancestors = [(run, last) for run, last in self._ancestors if last >= base]
-        marks = self._marks
-        index = SegmentIndex(FORMAT, self._ancestors, self.tracks, self._chunks, marks, self.nodes)
+        points = self._points
+        index = SegmentIndex(FORMAT, self._ancestors, self.chains, self._chunks, points, self.nodes)
         self._write(encode_trailer(index))
         self._write(self._digest.digest())
-        first, last = (marks[0].time, marks[-1].time) if marks else (0, 0)
+        first, last = (points[0].time, points[-1].time) if points else (0, 0)
         name = SegmentName(self._sequence, self.run, base, first, last)
         self.waiting.append(Sealed(name, self._file))
         self._sequence += 1

@@ -60,7 +60,7 @@ class Loader:
         self._owners: dict[int, Address] = {}  # the master's address, by slot
         # False if `masters` and `_owners` must be refreshed before the next attempt.
         self._is_current = False
-        # For each connection, the CLIENT KILL request (a fence) that closes it on the server.
+        # For each connection, the CLIENT KILL request that closes it on the server.
         self._fences: WeakKeyDictionary[AsyncConnection, Request] = WeakKeyDictionary()
         # The CLIENT KILL requests for failed connections, by server. They must be sent before any
         # further write to that server.

@@ -338,7 +338,7 @@ def _resolve_duplicates(files: Sequence[RdbFile]) -> None:
 
 
 def _read_slots(file: RdbFile, slots: int) -> Iterator[tuple[int, RdbRecord]]:
-    """Yield the file's keys (records) in these slots, each with its slot."""
+    """Yield the file's records in these slots, each with its slot."""
     wanted = KeyFilter(slots, file.matcher)
     for records in file.read() if slots else ():
         for record in records:

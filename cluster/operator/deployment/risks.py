@@ -23,7 +23,7 @@ RENEWAL_SECONDS: Final = 14 * 86400
 days before they expire, so a working renewal causes no warning.
 """
 FINDING_SECONDS: Final = 7 * 86400
-"""How long damage found by a server's background integrity check (scrub) is still reported."""
+"""How long damage found by a server's scrub is still reported."""
 UNCONFIRMED_AFTER_MS: Final = 3000
 """How long a master waits for its replicas before it answers UNCONFIRMED."""
 ROUTER_TIMEOUT_MS: Final = 30000

@@ -47,8 +47,8 @@ class SourcePause:
         self._pool = source.pool
         self.masters = masters
         self._canaries: list[AsyncConnection] = []
-        # For each master, the client ID of the connection whose blocked PUBLISH (the canary) proves
-        # that the pause still holds.
+        # For each master, the client ID of the connection whose blocked PUBLISH proves that the
+        # pause still holds.
         self._ids: dict[Address, int] = {}
         self._replicas: list[Address] = []  # the replicas that `hold` has paused
 

@@ -30,7 +30,7 @@ from sentrio.node.client.info import parse_info
 from sentrio.node.protocol.slots import SLOTS
 
 JOB_BYTES: Final = 1 << 30
-"""The approximate amount of data that one atomic slot migration (a job) moves."""
+"""The approximate amount of data that one migration job moves."""
 MAX_JOBS: Final = 8
 """About how many migration jobs it may take to move all slots off one master. If a master has too
 much data for that, its jobs are made larger than JOB_BYTES.
@@ -63,7 +63,7 @@ class _AtomicMoveRefused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _JobRoute:
-    """The nodes between which slots move, and the migration commands (dialect) that they use."""
+    """The nodes between which slots move, and the dialect that they use."""
 
     dialect: Dialect
     source: Member

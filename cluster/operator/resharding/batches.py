@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 ROUND_SECONDS: Final = 0.01
-"""The target duration of a round (the MIGRATE requests that are sent together) on an idle machine.
+"""The target duration of a round on an idle machine.
 Other clients are blocked for that long.
 """
 RTT_SAMPLES: Final = 8

@@ -56,7 +56,7 @@ class _Subscriber:
         self.topics: set[Topic] = set()
         self.size = 0  # the bytes of `topics`, as `measure` counts them
         self.leased_until = 0
-        self.asked_at = 0  # when a lease (permission to skip unwanted messages) was last requested
+        self.asked_at = 0  # when a lease was last requested
         # Whether a lease request has gone unanswered for the duration of a lease.
         self.is_late = False
         # The channel and text of each message that waits for a lease. Empty while a lease is held.

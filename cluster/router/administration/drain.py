@@ -112,7 +112,7 @@ class Drain:
                 nursery.start_soon(self._peers.withdraw)
                 if self._peers.has_others:
                     await self._wait_for_clients(min(NOTICE_SECONDS, timeout / 4))
-            server.hub.remove_listeners()
+            server.loop.remove_listeners()
             if self._main is not None:
                 await self._main.drain(began + timeout)
             while trio.current_time() < began + timeout and (
@@ -143,7 +143,7 @@ class Drain:
                 await trio.sleep(POLL_INTERVAL_SECONDS)
 
     def _list_open(self) -> list[ClosingConnection]:
-        connections = self._server.hub.connections.values()
+        connections = self._server.loop.connections.values()
         for connection in connections:
             if connection not in self._connections:
                 self._connections[connection] = ClosingConnection(connection, self._server.network)
@@ -154,7 +154,7 @@ class Drain:
         for each in self._list_open():
             if not each.connection.closed:
                 each.advance(progress)
-        self._server.hub.wake()
+        self._server.loop.wake()
 
     def _report(self) -> None:
         log = self._server.log
@@ -176,7 +176,7 @@ class ClosingConnection:
     def __init__(self, connection: Connection, network: Network) -> None:
         self.connection = connection
         self.closure: Closure | None = None
-        self._hub = connection.hub
+        self._loop = connection.loop
         self._session = connection.session
         self._count_undelivered = network.count_undelivered
         self._held_since = 0.0  # when a held reply was first seen; 0 if there is none
@@ -228,7 +228,7 @@ class ClosingConnection:
         if connection.ignores_input:  # the drain has cancelled the client's blocking command
             return Closure.IN_TRANSACTION if self._is_in_transaction else Closure.CLEAN
         # Read pending input first, or a delay in this process would look like a client's pause.
-        self._hub.read_now(connection)
+        self._loop.read_now(connection)
         if self._is_between_requests:
             now_ms = session.now
             if connection.has_held_output:
@@ -254,16 +254,16 @@ class ClosingConnection:
         if not connection.has_held_output:
             self._held_since = 0.0
         elif not self._is_between_requests:
-            self._hub.release_output(connection)
+            self._loop.release_output(connection)
             self._held_since = 0.0
         elif not self._held_since:
             self._held_since = now
         elif now - self._held_since > MAX_HOLD_SECONDS:
-            self._hub.release_output(connection)
+            self._loop.release_output(connection)
             if self._session.now - self._session.last_read_ms < MIN_PAUSE_MS:
                 self._hold_at = now + HOLD_INTERVAL_SECONDS
         if now >= self._hold_at:
-            self._hub.hold_output(connection)
+            self._loop.hold_output(connection)
 
     def _finish(self) -> None:
         """Send the remaining replies, and close the connection when the client has them."""
@@ -274,23 +274,23 @@ class ClosingConnection:
                 # Send the last replies and the end of the stream in one packet. Otherwise the
                 # client could send another request before it sees the end.
                 connection.cork()
-            self._hub.release_output(connection)
+            self._loop.release_output(connection)
             if connection.closed or connection.unsent or not self._is_answered:
                 return
             if is_idle and not self._count_undelivered(connection.sock):
-                self._hub.drop(connection)
+                self._loop.drop(connection)
                 return
             connection.end_output()
             self._linger_end = now + LINGER_SECONDS
         elif self._count_undelivered(connection.sock):
             self._linger_end = now + LINGER_SECONDS
         elif now >= self._linger_end:
-            self._hub.drop(connection)
+            self._loop.drop(connection)
 
     def give_up(self) -> None:
         """Answer the remaining requests with an error, so that the client does not resend them."""
         connection, session = self.connection, self._session
-        self._hub.release_output(connection)
+        self._loop.release_output(connection)
         if self._is_answered and not connection.unsent:
             self.closure = self.closure or Closure.SENDING
             return
@@ -304,4 +304,4 @@ class ClosingConnection:
             session.engine.reply(session, error)
         connection.clear_backlog()
         session.closing = True
-        self._hub.send_rest_and_drop(connection)
+        self._loop.send_rest_and_drop(connection)

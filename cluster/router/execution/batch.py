@@ -77,11 +77,11 @@ COORDINATOR_TIMEOUT_NS: Final = COORDINATOR_TIMEOUT_MS * 1_000_000
 # How long an attempt waits for a lock before it leaves the queues. This outlasts the locks of a
 # router that has died.
 MAX_LOCK_WAIT_NS: Final = 2 * COORDINATOR_TIMEOUT_NS
-# The lock timeout for a batch of several jobs (requests that run as one transaction), as a multiple
-# of the measured round-trip time. It amounts to at least 200 ms.
+# The lock timeout for a batch of several jobs, as a multiple of the measured round-trip time. It
+# amounts to at least 200 ms.
 MAX_SHARED_LOCK_WAIT_ROUND_TRIPS: Final = 400
-# A job (a client's request) that meets lock conflicts is retried for at least this long, even if
-# `router-timeout` is shorter.
+# A job that meets lock conflicts is retried for at least this long, even if `router-timeout` is
+# shorter.
 MIN_CONFLICT_TIMEOUT_NS: Final = 5 * COORDINATOR_TIMEOUT_NS
 MAX_IMMEDIATE_RETRIES: Final = 3
 # After this many lock conflicts, a batch of several jobs is given up, and its jobs start again
@@ -95,7 +95,7 @@ MAX_PLANNING_ROUND_TRIPS: Final = 64  # amounts to at least 32 ms
 MAX_PLANNING_NS: Final = MAX_LOCK_WAIT_NS // 4
 # An attempt older than this sends heartbeats to its nodes.
 HEARTBEAT_AGE_NS: Final = COORDINATOR_TIMEOUT_NS // 10
-# The interval between keep-alive requests. Without them, a node that gets no operations for a while
+# The interval between keep-alive requests. Without them, a node that gets no steps for a while
 # would time out its part of the transaction.
 KEEP_ALIVE_NS: Final = 3 * HEARTBEAT_AGE_NS
 INTERNAL_ERROR: Final = encode_error(refusals.COORDINATOR_FAILED)
@@ -124,7 +124,7 @@ class BatchDriver:
         raise NotImplementedError
 
     def end(self, batch: TransactionBatch, unexecuted: list[Job]) -> None:
-        """Note that a batch has ended. ``unexecuted`` lists its requests that have no reply."""
+        """Note that a batch has ended. ``unexecuted`` lists its jobs that have no reply."""
         raise NotImplementedError
 
 
@@ -374,7 +374,7 @@ class TransactionBatch:
         return any(job.is_cancelled for job in self.jobs)
 
     def _check_retry(self, job: Job, failure: AttemptFailed) -> bytes:
-        """Return the error that ends a single request after a failed attempt, or b"" to retry."""
+        """Return the error that ends a single job after a failed attempt, or b"" to retry."""
         dispatcher = self._dispatcher
         client = job.client
         waited_ns = dispatcher.engine.ended_ns - self.created_ns

@@ -33,8 +33,8 @@ from sentrio.cluster.router.upstream.request import SCRIPTS, Callback, Request
 from sentrio.cluster.transactions.protocol.locks import add_lock, share_a_lock
 from sentrio.node.engine.command import FAST, MAY_REPLICATE, READONLY, WRITE, Command
 
-# The limit for the arguments of all jobs (requests) in a batch, which runs as one transaction. The
-# last job may exceed the limit.
+# The limit for the arguments of all jobs in a batch, which runs as one transaction. The last job
+# may exceed the limit.
 MAX_BATCH_BYTES: Final = 512 * 1024
 REQUEST_BYTES: Final = 256  # what each request counts besides its arguments
 # A batch costs each of its shards about the same, however few jobs it has. So no batch starts while
@@ -75,8 +75,8 @@ class Coordination(BatchDriver):
         self.batches: dict[TransactionBatch, None] = {}
         self.executed = self.committed = 0
         self._planner = planner
-        # The jobs (requests) for the next batches. None of them has to wait for an earlier request
-        # of its client.
+        # The jobs for the next batches. None of them has to wait for an earlier request of its
+        # client.
         self._queue: deque[Job] = deque()
         # A counter for each script (`identify_script`) whose interleaved run did not match a serial
         # order. Each such violation raises the counter, and each run lowers it. While the counter
@@ -85,14 +85,14 @@ class Coordination(BatchDriver):
         # The running batch that delays the queued jobs.
         self._current: TransactionBatch | None = None
         self._serial_until_ns = 0
-        self._linger = Linger(dispatcher.hub)
+        self._linger = Linger(dispatcher.loop)
         self._hot: HotKeyLinger | None = None
         self._hot_skips = 0  # how many more batches end without such a wait
         dispatcher.distribute = self._distribute
         dispatcher.before_flush = self._flush
 
     def count_jobs(self) -> int:
-        """Return how many requests (jobs) are running or queued."""
+        """Return how many jobs are running or queued."""
         queued = len(self._queue) + (0 if self._hot is None else len(self._hot.jobs))
         return queued + sum([len(each.jobs + each.held_back) for each in self.batches])
 

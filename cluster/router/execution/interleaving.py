@@ -4,7 +4,7 @@ A plan starts while earlier plans still wait for replies, unless their declared 
 Scripts start even if their keys conflict: sixteen scripts that each pop from one list and then add
 to another take two round trips together. :class:`Turns` checks that the result is the same as if
 the plans had run one after the other. If a script has broken this serial order, its next runs wait
-for conflicting plans, as other requests do. No plan waits for a script that only has its
+for conflicting plans, as other jobs do. No plan waits for a script that only has its
 predictions left to verify.
 """
 
@@ -19,8 +19,8 @@ from sentrio.cluster.transactions.protocol.locks import Locks, share_a_lock
 from sentrio.cluster.transactions.protocol.steps import Finish, Plan, Rounds, reply_with
 from sentrio.cluster.transactions.protocol.turns import Turns
 
-# The limit for the plans (generators that each execute one request) that wait for replies at the
-# same time. Each waiting script occupies an interpreter.
+# The limit for the plans that wait for replies at the same time. Each waiting script occupies an
+# interpreter.
 MAX_WAITING: Final = 16
 
 RANKS_PER_TURN: Final = 1 << 32  # each plan's steps rank after those of all earlier plans
@@ -43,7 +43,7 @@ class RunningPlan:
         self.finish: Finish = _NO_REPLY
 
     def enter(self, attempt: Coordinator) -> Plan:
-        """Load this request's state into the coordinator ``attempt``, and return its generator."""
+        """Load this job's state into the coordinator ``attempt``, and return its plan."""
         job = self.job
         attempt.context = self.context
         attempt.home_slot = self.home_slot
@@ -75,7 +75,7 @@ class Interleaving:
         attempt.collects_steps = True
 
     def must_wait(self, job: Job) -> bool:
-        """Return whether ``job`` must wait until the requests that await replies have advanced."""
+        """Return whether ``job`` must wait until the jobs that await replies have advanced."""
         if len(self.waiting) >= MAX_WAITING:
             return True
         for running in self.waiting:
@@ -88,12 +88,11 @@ class Interleaving:
     def start(self, running: RunningPlan) -> Rounds:
         """Run a plan until it needs a reply.
 
-        A plan is a generator that executes one request. Raises ShortcutFailed if the result could
-        differ from running the plans one after the other.
+        Raises ShortcutFailed if the result could differ from running the plans one after the other.
         """
         attempt = self._attempt
         if not self.waiting:
-            attempt.turns = None  # without earlier requests, the order needs no checking
+            attempt.turns = None  # without earlier jobs, the order needs no checking
         elif attempt.turns is None:
             attempt.turns = Turns()
         self.waiting.append(running)
@@ -103,8 +102,6 @@ class Interleaving:
         """Send the waiting plans' steps, and resume the plans with the replies.
 
         Exceptions from the plans and from the attempt propagate.
-
-        A plan is a generator that executes one request as steps (operations) at the shards.
         """
         yield from self._attempt.send_collected()
         yield from self._resume(self.waiting)
@@ -115,7 +112,7 @@ class Interleaving:
             yield from self.advance()
 
     def close(self) -> None:
-        """Close the waiting requests' generators, because the transaction's attempt has failed."""
+        """Close the waiting jobs' plans, because the transaction's attempt has failed."""
         for running in self.waiting:
             assert running.plan is not None
             running.plan.close()
@@ -146,6 +143,6 @@ class Interleaving:
 def _conflict(one: Locks, other: Locks) -> bool:
     """Return whether two sets of locks conflict.
 
-    An empty set conflicts with everything, since a request that declares no keys may use any key.
+    An empty set conflicts with everything, since a job that declares no keys may use any key.
     """
     return not one or not other or share_a_lock(one, other)

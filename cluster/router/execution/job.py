@@ -1,4 +1,4 @@
-"""A client's request that is executed by a transaction, alone or together with others."""
+"""A batch's unit of work: a request with its plan, and simple requests pipelined after it."""
 
 # Compiled by mypyc with -O2.
 from __future__ import annotations

@@ -14,7 +14,7 @@ from sentrio.cluster.transactions.protocol.locks import Locks, share_a_lock
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.execution.job import Job
-    from sentrio.node.server.hub import Hub
+    from sentrio.node.server.event_loop import EventLoop
 
 MIN_CLIENTS: Final = 4  # with fewer clients, delaying a batch gains too little
 # The longest delay of a batch. The delay is also limited to the duration of the previous batch.
@@ -46,14 +46,14 @@ class HotKeyLinger:
 
 
 class Linger:
-    """Briefly delays the next batch of transactions, so that more requests can join it.
+    """Briefly delays the next batch of transactions, so that more jobs can join it.
 
     All times come from the monotonic clock.
     """
 
-    def __init__(self, hub: Hub) -> None:
-        self._hub = hub
-        self._queued = 0  # requests that were in the queue when the last batch ended
+    def __init__(self, loop: EventLoop) -> None:
+        self._loop = loop
+        self._queued = 0  # jobs that were in the queue when the last batch ended
         self._clients = 0  # how many clients the last batch had; 0 if the next starts at once
         self._until_ns = 0
         self._is_waiting = self._is_expecting = False
@@ -84,8 +84,8 @@ class Linger:
             return False
         if not self._is_expecting:
             self._is_expecting = True
-            self._hub.linger()
-        return self._hub.is_lingering
+            self._loop.linger()
+        return self._loop.is_lingering
 
     def may_overlap(self, now_ns: int) -> bool:
         """Return whether the next batch should start although the last one is still running.
@@ -93,33 +93,33 @@ class Linger:
         While input keeps arriving, the processors are the limit, and larger batches help most. A
         millisecond of silence means that the running batch waits for the network or for a disk.
         """
-        hub = self._hub
+        loop = self._loop
         if not self._overlap_ns:
             self._overlap_ns = now_ns + MAX_LINGER_NS
-            hub.linger()
-        if hub.is_lingering and now_ns < self._overlap_ns:
+            loop.linger()
+        if loop.is_lingering and now_ns < self._overlap_ns:
             return False
         self._overlap_ns = 0
-        hub.is_lingering = False
+        loop.is_lingering = False
         return True
 
     def must_wait(self, queued: int, now_ns: int) -> bool:
-        """Return whether to wait for more requests to join the next batch.
+        """Return whether to wait for more jobs to join the next batch.
 
         If so, the event loop soon flushes the dispatcher again, and this check is repeated.
         """
         if not self._clients:
             return False
-        hub = self._hub
+        loop = self._loop
         returned = queued - self._queued
         if returned < self._clients and now_ns < self._until_ns:
             if not self._is_waiting:
                 self._is_waiting = True
-                hub.linger()
-            if hub.is_lingering:
+                loop.linger()
+            if loop.is_lingering:
                 return True
         if self._is_waiting and 2 * returned < self._clients:
             self._skipped = SKIPPED_BATCHES
-        self._is_waiting = hub.is_lingering = False
+        self._is_waiting = loop.is_lingering = False
         self._clients = 0
         return False

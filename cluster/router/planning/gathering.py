@@ -148,8 +148,7 @@ def plan_undeclared(execution: Execution, command: Command, argv: list[bytes]) -
     while True:
         export = execution.make(EXPORT, argv, slot)
         export.is_write = command.flags & WRITE != 0
-        # The command may use any key, so it must run after all earlier operations that were
-        # deferred.
+        # The command may use any key, so it must run after all earlier steps that were deferred.
         export.is_global = True
         steps = yield from _provide(execution, inputs, inputs.keys, slot, True)
         yield from execution.run([*steps, export])
@@ -196,7 +195,7 @@ def plan_sort(
 def _fetch(
     execution: Execution, inputs: _Inputs, keys: list[bytes], limit: list[bytes], first: list[Step]
 ) -> Generator[Round, None, None]:
-    """Run the operations ``first``, and fetch the values of ``keys`` into ``inputs``.
+    """Run the steps ``first``, and fetch the values of ``keys`` into ``inputs``.
 
     ``limit`` is empty, or holds a size limit. For a larger value, only its size is fetched.
     """
@@ -330,7 +329,7 @@ def _give(execution: Execution, key: bytes, value: bytes, slot: int) -> Step:
 def _provide(
     execution: Execution, inputs: _Inputs, keys: list[bytes], slot: int, names_local: bool
 ) -> Generator[Round, None, list[Step]]:
-    """Return the operations that make keys available to the next command at ``slot``'s shard."""
+    """Return the steps that make keys available to the next command at ``slot``'s shard."""
     runner = execution.group(slot)
     steps: list[Step] = []
     local: list[bytes] = []

@@ -39,14 +39,14 @@ def find_error(steps: list[Step]) -> bytes:
 
 
 def merge_replies(steps: list[Step], merge: Merge) -> Finish:
-    """Return a function that returns the operations' first error, or else their merged reply."""
+    """Return a function that returns the steps' first error, or else their merged reply."""
     return lambda: find_error(steps) or merge([step.reply for step in steps])
 
 
 def divide(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Finish:
-    """Split a multi-key write by slot, or a read by shard, and defer each part's operation.
+    """Split a multi-key write by slot, or a read by shard, and defer each part's step.
 
     Return a function that merges the parts' replies into the command's reply.
     """
@@ -59,7 +59,7 @@ def divide(
 def split(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> tuple[list[Step], Finish]:
-    """Return the operations and the function of :func:`divide`, without executing anything."""
+    """Return the steps and the function of :func:`divide`, without executing anything."""
     spec = command.spec.keys[0]
     is_write = command.flags & commands.WRITE != 0
     end = positions[-1] + spec.step

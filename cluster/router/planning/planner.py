@@ -156,8 +156,8 @@ class Planner:
             slots = [slot for slot, _ in self._dispatcher.slots.masters()]
             return (yield from modules.plan_relayed(execution, command, argv, slots))
         if command.name in FLUSHES or command.name in LISTINGS:
-            # A transaction's operations (steps) are addressed by slot, so they cannot reach a
-            # master that is still importing its first slot.
+            # A transaction's steps are addressed by slot, so they cannot reach a master that is
+            # still importing its first slot.
             if self._dispatcher.slots.list_importers():
                 raise AttemptFailed(False)
         if command.name == b"scan":
@@ -177,8 +177,8 @@ class Planner:
             return _defer(execution, command, argv, slot)
         context = execution.context
         if command.flags & commands.WRITE and not command.flags & commands.DENYOOM:
-            # The command is allowed when memory is full, so the operations (steps) into which it is
-            # split must be, too. An example is the SADD step of SMOVE.
+            # The command is allowed when memory is full, so the steps into which it is split must
+            # be, too. An example is the SADD step of SMOVE.
             execution.context = context.allow_oom()
         try:
             return (yield from _plan_slots(execution, command, argv, positions))

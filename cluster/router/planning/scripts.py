@@ -74,8 +74,8 @@ SEED_STEP: Final = 0x1E37_79B9
 MAX_CACHED_SCRIPTS: Final = 1_000
 MAX_CACHED_SCRIPT_BYTES: Final = 32 * 1024 * 1024
 # Once a script has used a shard other than that of its declared keys, the router runs the script
-# itself. After this many runs in a row that stay on one shard ("local" runs), the script is sent to
-# a node again. A wrong choice costs time, but changes no result.
+# itself. After this many runs in a row that stay on one shard, the script is sent to a node again.
+# A wrong choice costs time, but changes no result.
 LOCAL_RUNS: Final = 8
 MAX_REMEMBERED: Final = 10_000  # the limit for the scripts in each table about earlier runs
 # One of Lua's own functions, such as table.sort, cannot be paused, and the router sends no
@@ -420,7 +420,7 @@ class ScriptPlans:
     ) -> Generator[Round, None, bytes]:
         """Plan a script's call, and return its predicted reply, or else wait for the real one.
 
-        Raises ShortcutFailed if a node refuses an operation while predictions are in use.
+        Raises ShortcutFailed if a node refuses a step while predictions are in use.
         """
         command, argv, action = call
         recorded = speculation.begin_call(
@@ -468,7 +468,7 @@ class ScriptPlans:
             yield from execution.run([permit])
             return permit.reply
         if execution.deferred and _is_first_write(execution, command) and not execution.is_shared:
-            # Run the deferred operations of earlier calls first, so that a later refusal can only
+            # Run the deferred steps of earlier calls first, so that a later refusal can only
             # concern this call.
             yield from execution.run_deferred()
         is_alone = len(positions) == 1 and not execution.deferred
@@ -526,7 +526,7 @@ def _is_first_write(execution: Execution, command: Command) -> bool:
 
 
 def _make_admissions(execution: Execution, command: Command, argv: list[bytes]) -> list[Step]:
-    """Return operations that ask each shard of a script's first write whether it accepts writes."""
+    """Return steps that ask each shard of a script's first write whether it accepts writes."""
     slots = [key_slot(argv[at]) for at, is_changed in find_accesses(command, argv) if is_changed]
     shards = {execution.group(slot): slot for slot in slots or [execution.find_any_slot()]}
     name = command.name.split(b"|")
@@ -536,7 +536,7 @@ def _make_admissions(execution: Execution, command: Command, argv: list[bytes]) 
 def _check_call(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Generator[Round, None, bytes]:
-    """Check a script's call that may take several operations (steps) at the shards.
+    """Check a script's call that may take several steps at the shards.
 
     Raises StepRefused if a node refuses the call. Return the reply that the call would get if there
     were no data. The script may continue after a refusal, so the refusal must come before any of

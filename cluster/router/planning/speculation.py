@@ -159,9 +159,9 @@ class Speculation:
     def is_due(self) -> bool:
         """Return whether the predictions must be verified before the next call.
 
-        Verification is due whenever the number of calls has doubled, so that all replays (reruns of
-        the script after a wrong prediction) together take linear time. It is due later if the
-        replies are large, since they make each replay slow.
+        Verification is due whenever the number of calls has doubled, so that all replays together
+        take linear time. It is due later if the replies are large, since they make each replay
+        slow.
         """
         return len(self.calls) >= self._next_verification or self._size > self._max_size
 

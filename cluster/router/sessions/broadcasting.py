@@ -53,8 +53,7 @@ class _Broadcast:
     """A client's broadcast request, with the place of its reply (``batch``, ``index``).
 
     ``began_ns`` is the monotonic time of the first attempt. ``is_shared`` means that the request
-    goes to only one node, which records the change in the catalog (the settings that the nodes
-    share through the sentinels).
+    goes to only one node, which records the change in the catalog.
     """
 
     client: Client

@@ -42,8 +42,8 @@ from sentrio.node.protocol.slots import key_slot
 
 # A client's requests are postponed while it has this many bytes of unread replies.
 MAX_UNREAD_BYTES: Final = 1024 * 1024
-# The commands whose handlers keep a client's requests in order, so that the router's pre-command
-# check (guard) need not wait for the client's earlier replies first.
+# The commands whose handlers keep a client's requests in order, so that the router's guard need not
+# wait for the client's earlier replies first.
 ORDERED: Final = frozenset((*SCRIPTS, *SUBSCRIPTION_COMMANDS, b"exec", b"sort", b"sort_ro"))
 
 # The commands that routers send to each other. Connections between routers are hidden from CLIENT

@@ -1,8 +1,8 @@
 """Transactions of the router's clients: MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
 The engine queues the commands. If one node owns all their keys and all watched keys, EXEC sends the
-commands there unchanged. Otherwise the commands become one plan (a sequence of steps for the
-shards), which runs as a distributed transaction.
+commands there unchanged. Otherwise the commands become one plan, which runs as a distributed
+transaction.
 
 A plan locks the watched keys, too, and first asks their nodes whether they have changed.
 """

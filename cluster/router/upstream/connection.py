@@ -38,7 +38,7 @@ from sentrio.node.protocol.replies import ERROR, PUSH, MalformedReply, ReplySpli
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.retries import NOT_EXECUTED, UNCONFIRMED
 from sentrio.node.server.barriers import BARRIER_ROUTER
-from sentrio.node.server.hub import Hub
+from sentrio.node.server.event_loop import EventLoop
 from sentrio.node.system.poller import READABLE, WRITABLE
 
 if TYPE_CHECKING:
@@ -54,8 +54,7 @@ MAX_ANSWERED: Final = 1024
 NOT_REPLICATED: Final = b"-" + refusals.NOT_REPLICATED
 ROLE_CHANGED: Final = encode_error(STREAM_ENDED.text)
 # The router sends an acknowledgement after this many replies, this many bytes, or this much idle
-# time. The acknowledgement lets the node free its recorded copies of those replies (the completion
-# records).
+# time. The acknowledgement lets the node free its completion records for those replies.
 ACK_INTERVAL_REPLIES: Final = 512
 ACK_INTERVAL_BYTES: Final = 256 * 1024
 ACK_IDLE_NS: Final = 1_000_000_000
@@ -64,11 +63,11 @@ ACK_IDLE_NS: Final = 1_000_000_000
 class Transport:
     """State that all connections share: the event loop, and the connections to be flushed."""
 
-    __slots__ = ("engine", "hub", "pipelines", "to_flush", "before_flush", "origin", "receipts")
+    __slots__ = ("engine", "loop", "pipelines", "to_flush", "before_flush", "origin", "receipts")
 
-    def __init__(self, engine: Engine, hub: Hub) -> None:
+    def __init__(self, engine: Engine, loop: EventLoop) -> None:
         self.engine = engine
-        self.hub = hub
+        self.loop = loop
         # The first requests of new pipelines. They wait until the rest has been read, so that all
         # can share one transaction (:mod:`.sequence`).
         self.pipelines: list[Request] = []
@@ -76,10 +75,10 @@ class Transport:
         self.before_flush: Callable[[], None] | None = None  # a callback that may queue requests
         self.origin = UNKNOWN  # the server whose replies are being passed on
         self.receipts = Receipts()
-        hub.barriers.add(BARRIER_ROUTER, self.flush)
+        loop.barriers.add(BARRIER_ROUTER, self.flush)
 
     def flush(self) -> None:
-        """Send what is queued. The :class:`Hub` calls this before it sends replies to clients."""
+        """Send what is queued. The event loop calls this before it sends replies to clients."""
         if self.pipelines:
             self._start_pipelines()
         if self.before_flush is not None:
@@ -165,8 +164,8 @@ class PipelinedConnection:
         self._fd = -1
         self._flush_scheduled = False  # the transport will call `flush`
         self._unsent: memoryview | None = None  # what the socket has not accepted yet
-        # The ID under which the node records this connection's replies (its completion records), or
-        # empty if the node records none.
+        # The ID under which the node records this connection's replies, or empty if the node
+        # records none.
         self.stream = b""
         # Set when the node refuses all further data requests on this connection, so that a new
         # connection is needed.
@@ -333,9 +332,9 @@ class PipelinedConnection:
         self.splitter.keeps_chunks = True
         self._wire = wire
         self._fd = sock.fileno()
-        hub = self.transport.hub
-        hub.event_handlers[self._fd] = self.handle_events
-        hub.poller.register(self._fd, READABLE)
+        loop = self.transport.loop
+        loop.event_handlers[self._fd] = self.handle_events
+        loop.poller.register(self._fd, READABLE)
 
     def flush(self) -> None:
         """Send what is queued, as far as the socket accepts it."""
@@ -360,7 +359,7 @@ class PipelinedConnection:
             return  # the poller will report the broken connection
         if sent < len(data):
             self._unsent = memoryview(data)[sent:]
-            self.transport.hub.poller.modify(self._fd, READABLE | WRITABLE)
+            self.transport.loop.poller.modify(self._fd, READABLE | WRITABLE)
 
     def _encode_queue(self) -> bytes:
         """Encode the queued requests, and switch the node to each one's client if necessary."""
@@ -394,9 +393,9 @@ class PipelinedConnection:
         except Exception:  # a bug must not end the server
             self.transport.report_bug()
             self.fail()
-        # With clients to serve, the hub flushes once it has read all ready sockets. A flush for
-        # each node's replies would split their requests into many small messages.
-        if not self.transport.hub.pending:
+        # With clients to serve, the event loop flushes once it has read all ready sockets. A flush
+        # for each node's replies would split their requests into many small messages.
+        if not self.transport.loop.pending:
             self.transport.flush()
 
     def _transmit(self, wire: Wire) -> None:
@@ -409,7 +408,7 @@ class PipelinedConnection:
             return  # keep reading replies, or the node will stop reading requests
         self._unsent = unsent[sent:] if sent < len(unsent) else None
         if self._unsent is None:
-            self.transport.hub.poller.modify(self._fd, READABLE)
+            self.transport.loop.poller.modify(self._fd, READABLE)
             self.flush()
 
     def _take(self, data: bytes) -> None:
@@ -496,9 +495,9 @@ class PipelinedConnection:
             return
         self.is_closed = True
         if self.sock is not None:
-            hub = self.transport.hub
-            hub.poller.unregister(self._fd)
-            del hub.event_handlers[self._fd]
+            loop = self.transport.loop
+            loop.poller.unregister(self._fd)
+            del loop.event_handlers[self._fd]
             self.sock.close()
             self._wire = None
         if self.release is not None:

@@ -103,7 +103,7 @@ class PoolConnector:
     def _open_wire(self, sock: socket.socket) -> Any:
         # The descriptor of an encrypted connection must not be read directly.
         return (
-            self._dispatcher.hub.open_wire(sock)
+            self._dispatcher.loop.open_wire(sock)
             if type(sock) is socket.socket
             else SocketWire(sock)
         )

@@ -86,8 +86,7 @@ class Discovery:
         self._seeds = [dispatcher.slots.find_target(*address) for address in seeds]
         self.credentials = Credentials()
         self._default_password: str | None = None
-        # The router's own connections (probes), in the order in which their nodes are asked for the
-        # slot map.
+        # The probes, in the order in which their nodes are asked for the slot map.
         self._probes: dict[UpstreamNode, UpstreamProbe] = {}
         self._catalog_id = ""  # empty until a node of a formed cluster has answered
         self._lines: list[NodeLine] = []  # the CLUSTER NODES lines that came with the slot map
@@ -107,7 +106,7 @@ class Discovery:
         self._successors.search()
 
     def log_in(self, credentials: Credentials, default_password: str | None) -> None:
-        """Use new credentials for the router's own connections to the nodes (probes) from now on.
+        """Use new credentials for the probes from now on.
 
         ``default_password`` is the password of the nodes' default user, or None if the router does
         not keep one.

@@ -47,7 +47,7 @@ from sentrio.cluster.router.upstream.slot_map import SlotMap
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
-    from sentrio.node.server.hub import Hub
+    from sentrio.node.server.event_loop import EventLoop
 
 # How long a request waits before it is sent again to a cluster that could not execute it.
 RETRY_DELAY_NS: Final = 10_000_000
@@ -78,8 +78,8 @@ class Dispatcher(PoolDriver):
         dispatcher.flush()  # only needed in a task or timer; the event loop flushes otherwise
     """
 
-    def __init__(self, engine: Engine, hub: Hub) -> None:
-        super().__init__(engine, hub)
+    def __init__(self, engine: Engine, loop: EventLoop) -> None:
+        super().__init__(engine, loop)
         self.slots = SlotMap(engine)
         self.timeout_ns = 0  # the value of `router-timeout`
         self.pools: dict[Pool, None] = {}  # all open pools

@@ -99,8 +99,8 @@ class IsolationDetector:
         """Probe the nodes. If too few of them answer, try to connect to the others."""
 
         async def probe(node: UpstreamNode) -> None:
-            # Skip a node if the router's own connection to it (the probe) is in use. If that node
-            # is silent, another probe would delay the slot map refresh that detects a failover.
+            # Skip a node if the probe to it is in use. If that node is silent, another probe would
+            # delay the slot map refresh that detects a failover.
             if not self._discovery.find_probe(node).is_busy:
                 with contextlib.suppress(Unreachable):
                     await self._discovery.identify(node)

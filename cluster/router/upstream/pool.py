@@ -10,7 +10,7 @@ from sentrio.cluster.router.upstream.connection import PipelinedConnection, Tran
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Request
 from sentrio.node.engine.engine import Engine
-from sentrio.node.server.hub import Hub
+from sentrio.node.server.event_loop import EventLoop
 from sentrio.node.services.tracking.invalidations import REPORT
 from sentrio.node.system.wire import Wire
 
@@ -43,8 +43,8 @@ class PoolDriver(Transport):
     It is a base class, because calls through a Protocol are slow in compiled code.
     """
 
-    def __init__(self, engine: Engine, hub: Hub) -> None:
-        super().__init__(engine, hub)
+    def __init__(self, engine: Engine, loop: EventLoop) -> None:
+        super().__init__(engine, loop)
         self.events = ConnectionEvents()  # replaced before the first connection opens
         # For client-side caching: the reports of nodes, and the ends of connections that had data.
         self.on_tracking_report: Callable[[bytes], None] | None = None
@@ -161,9 +161,8 @@ class Upstream(PipelinedConnection):
     def __init__(self, pool: Pool, target: UpstreamNode) -> None:
         super().__init__(pool.driver, target)
         self.pool = pool
-        # The holds (requests held back, by slot) that wait for replies on this connection. Each is
-        # paired with the total number of requests that must have been answered before the hold is
-        # released.
+        # The holds that wait for replies on this connection. Each is paired with the total number
+        # of requests that must have been answered before the hold is released.
         self._holds: list[tuple[int, Hold]] = []
 
     def begin(self, sock: socket.socket, wire: Wire) -> None:

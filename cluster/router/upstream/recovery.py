@@ -85,7 +85,7 @@ class Recoveries:
 class Recovery:
     """Recovers the replies to the in-flight requests of one broken connection.
 
-    It fetches the replies that the shard has recorded (the completion records) over ``pool``.
+    It fetches the shard's completion records over ``pool``.
     """
 
     def __init__(

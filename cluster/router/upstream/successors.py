@@ -1,8 +1,7 @@
 """Finds the replica that has replaced an unreachable master, by asking that replica itself.
 
 In a cluster whose nodes are not all linked to each other, the other nodes learn of a promotion only
-from the sentinels' catalog (their record of the cluster). That takes several times as long as the
-promotion.
+from the sentinels' catalog. That takes several times as long as the promotion.
 """
 
 from __future__ import annotations

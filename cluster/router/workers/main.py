@@ -23,7 +23,7 @@ from sentrio.cluster.router.workers.siblings import (
 )
 from sentrio.cluster.router.workers.spawner import WorkerSpawner
 from sentrio.cluster.router.workers.table import MAIN, PLAIN_CLIENT, TLS_CLIENT, WorkerTable
-from sentrio.node.server.hub import TOO_MANY_CLIENTS
+from sentrio.node.server.event_loop import TOO_MANY_CLIENTS
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.upstream.discovery import Discovery
@@ -139,10 +139,10 @@ class MainProcess(Siblings):
         return sum(self._given.values()) - sum(self.table.released) + len(self._waiting)
 
     def _accept(self, is_encrypted: bool, sock: socket.socket, peer: object) -> None:
-        hub = self._server.hub
+        loop = self._server.loop
         kind = TLS_CLIENT if is_encrypted else PLAIN_CLIENT
-        if self.count_clients() >= hub.limits.max_clients:
-            hub.statistics.refused += 1
+        if self.count_clients() >= loop.limits.max_clients:
+            loop.statistics.refused += 1
             with sock, suppress(OSError):
                 sock.send(b"" if is_encrypted else TOO_MANY_CLIENTS)
         elif self._waiting or not self._try_pass(kind, sock):

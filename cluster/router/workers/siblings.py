@@ -113,9 +113,9 @@ class Siblings(Component):
             return None
 
     def _open_inbox(self) -> None:
-        hub, fd = self._server.hub, self.table.get_inbox(self.number).fileno()
-        hub.event_handlers[fd] = lambda _: self._read_inbox(MAX_SOCKETS_PER_EVENT)
-        hub.poller.register(fd, READABLE)
+        loop, fd = self._server.loop, self.table.get_inbox(self.number).fileno()
+        loop.event_handlers[fd] = lambda _: self._read_inbox(MAX_SOCKETS_PER_EVENT)
+        loop.poller.register(fd, READABLE)
 
     def _read_inbox(self, limit: int) -> None:
         with suppress(BlockingIOError):

@@ -37,7 +37,7 @@ TAKEOVER: Final = b"TAKEOVER\n"
 
 # The first element of a reply to FETCH.
 FOUND: Final = b"found"
-# The shard no longer has the recorded replies of the stream (a router's connection).
+# The shard no longer has the recorded replies of the stream.
 UNKNOWN: Final = b"unknown"
 ELSEWHERE: Final = b"elsewhere"  # the stream belongs to another shard
 LATER: Final = b"later"  # the node cannot answer for its shard right now
@@ -64,7 +64,7 @@ def encode_drop(name: bytes) -> bytes:
 
 
 class StreamRecords:
-    """The stored replies (completion records) of one stream, that is, one router connection.
+    """The completion records of one stream.
 
     Each of the ``chunks`` is a pair: an upper bound for its request indices, and its encoded
     records. Records with an index below ``floor`` may have been dropped.
@@ -106,7 +106,7 @@ class StreamRecords:
 
 
 class CompletionTable:
-    r"""One shard's completion records, by stream (router connection).
+    r"""One shard's completion records, by stream.
 
     ``epoch`` identifies the table. It is empty until a BEGIN entry has been applied.
 
@@ -127,7 +127,7 @@ class CompletionTable:
 
     def __init__(self) -> None:
         self.epoch = b""
-        self.serial = 0  # the highest serial number of any stream (router connection)
+        self.serial = 0  # the highest serial number of any stream
         self.horizon = 0  # the highest serial of any removed stream
         self.open: dict[bytes, StreamRecords] = {}
         self.closed: dict[bytes, StreamRecords] = {}
@@ -144,8 +144,7 @@ class CompletionTable:
     def find(self, epoch: bytes, name: bytes) -> tuple[int, dict[int, bytes]] | None:
         """Return a stream's floor and its replies by index, or None if its records may be lost.
 
-        A stream is the sequence of requests on one router connection. Its floor is the request
-        index below which replies may have been dropped.
+        Its floor is the request index below which replies may have been dropped.
 
         Raises ValueError if the name or the recorded replies are malformed.
         """
@@ -202,9 +201,8 @@ class CompletionTable:
             return
         stream = self.open.get(name) or self.closed.get(name)
         if stream is None:
-            # If the stream (a router's connection) was evicted from the table, its earlier recorded
-            # replies are gone. Starting its floor at `last` marks the requests before that index as
-            # possibly dropped.
+            # If the stream was evicted from the table, its earlier recorded replies are gone.
+            # Starting its floor at `last` marks the requests before that index as possibly dropped.
             stream = self._insert(name, max(last, 0) if read_serial(name) <= self.horizon else 0)
         self.size -= stream.size
         if CHECKS_INVARIANTS:
@@ -281,5 +279,5 @@ def _add_checked(stream: StreamRecords, floor: int, last: int, records: bytes) -
 
 
 def read_serial(name: bytes) -> int:
-    """Return the serial number in the name of a stream (router connection). Raises ValueError."""
+    """Return the serial number in the name of a stream. Raises ValueError."""
     return int(name.partition(b"-")[0])

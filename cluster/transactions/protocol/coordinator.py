@@ -235,7 +235,7 @@ class _Shard:
         self.slot = slot  # a locked slot, by which other participants find this shard
         self.whole: Locks = {}  # the lock on the whole shard, if it is wanted
         self.missing: Locks = {}  # the locks that have not been requested yet
-        self.steps: list[Step] = []  # the operations (steps) to send in the next request
+        self.steps: list[Step] = []  # the steps to send in the next request
         self.sent: list[Step] = []  # the steps whose replies the last request returns
         self.deferred: list[Step] = []  # the steps whose replies come with the commit
         self.writes = 0  # how many steps may change the shard, not counting refused steps
@@ -255,8 +255,8 @@ class Coordinator(Execution):
 
     ``txid`` must be unique to the attempt.
     After any exception, the caller must send the messages of :meth:`abort`. The callback
-    ``before_first_round`` may ask for further locks. It runs only if a plan (the generator that
-    executes a command as steps) needs a reply before the commit.
+    ``before_first_round`` may ask for further locks. It runs only if a plan needs a reply before
+    the commit.
 
     With ``collects_steps``, a plan that needs a reply yields an empty list instead of messages.
     The caller may run other plans, and must then call :meth:`send_collected` before it resumes any
@@ -432,7 +432,7 @@ class Coordinator(Execution):
             yield from self.send_collected()
 
     def send_collected(self) -> Rounds:
-        """Send the queued operations (steps) to their shards, and take the missing locks."""
+        """Send the queued steps to their shards, and take the missing locks."""
         if self.before_first_round is not None:
             self.before_first_round()
             self.before_first_round = None
@@ -444,7 +444,7 @@ class Coordinator(Execution):
             yield from self._exchange(shards, messages)
 
     def _advance_deferred(self, steps: list[Step]) -> None:
-        """Queue the deferred operations that must run before ``steps``, to be sent next."""
+        """Queue the deferred steps that must run before ``steps``, to be sent next."""
         slots = {slot for step in steps for slot in step.slots}
         is_global = any(step.is_global for step in [*steps, *self.deferred])
         early: list[Step] = []
@@ -617,8 +617,8 @@ class Coordinator(Execution):
             try:
                 self._check(shard, message)
             except (StepRefused, AttemptFailed, ShortcutFailed) as error:
-                # A script may continue after a node has refused one of its operations (steps), so
-                # other failures take priority.
+                # A script may continue after a node has refused one of its steps, so other failures
+                # take priority.
                 if failure is None or (
                     isinstance(failure, StepRefused) and not isinstance(error, StepRefused)
                 ):
@@ -658,7 +658,7 @@ class Coordinator(Execution):
             raise AttemptFailed(False)
 
     def _check(self, shard: _Shard, message: Message) -> None:
-        """Give the sent operations their replies, or raise the exception for a failed request."""
+        """Give the sent steps their replies, or raise the exception for a failed request."""
         wire = message.reply
         if wire[0] == ERROR:
             shard.is_prepared = shard.is_prepared and _is_uncertain(wire)

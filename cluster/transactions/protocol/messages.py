@@ -33,8 +33,7 @@ TRY: Final = b"TRY"  # takes the transaction's first locks at a shard; fails if 
 WAIT: Final = b"WAIT"
 MORE: Final = b"MORE"  # a later request; fails if an additional lock is not free
 
-# A request's ending, which says what happens to the transaction after the request's operations
-# (steps).
+# A request's ending, which says what happens to the transaction after the request's steps.
 KEEP: Final = b"KEEP"
 RELEASE: Final = b"RELEASE"  # discard the changes, and release the locks
 # Log the locks and the changes. The arguments are a slot of each participant, the receiver's first.
@@ -46,7 +45,7 @@ LOGGED_ENDINGS: Final = (PREPARE, PREPARE_IF_CHANGED, COMMIT)
 MAX_CLOCK_SKEW_MS: Final = 250
 """A shard whose clock differs from the coordinator's by more than this uses its own time."""
 
-# Steps (the operations in a request) that have no reply.
+# Steps that have no reply.
 #
 # The transaction's time and the coordinator's clock, in Unix ms. The default is the node's clock.
 TIME: Final = b"AT"
@@ -167,9 +166,9 @@ IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
 # The push message that tells a QUEUED transaction that its turn has come. Its ID and CRLF follow.
 GRANTED: Final = b">2\r\n+granted\r\n+"
 
-# How a transaction's step (operation) encodes a value. The encoding is empty if the key does not
-# exist. A small value is its time to live, a colon and its DUMP payload. Any other value is, or
-# begins with, one of these markers.
+# How a transaction's step encodes a value. The encoding is empty if the key does not exist. A small
+# value is its time to live, a colon and its DUMP payload. Any other value is, or begins with, one
+# of these markers.
 EXISTING: Final = b"?"  # the key exists, but the command only overwrites or moves its value
 KEY_SOURCE: Final = b"k"  # a source for SEND: the value of the key that follows
 RESULT_SOURCE: Final = b"r"  # a source for SEND: the EXPORT result whose number follows
@@ -280,7 +279,7 @@ def is_overwritten(name: bytes, flags: Sequence[str]) -> bool:
 def make_request(
     txid: bytes, mode: bytes, locks: Locks, ending: bytes, slots: list[int], is_logged: bool
 ) -> list[bytes]:
-    """Return a CLUSTER TRANSACTION request without steps (operations).
+    """Return a CLUSTER TRANSACTION request without steps.
 
     ``is_logged`` must be True if the receiving shard may have to write to its log for the request.
     """
@@ -290,7 +289,7 @@ def make_request(
 
 
 def add_step(request: list[bytes], kind: bytes, words: list[bytes]) -> None:
-    """Append a step (one operation for the shard) to a CLUSTER TRANSACTION request."""
+    """Append a step to a CLUSTER TRANSACTION request."""
     request.append(kind)
     request.append(_COUNTS[len(words)] if len(words) < len(_COUNTS) else b"%d" % len(words))
     request.extend(words)

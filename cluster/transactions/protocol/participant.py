@@ -105,7 +105,7 @@ class ParticipantDriver(Protocol):
     def execute(
         self, part: TransactionPart, steps: list[tuple[bytes, list[bytes]]], replies: list[bytes]
     ) -> bool:
-        """Execute a transaction's operations (steps), and append their replies. Raises StepRefused.
+        """Execute a transaction's steps, and append their replies. Raises StepRefused.
 
         Return False if the coordinator's slot map is out of date, or another attempt is needed.
         """
@@ -179,10 +179,7 @@ class Participant(ParticipantState):
     def receive(
         self, request: TransactionRequest, link: int, now: int, replies: list[bytes]
     ) -> bytes:
-        """Process a coordinator's request, append its steps' replies, and return the status.
-
-        A step is one operation that this shard executes for the transaction.
-        """
+        """Process a coordinator's request, append its steps' replies, and return the status."""
         if not CHECKS_INVARIANTS:
             return self._receive(request, link, now, replies)
         was_prepared = request.txid in self.prepared

@@ -266,7 +266,7 @@ class Execution(ABC):
         return not self.shortcuts & IGNORING_LINKS
 
     def make(self, kind: bytes, argv: list[bytes], slot: int, is_checked: bool = True) -> Step:
-        """Create a :class:`Step` (one operation for a shard), without executing it.
+        """Create a :class:`Step`, without executing it.
 
         The step gets the current database, RESP version and user (``context``).
         """
@@ -275,11 +275,11 @@ class Execution(ABC):
         return step
 
     def group(self, slot: int) -> object:
-        """Return a grouping key that is equal for slots that one operation can read together."""
+        """Return a grouping key that is equal for slots that one step can read together."""
         return slot
 
     def find_any_slot(self) -> int:
-        """Return a slot for an operation (:class:`Step`) that any shard can execute."""
+        """Return a slot for a step that any shard can execute."""
         return self.home_slot
 
     def is_skewed(self, slot: int) -> bool:
@@ -292,7 +292,7 @@ class Execution(ABC):
 
     @abstractmethod
     def lock(self, lock: int, is_exclusive: bool) -> None:
-        """Lock a key or a slot before the transaction's next operation (:class:`Step`) runs."""
+        """Lock a key or a slot before the transaction's next step runs."""
 
     @abstractmethod
     def lock_shard(self, slot: int, is_exclusive: bool) -> None:
@@ -340,15 +340,15 @@ class Execution(ABC):
 
     @abstractmethod
     def run_deferred(self) -> Rounds:
-        """Execute the deferred operations, and await those that an interleaved request has sent."""
+        """Execute the deferred steps, and await those that an interleaved request has sent."""
 
     def run_awaited(self) -> Rounds:
-        """Execute the operations queued by :meth:`defer`, if any of their replies is awaited."""
+        """Execute the steps queued by :meth:`defer`, if any of their replies is awaited."""
         if any(step.is_awaited for step in self.deferred):
             yield from self.run_deferred()
 
     def stop_awaiting(self) -> None:
-        """Note that a script continues without awaiting the replies to its deferred operations."""
+        """Note that a script continues without awaiting the replies to its deferred steps."""
         for step in reversed(self.deferred):
             if not step.is_awaited:
                 return
@@ -360,14 +360,14 @@ class Execution(ABC):
 
     @abstractmethod
     def commit(self) -> Rounds:
-        """Execute the operations queued by :meth:`defer`, and make all changes take effect."""
+        """Execute the steps queued by :meth:`defer`, and make all changes take effect."""
 
     def abort(self) -> Round:
         """Return the messages that end a failed attempt. Their replies do not matter."""
         return []
 
     def send_directly(self, steps: list[Step]) -> Rounds:
-        """Send operations (:class:`Step`) as ordinary requests, outside any transaction."""
+        """Send steps as ordinary requests, outside any transaction."""
         messages: Round = []
         for step in steps:
             message = Message(DIRECT, None, step.slots[0], step.argv)

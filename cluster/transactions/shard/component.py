@@ -180,8 +180,7 @@ class ShardTransactions(TaskComponent):
             replies = [obstacle] if obstacle else reasons
         part = self.participant.parts.get(request.txid)
         if part is not None:
-            # The time spent on the request's operations does not count as the coordinator's
-            # silence.
+            # The time spent on the request's steps does not count as the coordinator's silence.
             part.heard = self._now()
         return encode_response(status, self.participant.token, self.read_clock(), replies)
 
@@ -229,14 +228,14 @@ class ShardTransactions(TaskComponent):
             self._ticked_at = self._now()
             self.engine.guards.add(STAGE_ROUTE, self._guard.guard)
             self.engine.keyspace.is_pinned = self._is_pinned
-            self._server.hub.barriers.add(BARRIER_SLOT_LOCKS, self._pass_locks_on)
+            self._server.loop.barriers.add(BARRIER_SLOT_LOCKS, self._pass_locks_on)
             self._server.end_idling()
 
     def _stop_guarding(self) -> None:
         self._is_guarding = False
         self.engine.guards.remove(self._guard.guard)
         self.engine.keyspace.is_pinned = None
-        self._server.hub.barriers.remove(BARRIER_SLOT_LOCKS)
+        self._server.loop.barriers.remove(BARRIER_SLOT_LOCKS)
 
     def _is_pinned(self, key: bytes) -> bool:
         if self._may_be_committing and key.startswith(STAGED_PREFIX):
@@ -280,8 +279,7 @@ class ShardTransactions(TaskComponent):
     def idle_time(self) -> float:
         return 0.0 if self._is_guarding else MAX_IDLE_SECONDS
 
-    # The driver interface, which :class:`Participant` (this node's side of the commit protocol)
-    # calls.
+    # The driver interface, which :class:`Participant` calls.
 
     def may_lock(self, locks: Locks) -> bool:
         cluster = self._cluster

@@ -61,9 +61,8 @@ class GatheredCommands:
         self._transfers = transfers
         self._data_groups = data_groups
         self._scratch: ScratchEngine | None = None  # created on demand; most nodes never need it
-        # The values that the scratch engine (a private engine for commands on copies of keys) uses
-        # without copying them: database, key, value, and the value's `accounted` memory, which is
-        # restored afterwards.
+        # The values that the scratch engine uses without copying them: database, key, value, and
+        # the value's `accounted` memory, which is restored afterwards.
         self._lent: list[tuple[int, bytes, Collection, int]] = []
 
     def _get_scratch(self) -> ScratchEngine:

@@ -165,7 +165,7 @@ class InPlaceWrites:
                 value.journal = journal
 
     def catch_up(self, part: TransactionPart) -> None:
-        """Apply a transaction's remaining changes to the keys, for its next operation to see."""
+        """Apply a transaction's remaining changes to the keys, for its next step to see."""
         applied = self._applied.get(part.txid)
         if len(part.changes) == (0 if applied is None else applied.count):
             return

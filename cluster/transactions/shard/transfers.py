@@ -302,7 +302,7 @@ class Transfers:
     # Cleanup.
 
     def discard(self, part: TransactionPart) -> None:
-        """Free the values of a transaction that has no more operations. Its temporary keys stay."""
+        """Free the values of a transaction that has no more steps. Its temporary keys stay."""
         state = self._parts.pop(part.txid, None)
         if state is not None:
             for value in state.list_values():

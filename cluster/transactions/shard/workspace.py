@@ -85,8 +85,8 @@ StepHandler = Callable[[TransactionPart, Session, list[bytes]], Reply]
 
 LOG_NAME: Final = b"sentrio-transactions"
 
-# The limit for all replies to one request. The connection's own limit applies to each operation
-# (step) in the request.
+# The limit for all replies to one request. The connection's own limit applies to each step in the
+# request.
 MAX_REPLY_BYTES: Final = 1 << 30
 NO_DATABASE: Final = b"ERR DB index is out of range"
 
@@ -142,7 +142,7 @@ class Workspace:
     def execute(
         self, part: TransactionPart, steps: list[tuple[bytes, list[bytes]]], replies: list[bytes]
     ) -> None:
-        """Execute a transaction's operations (steps), and append their replies.
+        """Execute a transaction's steps, and append their replies.
 
         Raises StepRefused, ValueError or IndexError.
         """

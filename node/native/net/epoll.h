@@ -1,7 +1,7 @@
 /* Epoll: epoll_wait() with less overhead than Python's `select.epoll`. It exists only on Linux.
    system/poller.py has the fallback.
 
-   Polling is the only call of the event loop (server/hub.py) that releases the GIL. The loop polls
+   Polling is the only call of the event loop (server/event_loop.py) that releases the GIL. The loop polls
    between any two batches of requests, so other threads get to run. */
 
 #ifndef SENTRIO_NET_EPOLL_H

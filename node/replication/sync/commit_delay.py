@@ -11,11 +11,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.server.hub import SHORT_POLL_TIMEOUT_MS
+from sentrio.node.server.event_loop import SHORT_POLL_TIMEOUT_MS
 
 MAX_INTERVAL_NS: Final = 5_000_000  # between the starts of two groups
 INTERVAL_FACTOR: Final = 2  # the interval, in units of the time that the last commit took
-POLL_NS: Final = SHORT_POLL_TIMEOUT_MS * 1_000_000  # the hub waits for requests in such steps
+POLL_NS: Final = SHORT_POLL_TIMEOUT_MS * 1_000_000  # the event loop waits in such steps
 
 
 class CommitDelay:

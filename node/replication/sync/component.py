@@ -113,7 +113,7 @@ class SyncReplication(Component):
         self.is_enabled = server.config.boolean("sync-replication")
         # The shard's in-sync set, once this node has taken over as the master.
         self.in_sync: InSyncSet | None = None
-        self.replies = ReplyQueue(server.hub, role, feed, aof)
+        self.replies = ReplyQueue(server.loop, role, feed, aof)
         self.availability = Availability(self.engine, role)
         self.handover = DiskHandover(self.engine, feed, aof.writer)
         self.stalls = StallReports(server, CONNECTION_DIRECTIVES)
@@ -165,7 +165,7 @@ class SyncReplication(Component):
         self._has_slots = False
         self._may_be_replaced = False
 
-        server.hub.confirmer = self.replies
+        server.loop.confirmer = self.replies
         self.replies.is_enabled = self.is_enabled
         server.loaders.append(self._load)
         server.loaded_hooks.append(self._begin)
@@ -335,8 +335,8 @@ class SyncReplication(Component):
         if self.engine.marks_replies:
             session.marks.next |= ACCESS_DURABLE | ACCESS_READ
             self.replies.is_sync_due = True
-            if BARRIER_DURABILITY not in self._server.hub.barriers:
-                self._server.hub.barriers.add(BARRIER_DURABILITY, self.replies.end_batch)
+            if BARRIER_DURABILITY not in self._server.loop.barriers:
+                self._server.loop.barriers.add(BARRIER_DURABILITY, self.replies.end_batch)
 
     def leave_shard(self) -> None:
         """Forget the shard, because the node is about to belong to another one."""
@@ -503,7 +503,7 @@ class SyncReplication(Component):
     def _note_guard(self, stage: int) -> None:
         """Start handing the master role to a replica when a disk error begins to block writes.
 
-        This is called whenever a guard (a check before each command) is added to the engine.
+        This is called whenever a guard is added to the engine.
         Starting at once, instead of in the next tick, keeps writes from being refused with MISCONF.
         """
         if stage == STAGE_DISK and self.machine is not None and self.in_sync is not None:

@@ -27,8 +27,7 @@ class SyncMasterSide:
         self._sync = sync
         self._role = role
         self._in_sync: InSyncSet | None = None  # the set that the replicas in `_epochs` belong to
-        # The replicas whose progress is tracked, each with the epoch of the last record (the
-        # shard's master and in-sync set) sent to it.
+        # The replicas whose progress is tracked, each with the epoch of the last record sent to it.
         self._epochs: dict[Replica, int] = {}
         # Replicas that asked for synchronous replication, but were told ASYNC because this node was
         # not yet the shard's master.

@@ -43,7 +43,7 @@ class SyncReplicaSide:
         self._history = history
         self._aof = aof
         self._control = control
-        # The last lease (a promise not to serve as a master) granted on the current connection.
+        # The last lease granted on the current connection.
         self._granted = 0
         sync.on_event.append(self._update)
         aof.writer.on_progress.append(self._on_aof_progress)

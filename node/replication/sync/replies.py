@@ -40,7 +40,7 @@ from sentrio.node.replication.sync.protocol.commit import UNLIMITED, CommitPoint
 from sentrio.node.replication.sync.refusals import UNCONFIRMED, refuse
 from sentrio.node.server.barriers import BARRIER_COMMIT_DELAY
 from sentrio.node.server.confirmer import Confirmer
-from sentrio.node.server.hub import Hub
+from sentrio.node.server.event_loop import EventLoop
 
 if TYPE_CHECKING:
     import trio
@@ -89,7 +89,7 @@ class ReplyQueue(Confirmer):
         "is_sync_due",
         "is_importing",
         "_aof",
-        "_hub",
+        "_loop",
         "_delay",
         "waiters",
         "_behind_script",
@@ -100,8 +100,8 @@ class ReplyQueue(Confirmer):
         "_writer",
     )
 
-    def __init__(self, hub: Hub, role: Role, feed: Feed, aof: AppendOnlyFile) -> None:
-        engine = hub.engine
+    def __init__(self, loop: EventLoop, role: Role, feed: Feed, aof: AppendOnlyFile) -> None:
+        engine = loop.engine
         self.commit: CommitPoint | None = None  # None unless this node is its shard's master
         self.is_enabled = False  # `sync-replication`; when off, all replies count as confirmed
         self.unconfirmed = 0  # the number of replies that have been replaced by UNCONFIRMED
@@ -120,7 +120,7 @@ class ReplyQueue(Confirmer):
         self._role = role
         self._feed = feed
         self._aof = aof
-        self._hub = hub
+        self._loop = loop
         self._delay: CommitDelay | None = None
         self._writer = aof.writer
         aof.writer.on_progress.append(self._note_disk)
@@ -206,23 +206,23 @@ class ReplyQueue(Confirmer):
         """Set whether changes may wait for more. The commit point must then need the disk."""
         if is_allowed and self._delay is None:
             self._delay = CommitDelay()
-            self._hub.barriers.add(BARRIER_COMMIT_DELAY, self._apply_delay)
+            self._loop.barriers.add(BARRIER_COMMIT_DELAY, self._apply_delay)
         elif self._delay is not None and not is_allowed:
             self._delay = None
-            self._hub.barriers.remove(BARRIER_COMMIT_DELAY)
+            self._loop.barriers.remove(BARRIER_COMMIT_DELAY)
             self._feed.is_delayed = self._writer.is_delayed = False
 
     def _apply_delay(self) -> None:
         delay, commit = self._delay, self.commit
         if delay is None or commit is None:
             return
-        feed, hub = self._feed, self._hub
-        if feed.is_delayed and not hub.is_lingering:
+        feed, loop = self._feed, self._loop
+        if feed.is_delayed and not loop.is_lingering:
             delay.note_silence()
         waits = delay.must_wait(feed.written, commit.offset, self._engine.ended_ns)
-        feed.is_delayed = self._writer.is_delayed = hub.is_lingering = waits
+        feed.is_delayed = self._writer.is_delayed = loop.is_lingering = waits
         if waits:
-            hub.wake()
+            loop.wake()
         elif feed.written > commit.synced:
             self._sync_disk(commit)
             self.release()
@@ -272,8 +272,7 @@ class ReplyQueue(Confirmer):
         if progress is None or progress.asked == commit.asked or not progress.is_required:
             return
         # A replica that is catching up gets the stream in chunks that may end within a request, so
-        # a lease request cannot be inserted into its stream. (A lease is the replica's promise not
-        # to serve as a master for a short time.)
+        # a lease request cannot be inserted into its stream.
         if replica.state == ONLINE:
             progress.asked = commit.asked
             replica.push(encode_frame(LEASE, b"%d" % commit.asked))

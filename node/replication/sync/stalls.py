@@ -39,8 +39,8 @@ class StallReports:
 
     This class only starts and stops the server's stall watch, whose helper process does the work.
 
-    ``runaways`` maps each sentinel's address to the last runaway (a request in which a master was
-    stuck) that the sentinel has passed on.
+    ``runaways`` maps each sentinel's address to the last runaway request that the sentinel has
+    passed on.
     """
 
     def __init__(self, server: Server, connection_directives: tuple[str, ...]) -> None:

@@ -75,7 +75,7 @@ class AclLog:
         self._next = 0  # the ID of the next entry
         self._counts = dict.fromkeys(COUNTERS, 0)
         self._config = server.config
-        self._hub = server.hub
+        self._loop = server.loop
 
     def note_denial(self, session: Session, denial: Denial, context: bytes) -> None:
         """Log that a client's user lacks a right."""
@@ -90,7 +90,7 @@ class AclLog:
     ) -> None:
         if reason in self._counts:
             self._counts[reason] += 1
-        client = describe(session.caller or session, self._hub)[:MAX_FIELD_BYTES]
+        client = describe(session.caller or session, self._loop)[:MAX_FIELD_BYTES]
         identity = (reason, context, subject[:MAX_FIELD_BYTES], name[:MAX_FIELD_BYTES])
         self._add(identity, session.now, client)
 

@@ -123,11 +123,11 @@ HELP: Final = (
 
 
 class Clients(Component):
-    """The CLIENT command, for the engine's sessions and the hub's connections."""
+    """The CLIENT command, for the engine's sessions and the event loop's connections."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
-        self.hub = server.hub
+        self.loop = server.loop
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -155,7 +155,7 @@ class Clients(Component):
     )
     def info(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the connection's line of CLIENT LIST."""
-        return Verbatim(describe(ctx, self.hub, argv) + b"\n")
+        return Verbatim(describe(ctx, self.loop, argv) + b"\n")
 
     @GROUP.command(
         "client|list",
@@ -194,7 +194,7 @@ class Clients(Component):
             raise ReplyError(b"ERR Invalid client ID" if is_id else SYNTAX_ERROR)
         else:
             chosen = ClientFilter(ctx, argv, False, self.knows_user).choose(sessions.values())
-        return Verbatim(describe_all(chosen, self.hub, ctx, argv))
+        return Verbatim(describe_all(chosen, self.loop, ctx, argv))
 
     # Settings that a client makes for its own connection.
 
@@ -225,7 +225,7 @@ class Clients(Component):
             raise ReplyError(b"ERR " + BAD_NAME)
         if ctx.is_routed and is_internal_name(argv[2]):
             raise ReplyError(refusals.RESERVED_NAME)
-        set_client_name(self.hub, ctx, argv[2])
+        set_client_name(self.loop, ctx, argv[2])
         return OK
 
     @GROUP.command(

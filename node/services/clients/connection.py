@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
     from sentrio.node.acl.user import User
     from sentrio.node.server.connection import Connection
-    from sentrio.node.server.hub import Hub
+    from sentrio.node.server.event_loop import EventLoop
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("connection")
@@ -101,14 +101,14 @@ def _make_greeting(
     return encode(Map(items), protocol).split(gap, 1)
 
 
-def set_client_name(hub: Hub, session: Session, name: bytes) -> None:
+def set_client_name(loop: EventLoop, session: Session, name: bytes) -> None:
     """Set the client's name. An empty name removes it.
 
     If the name marks a sentinel, the event loop serves the client first under high load, because a
     sentinel considers a slow server to be down.
     """
     session.info.name = name
-    hub.prefer(session, is_sentinel(session))
+    loop.prefer(session, is_sentinel(session))
 
 
 class Connections(Component):
@@ -120,8 +120,8 @@ class Connections(Component):
 
     def __init__(self, server: Server, mode: str, get_role: Callable[[], bytes]) -> None:
         super().__init__(server.engine)
-        self._hub = server.hub
-        self._hub.accept_checks.append(self.check_new_client)
+        self._loop = server.loop
+        self._loop.accept_checks.append(self.check_new_client)
         self._mode = mode.encode()
         self._get_role = get_role
         self._users = server.engine.users
@@ -209,7 +209,7 @@ class Connections(Component):
             self._update(session)
 
     def _update(self, session: Session) -> None:
-        connection = self._hub.connections.get(session.socket.fd)
+        connection = self._loop.connections.get(session.socket.fd)
         if connection is not None and connection.session is not session:
             connection = None
         self._update_gates(session, connection)
@@ -349,7 +349,7 @@ class Connections(Component):
         if not ctx.authenticated and not self._users.default.is_open:
             raise ReplyError(HELLO_FIRST)
         if name is not None:
-            set_client_name(self._hub, ctx, name)
+            set_client_name(self._loop, ctx, name)
         if is_proxy:
             ctx.is_proxy = True
             ctx.set_gate(GATE_STOPPED, False)
@@ -437,10 +437,10 @@ class Connections(Component):
         engine.reset_session(ctx)
         ctx.db = engine.keyspace.databases[0]
         ctx.protocol = 2
-        set_client_name(self._hub, ctx, b"")
+        set_client_name(self._loop, ctx, b"")
         ctx.asking = ctx.modes.read_only = ctx.modes.no_evict = ctx.is_proxy = False
         if ctx.modes.is_restoring:
-            self._hub.set_restoring(ctx, False)
+            self._loop.set_restoring(ctx, False)
         ctx.set_gate(GATE_NO_TOUCH | GATE_STOPPED, False)
         ctx.reply_mode = REPLY_ON
         ctx.set_gate(GATE_REPLY, False)

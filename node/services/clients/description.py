@@ -20,7 +20,7 @@ from sentrio.node.engine.tracker import TRACK_NOTHING, TRACK_PREFIXES
 from sentrio.node.protocol.numerals import write_number
 
 if TYPE_CHECKING:
-    from sentrio.node.server.hub import Hub
+    from sentrio.node.server.event_loop import EventLoop
 
 
 CHUNK_OVERHEAD_BYTES: Final = 48
@@ -36,23 +36,25 @@ def client_class_of(session: Session) -> int:
     return session.client_class
 
 
-def describe(session: Session, hub: Hub, argv: list[bytes] | None = None) -> bytes:
+def describe(session: Session, loop: EventLoop, argv: list[bytes] | None = None) -> bytes:
     """Return a line of CLIENT LIST, without newline. ``argv`` is the client's running command."""
     out = BytesWriter()
-    _write(out, session, hub, argv)
+    _write(out, session, loop, argv)
     return out.getvalue()
 
 
-def describe_all(sessions: list[Session], hub: Hub, caller: Session, argv: list[bytes]) -> bytes:
+def describe_all(
+    sessions: list[Session], loop: EventLoop, caller: Session, argv: list[bytes]
+) -> bytes:
     """Return lines of CLIENT LIST. ``argv`` is the running command of ``caller``."""
     out = BytesWriter()
     for session in sessions:
-        _write(out, session, hub, argv if session is caller else None)
+        _write(out, session, loop, argv if session is caller else None)
         out.write(b"\n")
     return out.getvalue()
 
 
-def _write(out: BytesWriter, session: Session, hub: Hub, argv: list[bytes] | None) -> None:
+def _write(out: BytesWriter, session: Session, loop: EventLoop, argv: list[bytes] | None) -> None:
     """Write one client's line of CLIENT LIST to ``out``.
 
     Buffers here have no fixed size and no spare capacity, so ``rbs``, ``rbp`` and ``qbuf-free`` are
@@ -62,7 +64,7 @@ def _write(out: BytesWriter, session: Session, hub: Hub, argv: list[bytes] | Non
     they are sent completely.
     """
     now: i64 = session.engine.keyspace.now // 1000
-    connection = hub.connections.get(session.socket.fd)
+    connection = loop.connections.get(session.socket.fd)
     running_memory: i64 = 0
     if argv is not None:
         for word in argv:

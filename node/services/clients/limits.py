@@ -41,7 +41,7 @@ class ClientLimits(Component):
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
-        self._hub = server.hub
+        self._loop = server.loop
         self._config = server.config
         self._client_stats = server.engine.client_stats
         self.timeout = 0  # the idle timeout in seconds; 0 disables it
@@ -70,9 +70,9 @@ class ClientLimits(Component):
             limit = self._config.integer("maxmemory") * -limit // 100
         limit = max(limit, MIN_LIMIT_BYTES) if limit else 0
         if limit:
-            self._hub.barriers.add(BARRIER_CLIENT_MEMORY, self.account_batch)
+            self._loop.barriers.add(BARRIER_CLIENT_MEMORY, self.account_batch)
         else:
-            self._hub.barriers.remove(BARRIER_CLIENT_MEMORY)
+            self._loop.barriers.remove(BARRIER_CLIENT_MEMORY)
         self.limit = limit
         self.engine.output_limits.limit_memory(limit)
         if limit:
@@ -82,7 +82,7 @@ class ClientLimits(Component):
 
     def tick(self, now_ns: int) -> None:
         if not self._sweep:
-            self._sweep = list(self._hub.connections.values())
+            self._sweep = list(self._loop.connections.values())
             ticks = self._config.integer("hz")
             self._clients_per_tick = max(MIN_CLIENTS_PER_TICK, -(-len(self._sweep) // ticks))
         self._client_stats.begin_second(now_ns // 1_000_000_000)
@@ -100,7 +100,7 @@ class ClientLimits(Component):
         self.tick(now_ns)
 
     def idle_time(self) -> float:
-        connections = self._hub.connections
+        connections = self._loop.connections
         busy = (
             self.timeout != 0
             or self.limit != 0
@@ -113,17 +113,17 @@ class ClientLimits(Component):
         session = connection.session
         if self.timeout and now - session.active / 1000 > self.timeout and can_time_out(session):
             self.engine.log.verbose("Closing idle client")
-            self._hub.drop(connection)
+            self._loop.drop(connection)
             return
         if connection.unsent:
-            self._hub.check_output_limit(connection)
+            self._loop.check_output_limit(connection)
         self._client_stats.recount(session)
 
     # Enforcing `maxmemory-clients`.
 
     def account_batch(self) -> None:
         """Measure the memory of this batch's clients, before their replies are sent."""
-        for connection in self._hub.pending:
+        for connection in self._loop.pending:
             self._client_stats.recount(connection.session)
         if self._client_stats.evictable_memory >= self.limit and not self._nothing_evictable:
             self._evict()
@@ -134,7 +134,7 @@ class ClientLimits(Component):
         client_stats.recount_some(len(self.engine.sessions))
         if client_stats.evictable_memory < self.limit:
             return
-        connections = sorted(self._hub.connections.values(), key=_size_of, reverse=True)
+        connections = sorted(self._loop.connections.values(), key=_size_of, reverse=True)
         for connection in connections:
             if client_stats.evictable_memory < self.limit:
                 return
@@ -142,12 +142,12 @@ class ClientLimits(Component):
             if session.modes.no_evict or session.account.counted_as != CLIENT:
                 continue
             self._report_eviction(session)
-            self._hub.drop(connection)
+            self._loop.drop(connection)
         # Only clients that must not be evicted are left. Do not try again before the next tick.
         self._nothing_evictable = client_stats.evictable_memory >= self.limit
 
     def _report_eviction(self, session: Session) -> None:
-        description = describe(session, self._hub).decode("latin-1")
+        description = describe(session, self._loop).decode("latin-1")
         self.engine.log.notice(f"Evicting client: {description}")
         self.evicted += 1
 

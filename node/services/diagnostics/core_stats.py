@@ -21,7 +21,7 @@ from sentrio.node.engine.information import Fields
 from sentrio.node.keyspace.listing import count_listed, count_listed_volatile, list_staged
 from sentrio.node.protocol.numerals import human_size
 from sentrio.node.rdb.crc64 import crc64
-from sentrio.node.server.hub import Hub
+from sentrio.node.server.event_loop import EventLoop
 from sentrio.node.services.diagnostics.statistics import PERIOD_NS, Rate, percentile
 from sentrio.node.system.compilation import CORE, EXTENSIONS
 from sentrio.node.system.heap import measure_heap
@@ -106,7 +106,7 @@ class CoreStats:
         "counts_listed_keys",
         "_count_replicated",
         "_engine",
-        "_hub",
+        "_loop",
         "_config",
         "_server",
         "_ports",
@@ -128,7 +128,7 @@ class CoreStats:
         self.counts_listed_keys = False
         self._count_replicated = count_replicated
         self._engine: Engine = server.engine
-        self._hub: Hub = server.hub
+        self._loop: EventLoop = server.loop
         self._config = server.config
         self._server = server
         # The ports for which the constant fields of the Server section were built, or None if the
@@ -161,7 +161,7 @@ class CoreStats:
         if now_ns - self._sampled_ns < PERIOD_NS * 9 // 10:
             return
         self._sampled_ns = now_ns
-        traffic = self._hub.statistics
+        traffic = self._loop.statistics
         received, sent = (0, 0) if self._count_replicated is None else self._count_replicated()
         executed = self._engine.statistics.executed
         counts = (executed, traffic.input, traffic.output, received, sent, traffic.cycles)
@@ -248,7 +248,7 @@ class CoreStats:
         return [
             ("connected_clients", client_stats.clients),
             ("cluster_connections", 0 if engine.cluster is None else engine.cluster.count_links()),
-            ("maxclients", self._hub.limits.max_clients),
+            ("maxclients", self._loop.limits.max_clients),
             ("client_recent_max_input_buffer", client_stats.max_input_bytes),
             ("client_recent_max_output_buffer", client_stats.max_output_bytes),
             ("blocked_clients", engine.blocking.blocked_count),
@@ -264,7 +264,7 @@ class CoreStats:
     def collect_counts(self) -> Fields:
         """Return the Stats counters that must not be cached, since a client may expect a change."""
         engine = self._engine
-        traffic = self._hub.statistics
+        traffic = self._loop.statistics
         keys = engine.keyspace.statistics
         return [
             ("total_connections_received", traffic.accepted),
@@ -289,7 +289,7 @@ class CoreStats:
     def collect_rates(self) -> Fields:
         """Return the sampled rates, and the counters that may be slightly out of date."""
         statistics = self._engine.statistics
-        traffic = self._hub.statistics
+        traffic = self._loop.statistics
         keys = self._engine.keyspace.statistics
         commands, received, sent, master, replicas, cycles, busy = self._rates
         duration = int(busy.mean / cycles.mean / 1000) if cycles.mean else 0
@@ -318,7 +318,7 @@ class CoreStats:
         ]
 
     def watch_rates(self) -> object:
-        return self._hub.statistics  # CONFIG RESETSTAT replaces this object
+        return self._loop.statistics  # CONFIG RESETSTAT replaces this object
 
     def collect_processor(self) -> Fields:
         """Return the processor time of the process, exited children and this thread, in seconds."""

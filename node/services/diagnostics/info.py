@@ -58,7 +58,7 @@ class Information(Component):
         count_replicated: Callable[[], tuple[int, int]] | None = None,
     ) -> None:
         super().__init__(server.engine)
-        self._hub = server.hub
+        self._loop = server.loop
         self._run_id = server.run_id.encode()
         self._resets = 0
         self.stats = CoreStats(server, mode, count_replicated)
@@ -97,7 +97,7 @@ class Information(Component):
         return MAX_IDLE_SECONDS
 
     def reset_statistics(self) -> None:
-        self._hub.statistics = NetworkStatistics()
+        self._loop.statistics = NetworkStatistics()
         self.stats.begin_rates()
         self._resets += 1
 
@@ -164,7 +164,7 @@ class Information(Component):
             engine.statistics.errors,
             len(engine.sessions),
             engine.blocking.blocked_count,
-            self._hub.statistics.refused,
+            self._loop.statistics.refused,
         )
 
     def print(self, wanted: Sequence[str]) -> bytes:

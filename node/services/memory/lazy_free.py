@@ -27,7 +27,7 @@ SLOW_BATCH_NS: Final = 150_000
 
 
 class LazyFree(Component):
-    """The task that frees deleted values (the keyspace's trash) in the background."""
+    """The task that empties the keyspace's trash in the background."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
@@ -48,7 +48,7 @@ class LazyFree(Component):
             await trio.lowlevel.checkpoint()
 
     def free_slice(self) -> None:
-        """Free elements of deleted values (the keyspace's trash) for one slice of time."""
+        """Free elements from the keyspace's trash for one slice of time."""
         keyspace = self.engine.keyspace
         clock = self.engine.clock
         now = clock.monotonic_ns()

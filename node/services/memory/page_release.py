@@ -31,7 +31,7 @@ RETAINED_SHARE: Final = 1 / 64
 
 
 class PageRelease(Component):
-    """The task that returns the allocator's free but resident (dirty) pages to the system."""
+    """The task that returns the allocator's dirty pages to the system."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)

@@ -29,7 +29,7 @@ from sentrio.node.system.scheduling import take_batch_policy
 from sentrio.node.system.usage import private_dirty
 
 if TYPE_CHECKING:
-    from sentrio.node.server.hub import Hub
+    from sentrio.node.server.event_loop import EventLoop
 
 MAX_REPORT_BYTES: Final = 16 * 1024
 
@@ -62,8 +62,8 @@ class ReadChild(Protocol):
 class ForkedReadChild:
     """A :class:`ReadChild` that is a fork of the server. The constructor raises OSError."""
 
-    def __init__(self, hub: Hub, work: Work) -> None:
-        self._hub = hub
+    def __init__(self, loop: EventLoop, work: Work) -> None:
+        self._loop = loop
         self._is_watched = False
         parent = os.getpid()
         with contextlib.ExitStack() as writing, contextlib.ExitStack() as reading:
@@ -78,13 +78,13 @@ class ForkedReadChild:
         if self._is_watched == (on_readable is not None):
             return
         self._is_watched = on_readable is not None
-        hub = self._hub
+        loop = self._loop
         if on_readable is None:
-            hub.poller.unregister(self._reply)
-            del hub.event_handlers[self._reply]
+            loop.poller.unregister(self._reply)
+            del loop.event_handlers[self._reply]
         else:
-            hub.event_handlers[self._reply] = lambda events: on_readable()
-            hub.poller.register(self._reply, READABLE)
+            loop.event_handlers[self._reply] = lambda events: on_readable()
+            loop.poller.register(self._reply, READABLE)
 
     def read(self) -> bytes:
         return os.read(self._reply, PIPE_SIZE)

@@ -35,11 +35,11 @@ from sentrio.node.system.cgroup import find_memory_limit
 from sentrio.node.system.usage import total_memory
 
 if TYPE_CHECKING:
-    from sentrio.node.server.hub import Hub
+    from sentrio.node.server.event_loop import EventLoop
     from sentrio.node.server.server import Server
 
 # A function that starts the child process of a slow read. It may raise OSError.
-StartChild = Callable[["Hub", Work], ReadChild]
+StartChild = Callable[["EventLoop", Work], ReadChild]
 
 INTERPRETED_SLOWDOWN: Final = 4
 FORKED_BYTES_PER_NS: Final = 200  # a fork takes about 5 ms for each GB
@@ -66,7 +66,7 @@ class SlowReads(Component):
 
     def __init__(self, server: Server, start_child: StartChild) -> None:
         super().__init__(server.engine)
-        self._hub = server.hub
+        self._loop = server.loop
         self._start_child = start_child
         self._max_children = 0
         self._max_memory = 0
@@ -110,7 +110,7 @@ class SlowReads(Component):
 
         The session must have a connection, and forking must be faster than the read.
         """
-        connection = self._hub.connections.get(session.socket.fd)
+        connection = self._loop.connections.get(session.socket.fd)
         if connection is None or connection.session is not session:
             return False
         if session.blocked is not None and session.blocked not in self._waiting:
@@ -150,7 +150,7 @@ class SlowReads(Component):
             return None
         wait = self._block(session, argv)
         self._waiting.pop(wait, None)
-        relay.attach(self._hub.connections[session.socket.fd], wait)
+        relay.attach(self._loop.connections[session.socket.fd], wait)
         return NO_REPLY
 
     def start_step(
@@ -201,7 +201,7 @@ class SlowReads(Component):
     def claim(self, session: Session, argv: list[bytes], ticket: bytes) -> Reply:
         """Stream the reply that belongs to ``ticket`` to ``session``.
 
-        A ticket is the ID that a proxy got in place of a slow read's reply. Raises ReplyError
+        Raises ReplyError
         unless the ticket is known and ``session`` is a proxy's connection of the user that sent the
         read.
         """
@@ -209,7 +209,7 @@ class SlowReads(Component):
         if relay is None or relay.session.principal is not session.user or not is_shared(session):
             raise ReplyError(UNKNOWN_TICKET.text)
         del self._tickets[ticket]
-        relay.attach(self._hub.connections[session.socket.fd], self._block(session, argv))
+        relay.attach(self._loop.connections[session.socket.fd], self._block(session, argv))
         return NO_REPLY
 
     def _block(self, session: Session, argv: list[bytes]) -> Wait:
@@ -251,7 +251,7 @@ class SlowReads(Component):
         work = partial(execute, session, command, read, engine.keyspace.random.getrandbits(64))
         began_ns = engine.clock.monotonic_ns()
         try:
-            child = self._start_child(self._hub, work)
+            child = self._start_child(self._loop, work)
         except OSError as error:
             self._fork_failures += 1
             if began_ns >= self._next_warning_ns:
@@ -333,7 +333,7 @@ class SlowReads(Component):
         elapsed_ns, self._ticked_ns = now_ns - self._ticked_ns, now_ns
         self._reap(wait=False)
         for wait in list(self._waiting):
-            connection = self._hub.connections.get(wait.session.socket.fd)
+            connection = self._loop.connections.get(wait.session.socket.fd)
             if connection is not None and connection.is_abandoned:
                 self.engine.blocking.finish(wait, CANCELLED)
                 wait.session.send_deferred()

@@ -5,9 +5,9 @@ with the reply. A tracking invalidation must follow the reply in any case, becau
 the data from before the change.
 
 **Synchronous replication.** At the fork, an empty placeholder is added to ``Session.out`` and is
-marked like any reply that has read data. The hub, which writes to the clients' sockets, holds the
-placeholder until the data as of the fork is committed, or replaces it with an error. The first
-chunk is sent only after the hub has let the placeholder through unchanged.
+marked like any reply that has read data. The event loop, which writes to the clients' sockets,
+holds the placeholder until the data as of the fork is committed, or replaces it with an error. The
+first chunk is sent only after the event loop has let the placeholder through unchanged.
 """
 
 from __future__ import annotations

@@ -126,7 +126,7 @@ class Tracking(Component):
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
-        self._hub = server.hub
+        self._loop = server.loop
         self._config = server.config
         self.invalidations = Invalidations(self.engine)
         self._trackers = 0  # the number of connected clients that have ever turned tracking on
@@ -235,7 +235,7 @@ class Tracking(Component):
             for text in options.prefixes or [b""]:
                 tracker.prefixes[text] = None
                 self.invalidations.prefixes.follow(text, tracker)
-            self._hub.barriers.add(BARRIER_INVALIDATIONS, self.invalidations.broadcast)
+            self._loop.barriers.add(BARRIER_INVALIDATIONS, self.invalidations.broadcast)
 
     def _stop(self, session: Session, tracker: TrackingClient) -> None:
         """Turn tracking off for a client.
@@ -259,7 +259,7 @@ class Tracking(Component):
         invalidations.evict()
         self.engine.client_stats.tracking_memory = invalidations.keys.memory
         if not len(invalidations.prefixes):
-            self._hub.barriers.remove(BARRIER_INVALIDATIONS)
+            self._loop.barriers.remove(BARRIER_INVALIDATIONS)
         clock = self.engine.clock
         until = clock.monotonic_ns() + SLICE_NS
         while invalidations.rounds or not invalidations.keys.is_swept:

@@ -129,8 +129,7 @@ class StreamReader(ValueReader):
         groups = source.read_length()
         if length != stream.length:
             raise ValueError("Stream length inconsistent with its nodes")
-        # Deleted entries (tombstones) may follow the last ID if XSETID has lowered it, but live
-        # entries may not.
+        # Tombstones may follow the last ID if XSETID has lowered it, but live entries may not.
         if stream.blocks and stream.blocks[-1].last_id > last and stream.read(last + 1, MAX_ID, 1):
             raise ValueError("Stream entry after the last ID")
         stream.set_last_id(last)

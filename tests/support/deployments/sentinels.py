@@ -47,8 +47,8 @@ def start_monitored(
 
 
 def wait_for_health(group: Sentinels) -> None:
-    """Wait until a group is whole, with all its members and with no others."""
-    group.wait_until_whole(TIMEOUT)
+    """Wait until a group is healthy, with all its members and with no others."""
+    group.wait_until_healthy(TIMEOUT)
     expected = (len(group.nodes) - 1, len(group.sentinels) - 1)
 
     def knows_only_members(sentinel: SentinelProcess) -> bool:
@@ -77,8 +77,8 @@ def find_leaders(sentinel: SentinelProcess) -> dict[str, int]:
 
 
 def wait_for_cluster(cluster: Cluster) -> None:
-    """Wait until a cluster is whole, and its sentinels have the same peers and names of shards."""
-    cluster.wait_until_whole(TIMEOUT)
+    """Wait until a cluster is healthy, and its sentinels have the same peers and shard names."""
+    cluster.wait_until_healthy(TIMEOUT)
     cluster.wait_for_agreement(TIMEOUT)
 
     def agree() -> bool:

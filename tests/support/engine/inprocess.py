@@ -159,7 +159,7 @@ class LocalServer:
 
     def close(self) -> None:
         """Release the server's system resources."""
-        self.server.hub.close()
+        self.server.loop.close()
 
     def connect(self, protocol: int = 2) -> LocalClient:
         """Return a new client."""

@@ -75,24 +75,27 @@ class Archive:
         return SegmentListing(self.list_names(LOG_FOLDER)).list_ranges()
 
     @property
-    def marks(self) -> list[int]:
-        """The times of its marks, in Unix milliseconds."""
+    def points(self) -> list[int]:
+        """The times of its restore points, in Unix milliseconds."""
         store = open_store(self.location)
         times: list[int] = []
         for segment in SegmentListing(self.list_names(LOG_FOLDER)).restorable:
             content = io.BytesIO()
             trio.run(store.get, str(segment), content)
-            times += [mark.time for mark in decode_index(content.getvalue()).marks]
+            times += [point.time for point in decode_index(content.getvalue()).points]
         return times
 
-    def wait_for_mark(self) -> str:
-        """Return the time of a stored mark that has all writes before the call."""
-        time = self._wait_for_later_mark(read_clock())
-        # A single server is not paused, so its mark is dated a moment after its offset was read.
-        return format_time(time if self._is_cluster else self._wait_for_later_mark(time))
+    def wait_for_restore_point(self) -> str:
+        """Return the time of a stored restore point that has all writes before the call."""
+        time = self._wait_for_later_restore_point(read_clock())
+        # A single server is not paused, so its restore point is dated a moment after its offset was
+        # read.
+        return format_time(time if self._is_cluster else self._wait_for_later_restore_point(time))
 
-    def _wait_for_later_mark(self, time: int) -> int:
-        wait_until(lambda: any(end > time for _, end in self.ranges), "a mark", 90, interval=0.1)
+    def _wait_for_later_restore_point(self, time: int) -> int:
+        wait_until(
+            lambda: any(end > time for _, end in self.ranges), "a restore point", 90, interval=0.1
+        )
         return self.ranges[-1][1]
 
     def wait_for_message(self, text: str) -> None:

@@ -49,7 +49,7 @@ class Desk:
 
     def close(self) -> None:
         self.client.close()
-        self.server.hub.close()
+        self.server.loop.close()
 
     @property
     def log(self) -> str:

@@ -136,7 +136,7 @@ class Subscriptions:
             self._pubsub.session_reset(session)
             del self._subscribers[session]
             self._schedule()
-            self._dispatcher.hub.linger()  # otherwise barriers run only before replies
+            self._dispatcher.loop.linger()  # otherwise barriers run only before replies
 
     def _deliver(self, frame_type: bytes, channel: bytes, text: bytes) -> None:
         if frame_type == MESSAGE:
@@ -189,10 +189,10 @@ class Subscriptions:
             self._set_confirmed(0)
 
     def _schedule(self) -> None:
-        self._dispatcher.hub.barriers.add(BARRIER_SUBSCRIPTIONS, self._send_changes)
+        self._dispatcher.loop.barriers.add(BARRIER_SUBSCRIPTIONS, self._send_changes)
 
     def _send_changes(self) -> None:
-        self._dispatcher.hub.barriers.remove(BARRIER_SUBSCRIPTIONS)
+        self._dispatcher.loop.barriers.remove(BARRIER_SUBSCRIPTIONS)
         self._version += 1
         changed, self._changed = self._changed, {}
         for feed in self.feeds.values():

@@ -134,8 +134,7 @@ class NumericIndex(FieldIndex):
     def _balance_marks(self) -> None:
         """Add a mark in the widest gap between marks, if that gap is too wide.
 
-        A mark is a bin position with a precomputed bitmap of all earlier bins. If there are too
-        many marks, remove the mark whose neighbors are closest together.
+        If there are too many marks, remove the mark whose neighbors are closest together.
         """
         marks = self._marks
         gap, at = max([(marks[at + 1] - marks[at], at) for at in range(len(marks) - 1)])
@@ -239,10 +238,7 @@ class NumericIndex(FieldIndex):
         return self.column.select(docs, low, high)
 
     def _approach(self, position: int) -> tuple[int, list[BitMap]]:
-        """Return the index of the mark nearest to a bin position, and the bins between the two.
-
-        A mark is a bin position with a precomputed bitmap of all earlier bins (``_below``).
-        """
+        """Return the index of the mark nearest to a bin position, and the bins between the two."""
         marks = self._marks
         at = bisect_left(marks, position)
         if at and position - marks[at - 1] < marks[at] - position:

@@ -34,7 +34,7 @@ class VectorIndex:
 
     A new vector enters a flat segment, a matrix that queries scan, so it can be found at once. With
     HNSW, :meth:`work` later moves it to a graph. That method also rebuilds a graph with too many
-    tombstones (deleted rows), by moving its live vectors to another graph.
+    tombstones, by moving its live vectors to another graph.
     """
 
     def __init__(self, options: VectorOptions) -> None:

@@ -23,8 +23,7 @@ class Acceptor:
         self.voter = voter
         self.votes: dict[str, Vote[Record]] = {}  # by shard
         self.unsaved = False
-        # By run ID (one process lifetime of a node): the node's shard, its last report, and when
-        # the report arrived.
+        # By run ID: the node's shard, its last report, and when the report arrived.
         self._reports: dict[str, tuple[str, Report, int]] = {}
 
     def handle(self, request: VoteRequest, now: int, monitored: str | None = None) -> VoteResponse:

@@ -21,7 +21,7 @@ UNLIMITED: Final = 1 << 60
 
 
 class Progress:
-    """What a master knows about one run (one process lifetime) of a replica."""
+    """What a master knows about one run of a replica."""
 
     __slots__ = (
         "member",
@@ -86,9 +86,8 @@ class Progress:
 class CommitPoint:
     """The offset and the lease that all required replicas, and the disk if needed, have confirmed.
 
-    A lease is a replica's promise not to serve as a master for a short time, which makes reads
-    safe. The reply to a request may be sent once :meth:`covers` is true for the offset after the
-    request and for a time after its execution.
+    The reply to a request may be sent once :meth:`covers` is true for the offset after the request
+    and for a time after its execution.
 
     >>> commit, replica = CommitPoint(), Progress(InSyncMember("n", "r", "db:6379"), 0, now=1000)
     >>> commit.configure([replica], is_open=True, needs_disk=False)
@@ -121,10 +120,7 @@ class CommitPoint:
         self.sync_wanted = -1  # the offset that every member, present or future, must sync
 
     def covers(self, offset: int, time: int) -> bool:
-        """Return whether ``offset`` is committed, and this master held its lease at ``time``.
-
-        A lease is the replicas' promise not to serve as a master for a short time.
-        """
+        """Return whether ``offset`` is committed, and this master held its lease at ``time``."""
         return offset <= self.offset and time < self.lease_end
 
     def is_durable(self, offset: int) -> bool:
@@ -137,8 +133,7 @@ class CommitPoint:
     def renew(self, now: int) -> bool:
         """Start a lease renewal if one is due, and return whether one was started.
 
-        A lease is a replica's promise not to serve as a master for a short time. The new lease
-        request is identified by its time, which is stored in ``asked``.
+        The new lease request is identified by its time, which is stored in ``asked``.
         """
         if not self._required or (self.asked and now - self.asked < RENEWAL_INTERVAL_MS):
             return False

@@ -91,8 +91,8 @@ class InSyncSet:
     def admit_full_resync(self, progress: Progress) -> bool:
         """Return whether a replica may delete its data for a full resync.
 
-        It may not while any run (process lifetime) of its node is in the in-sync set, or has been
-        proposed for the set. If that is the replica's current run, the run is marked for removal.
+        It may not while any run of its node is in the in-sync set, or has been proposed for the
+        set. If that is the replica's current run, the run is marked for removal.
         """
         node = progress.member.node
         if any(self.is_listed(run) and p.member.node == node for run, p in self.replicas.items()):
@@ -181,9 +181,8 @@ class InSyncSet:
 
     def _advance_target(self, progress: Progress, offset: int, now: int) -> None:
         is_close = progress.offset >= offset or now - progress.target_at <= MAX_JOIN_LAG_MS
-        # A replica may join the in-sync set only after the previous master's lease (the time for
-        # which no other node may serve as the master) has expired. The replica knows nothing of
-        # that lease, so it would not wait for it after a promotion.
+        # A replica may join the in-sync set only after the previous master's lease has expired. The
+        # replica knows nothing of that lease, so it would not wait for it after a promotion.
         if is_close and self.commit.is_open and not progress.is_required:
             progress.join_offset = offset
             progress.must_leave = False

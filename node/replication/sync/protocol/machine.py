@@ -144,7 +144,7 @@ class SyncMachine:
         self.deadline = now
         self.in_sync: InSyncSet | None = None  # set while this node is the shard's master
         self.request: PromotionRequest | None = None
-        # The shard's record (master and in-sync set) before this node's last promotion.
+        # The shard's record before this node's last promotion.
         self.replaced: Record | None = None
         self.has_promotion_failed = False  # the last promotion request timed out or was refused
         # The node receives the stream of the master that the sentinels have recorded.
@@ -154,8 +154,8 @@ class SyncMachine:
         self._driver = driver
         self._random = random
         self._now = now
-        # The IDs of the runs (process lifetimes) whose data this node has: the current run, and
-        # earlier runs that shut down cleanly.
+        # The IDs of the runs whose data this node has: the current run, and earlier runs that shut
+        # down cleanly.
         self._runs = (self.run, *state.take_runs(*loaded))
         self._log_epoch = state.find_epoch(loaded[0])
         self._duplicates: tuple[str, ...] = ()
@@ -163,7 +163,7 @@ class SyncMachine:
         self._dismissed_loss = ""
         self._has_taken_over = False
         self._master_epoch = 0  # the `master_epoch` of the connected master, or 0
-        # The previous process may have granted a lease (a promise not to serve as a master).
+        # The previous process may have granted a lease.
         self._granted_until = now + GRANT_MS
         self._stepped_down_at = now - CLAIM_DELAY_MS
         self._master_changed_at = now

@@ -14,13 +14,11 @@ from __future__ import annotations
 from typing import Final
 
 # How long a replica stays out of the in-sync set, in multiples of `sync-replica-timeout`, after its
-# first strike (a delay that reaches the timeout), its second, and any later strike.
+# first strike, its second, and any later strike.
 PROBATION_TIMEOUTS: Final = (0, 10, 30)
-# The longest probation (the time for which a slow replica is kept out of the in-sync set), in
-# multiples of the replica timeout, if the master has no other replica.
+# The longest probation, in multiples of the replica timeout, if the master has no other replica.
 MAX_LONE_PROBATION_TIMEOUTS: Final = 10
-# After this many replica timeouts without a strike (a delay that reaches the timeout), earlier
-# strikes are forgotten.
+# After this many replica timeouts without a strike, earlier strikes are forgotten.
 MEMORY_TIMEOUTS: Final = 120
 DELAY_ALLOWANCE: Final = 0.05  # the share of time for which a replica may delay replies
 
@@ -63,9 +61,8 @@ class Probation:
         if self._delay > timeout:
             self._delay = timeout
             self.strike(timeout, now)
-            # Count this as at least the second strike (a delay that reaches the timeout). A first
-            # strike carries no probation (time out of the in-sync set), but that exemption is meant
-            # for a single delay, not for repeated ones.
+            # Count this as at least the second strike. A first strike carries no probation, but
+            # that exemption is meant for a single delay, not for repeated ones.
             self._strikes = max(self._strikes, 2)
 
     def end(self) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True, slots=True)
 class InSyncMember:
-    """A member of an in-sync set: one run (one process lifetime) of a node.
+    """A member of an in-sync set: one run of a node.
 
     ``node`` identifies the node's files, and stays the same across restarts. ``run`` is new with
     each start. ``name`` is the node's address. Safety never depends on the name.

@@ -39,7 +39,7 @@ class CleanShutdown:
 
 @dataclass(frozen=True, slots=True)
 class SavedRun:
-    """One process lifetime (*run*) of this node, and how much of its data survives a crash.
+    """One run of this node, and how much of its data survives a crash.
 
     - ``has_aof``: the files keep what the run has synced to the append-only file.
     - ``syncs_always``: the run has synced every write that it has acknowledged.
@@ -61,7 +61,7 @@ class SavedState:
       because data files record only a replication ID.
     - ``min_offset``: the offset up to which the node is known to have synced its append-only file
       while it was alone in the in-sync set.
-    - ``runs``: the recent runs (process lifetimes), newest first. If the in-sync set lists this
+    - ``runs``: the recent runs, newest first. If the in-sync set lists this
       node with a run that is missing here, that run used other files.
     - ``damage``: the damage found at a start. It is cleared when the data are replaced or accepted.
     """
@@ -91,7 +91,7 @@ class SavedState:
         self.histories = (HistoryEpoch(id, epoch), *others)[:MAX_HISTORIES]
 
     def find_run(self, id: str) -> SavedRun | None:
-        """Return the run (process lifetime) with this ID, or None."""
+        """Return the run with this ID, or None."""
         return next((run for run in self.runs if run.id == id), None)
 
     def note_run(self, run: SavedRun) -> None:

@@ -37,7 +37,7 @@ class SavingNode(LocalServer):
         """Execute a command that returns OK. Return the number of flushes before the reply."""
         before = self.counts.flushes
         assert self.connect()(*words) == OK
-        self.server.hub.barriers.run()
+        self.server.loop.barriers.run()
         return self.counts.flushes - before
 
     def close(self) -> None:

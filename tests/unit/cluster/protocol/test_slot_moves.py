@@ -354,7 +354,7 @@ def test_handover_announces_the_claim_without_waiting_for_a_tick(tmp_path: Path)
     for word in ("ACK", "SNAPSHOT-EOF", "PAUSED", "FAILOVER-GRANTED"):
         source.send("CLUSTER", "SYNCSLOTS", word)
     assert not link.queue
-    node.server.hub.barriers.run()
+    node.server.loop.barriers.run()
     claim = decode(link.queue[0])
     assert slot_bits(claim.slots) >> LAST & 1
     saved = parse_state((tmp_path / "nodes.conf").read_bytes(), 0)

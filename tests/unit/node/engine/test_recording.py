@@ -38,7 +38,7 @@ class RecordedEngine:
         return session
 
     def run(self, session: Session, *requests: bytes) -> list[bytes]:
-        """Execute requests as the hub does, and return what they have logged."""
+        """Execute requests as the event loop does, and return what they have logged."""
         self.engine.recorder.begin()
         for request in requests:
             self.engine.execute(session, request.split())

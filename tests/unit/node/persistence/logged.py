@@ -75,7 +75,7 @@ class LoggedNode:
         """Execute requests as one batch, run all barriers, and return the replies."""
         client = client or self.client
         replies: list[object] = [client(*request.split()) for request in requests]
-        self.server.hub.barriers.run()
+        self.server.loop.barriers.run()
         return replies
 
     def settle(self) -> None:

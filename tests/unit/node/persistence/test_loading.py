@@ -173,13 +173,13 @@ async def test_clients_get_loading_errors_while_loading(
         assert client("GET", "key") == REDIS_LOADING
         assert isinstance(client("EXEC"), Error)
         assert client("CONFIG", "SET", "appendonly", "no") == REDIS_LOADING
-        assert node.server.hub.urgent, "loading waits for clients"
+        assert node.server.loop.urgent, "loading waits for clients"
         return SYSTEM_FILES.read(descriptor, size)
 
     monkeypatch.setattr(FaultyFiles, "read", lambda _, *arguments: look(*arguments))
     await node.server.load()
     assert asked
-    assert not node.server.hub.urgent
+    assert not node.server.loop.urgent
     assert client("GET", "key") == b"value"
 
 

@@ -165,7 +165,7 @@ async def running(network: Network, *directives: str) -> AsyncIterator[Replica]:
             yield replica
             nursery.cancel_scope.cancel()
     finally:
-        replica.server.hub.close()
+        replica.server.loop.close()
 
 
 def read_file(name: str) -> bytes:

@@ -35,7 +35,7 @@ class Stream:
         self.heard = 0
         self.grown = b""
         self.reader = MasterReader(
-            self.server.server.hub,
+            self.server.server.loop,
             execution,
             sock,
             self._hear,
@@ -95,7 +95,7 @@ def test_sporadic_chunks_are_executed_immediately(stream: Stream) -> None:
 
 
 def test_client_activity_disables_the_read_delay(stream: Stream) -> None:
-    statistics = stream.server.server.hub.statistics
+    statistics = stream.server.server.loop.statistics
     assert stream.flow(CLIENT_ACTIVITY_WINDOW_NS)
     statistics.reads += 1
     assert not stream.pass_chunk()

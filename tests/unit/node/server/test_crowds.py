@@ -34,7 +34,7 @@ async def connect_crowd(stack: AsyncExitStack, server: Server, port: int) -> lis
     clients = [
         stack.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in range(CROWD)
     ]
-    while len(server.hub.connections) < CROWD:
+    while len(server.loop.connections) < CROWD:
         await trio.lowlevel.checkpoint()
     return clients
 
@@ -95,7 +95,7 @@ async def test_a_sentinel_is_answered_first(
 async def test_the_stream_of_a_master_is_read_first(
     tmp_path: Path, count: int, seconds: float
 ) -> None:
-    """Also while the hub delays the next read between two chunks."""
+    """Also while the event loop delays the next read between two chunks."""
     with trio.fail_after(scale_timeout(60)):
         async with (
             serving(tmp_path / "log", b"--enable-debug-command", b"yes") as (server, port),
@@ -112,7 +112,7 @@ async def test_the_stream_of_a_master_is_read_first(
                     return False
                 return True
 
-            server.hub.read_handlers.add(source.fileno(), attend)
+            server.loop.read_handlers.add(source.fileno(), attend)
             await gather_crowd(stack, server, port, count, seconds)
             for n in range(1, 6):
                 before = statistics.executed
@@ -120,7 +120,7 @@ async def test_the_stream_of_a_master_is_read_first(
                 while len(came) < n:
                     await trio.lowlevel.checkpoint()
                 assert came[-1] - before < MAX_COMMANDS_BEFORE
-            server.hub.read_handlers.remove(source.fileno())
+            server.loop.read_handlers.remove(source.fileno())
             for sock in (end, source):
                 sock.close()
 
@@ -144,13 +144,13 @@ async def test_continuous_master_stream_does_not_starve_clients(tmp_path: Path) 
                 return False
 
             clients = await connect_crowd(stack, server, port)
-            server.hub.read_handlers.add(source.fileno(), attend)
+            server.loop.read_handlers.add(source.fileno(), attend)
             for client in clients:
                 client.sendall(b"PING\r\n")
             while server.engine.statistics.executed < CROWD:
                 await trio.lowlevel.checkpoint()
             assert chunks < CROWD / 3
-            server.hub.read_handlers.remove(source.fileno())
+            server.loop.read_handlers.remove(source.fileno())
             for sock in (end, source):
                 sock.close()
 

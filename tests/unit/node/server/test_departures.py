@@ -43,9 +43,9 @@ class Desk:
 
     async def connect(self) -> trio.SocketStream:
         """Open a connection, and wait until the server has accepted it."""
-        accepted = self.server.hub.statistics.accepted
+        accepted = self.server.loop.statistics.accepted
         stream = await trio.open_tcp_stream("127.0.0.1", self.port)
-        while self.server.hub.statistics.accepted == accepted:
+        while self.server.loop.statistics.accepted == accepted:
             await trio.lowlevel.checkpoint()
         return stream
 
@@ -63,12 +63,12 @@ class Desk:
 
     async def wait_alone(self) -> None:
         """Wait until the server has no other connection."""
-        while len(self.server.hub.connections) > 1:
+        while len(self.server.loop.connections) > 1:
             await trio.lowlevel.checkpoint()
 
     async def wait_departed(self, count: int) -> None:
         """Wait until the server has noticed ``count`` clients that left with requests pending."""
-        connections = self.server.hub.connections
+        connections = self.server.loop.connections
         while sum(connection.input_ended for connection in connections.values()) < count:
             await trio.lowlevel.checkpoint()
 
@@ -200,7 +200,7 @@ async def test_requests_waiting_for_a_script_are_executed(tmp_path: Path) -> Non
         await close(stream)
         await desk.wait_departed(1)
         await desk.ask("SCRIPT KILL", "+OK")
-        while len(desk.server.hub.connections) > 2:
+        while len(desk.server.loop.connections) > 2:
             await trio.lowlevel.checkpoint()
         await desk.ask("LLEN list", ":100")
 
@@ -234,7 +234,7 @@ async def test_clients_that_have_gone_leave_room_for_others(tmp_path: Path) -> N
                 await trio.lowlevel.checkpoint()
             await close(stream)
             await desk.wait_departed(i + 1)
-        assert sum(fd >= 0 for fd in desk.server.hub.connections) <= 3
+        assert sum(fd >= 0 for fd in desk.server.loop.connections) <= 3
         stays = await desk.connect()
         await stays.send_all(b"PING\r\n")
         assert await receive(stays, 7) == b"+PONG\r\n"
@@ -242,7 +242,7 @@ async def test_clients_that_have_gone_leave_room_for_others(tmp_path: Path) -> N
         await close(stays)
         await desk.wait_alone()
         await desk.ask("GET visits", "$2\r\n20")
-        assert desk.server.hub.statistics.refused == 0
+        assert desk.server.loop.statistics.refused == 0
 
 
 async def test_half_closed_subscriber_is_unsubscribed(tmp_path: Path) -> None:

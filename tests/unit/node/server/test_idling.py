@@ -83,10 +83,10 @@ async def test_idle_server_ticks_slowly_and_wakes_immediately(
         assert 9 <= counter.ticks <= 11
         for _ in range(3):
             await trio.sleep(0.05)
-            assert node.hub.idling
+            assert node.loop.idling
             server.connect()("PING")
             node.reconsider_idling()
-            assert node.hub.idling
+            assert node.loop.idling
             before = counter.ticks
             server.connect()("SET", "key", "value", "EX", 1000)
             node.reconsider_idling()

@@ -89,7 +89,7 @@ async def test_large_replies_to_a_full_socket(tmp_path: Path) -> None:
             stream = trio.SSLStream(raw, certificates.context(), server_hostname="localhost")
             await stream.send_all(encode_request([b"SET", b"key", value]))
             assert await stream.receive_some(100) == b"+OK\r\n"
-            for fd in server.hub.connections:
+            for fd in server.loop.connections:
                 with socket.socket(fileno=os.dup(fd)) as sock:
                     sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 10_000)
             for _ in range(3):
@@ -183,7 +183,7 @@ async def test_an_idle_connection_keeps_small_buffers(tmp_path: Path) -> None:
             stream = trio.SSLStream(raw, certificates.context(), server_hostname="localhost")
             await stream.send_all(b"PING\r\n")
             assert await stream.receive_some(100) == b"+PONG\r\n"
-            (connection,) = server.hub.connections.values()
+            (connection,) = server.loop.connections.values()
             assert isinstance(connection.wire, TlsWire)
             observe(connection.wire)
             await stream.send_all(encode_request([b"ECHO", value]))

@@ -1,4 +1,4 @@
-"""Tests of the pollers by which the hub waits for sockets."""
+"""Tests of the pollers by which the event loop waits for sockets."""
 
 from __future__ import annotations
 

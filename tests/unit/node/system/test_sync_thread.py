@@ -34,7 +34,7 @@ def test_each_sync_is_reported_once_with_its_error(tmp_path: Path) -> None:
             await trio.testing.wait_all_tasks_blocked()
             ((fd, receive),) = handlers.items()
             for _ in range(2):
-                receive()  # the hub also calls handlers without a reason
+                receive()  # the event loop also calls handlers without a reason
                 thread.start(descriptor)
                 await trio.lowlevel.wait_readable(fd)
                 receive()

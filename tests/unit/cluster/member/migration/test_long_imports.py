@@ -25,7 +25,7 @@ def test_a_source_that_sends_keys_is_not_silent(tmp_path: Path) -> None:
     for silence in (0, 7):
         node.clock.ns += 50_000_000_000
         node.engine.refresh()
-        source.session.last_read_ms = node.keyspace.now - silence * 1000  # as the hub does
+        source.session.last_read_ms = node.keyspace.now - silence * 1000  # as the event loop does
         component.tick(node.clock.ns)
         assert round((node.cluster.now() - move.last_received_at) / 1000) == silence
     node.close()

@@ -1,4 +1,4 @@
-"""What the names of an archive's objects say, and where a track is continued."""
+"""What the names of an archive's objects say, and where a chain is continued."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ from sentrio.cluster.operator.archive import clock
 from sentrio.cluster.operator.archive.archiver import MAX_HOLDOFF_SECONDS, Holdoff
 from sentrio.cluster.operator.archive.following import find_resumption
 from sentrio.cluster.operator.archive.inventory import SegmentInventory, is_expired
-from sentrio.cluster.operator.archive.marking import Marker
+from sentrio.cluster.operator.archive.positions import PositionReader
 from sentrio.cluster.operator.archive.readback import verify_upload
-from sentrio.cluster.operator.archive.replay import replay_track
+from sentrio.cluster.operator.archive.replay import replay_chain
 from sentrio.cluster.operator.archive.segments import (
     FORMAT,
-    MAX_MARK_DISTANCE_MS,
-    Mark,
+    MAX_POINT_DISTANCE_MS,
+    BackupChain,
+    RestorePoint,
     SegmentIndex,
     SegmentListing,
     SegmentName,
-    ShardMark,
-    Track,
+    ShardPoint,
     decode_index,
 )
 from sentrio.cluster.operator.archive.spool import MAX_WAITING_SEGMENTS, Spool, SpoolFull
@@ -54,7 +54,7 @@ SEGMENTS = [
 SNAPSHOTS = ["snapshots/000000000001-aa.rdb", "snapshots/000000000003-bb.rdb"]
 
 
-def test_restorable_time_needs_surrounding_marks_and_earlier_segments() -> None:
+def test_restorable_time_needs_surrounding_restore_points_and_earlier_segments() -> None:
     listing = SegmentListing(map(str, SEGMENTS))
     assert listing.list_ranges() == [(1000, 4000), (9000, 11_000)]
     found = [listing.find(time) for time in (999, 1000, 2999, 3000, 4001, 9500, 11_001)]
@@ -64,7 +64,7 @@ def test_restorable_time_needs_surrounding_marks_and_earlier_segments() -> None:
 
 
 def list_segments(*times: int) -> list[str]:
-    """Return the names of segments with one mark and a new snapshot each. Times are seconds."""
+    """Return segment names with one restore point and a snapshot each, at these seconds."""
     return [str(SegmentName(at, "a", at, 1000 * s, 1000 * s)) for at, s in enumerate(times, 1)]
 
 
@@ -98,7 +98,7 @@ def test_a_second_archiver_neither_repeats_times_nor_halves_the_retention() -> N
     "rounds",
     [[(7200, 0)], [(0, 0), (-7200, 0)], [(0, 0), (0, 7200)], [(0, 7200, 0)], [(0, 99), (0, 0)]],
 )
-async def test_one_wrong_clock_does_not_date_a_mark(
+async def test_one_wrong_clock_does_not_date_a_restore_point(
     rounds: list[tuple[int, ...]], mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each round has the errors of the archiver's clock and of the nodes', in seconds."""
@@ -120,14 +120,14 @@ async def test_an_upload_is_compared_with_its_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("retention", "count"), [(10**9, 0), (3000, 0), (1500, 3), (1, 3)])
-def test_the_retention_keeps_what_its_marks_need(retention: int, count: int) -> None:
+def test_the_retention_keeps_what_its_restore_points_need(retention: int, count: int) -> None:
     names = [*map(str, SEGMENTS), *SNAPSHOTS, "log/notes.txt"]
     floor = SegmentInventory(reversed(names)).find_floor(retention)
     expired = [name for name in names if is_expired(floor, name)]
     assert expired == [*map(str, SEGMENTS[:2]), SNAPSHOTS[0]][:count]
 
 
-def test_unrestorable_marks_do_not_expire_older_objects() -> None:
+def test_unrestorable_restore_points_do_not_expire_older_objects() -> None:
     inventory = SegmentInventory(map(str, [*SEGMENTS[:3], SegmentName(6, "a", 5, 9000, 9000)]))
     assert inventory.find_floor(1) == 1
 
@@ -167,27 +167,27 @@ def test_the_late_upload_of_a_killed_archiver_is_ignored() -> None:
         ("new", "other", 96, None),
     ],
 )
-def test_track_resumes_only_if_all_marked_data_is_kept(
+def test_chain_resumes_only_if_all_pinned_data_is_kept(
     history: str, previous: str, branch: int, offset: int | None
 ) -> None:
-    track = Track("t", 1, "old", start=0, end=90, marked=50, began=0, databases=1)
+    chain = BackupChain("t", 1, "old", start=0, end=90, pinned=50, began=0, databases=1)
     info = {"master_replid": history, "master_replid2": previous, "second_repl_offset": str(branch)}
     info["repl_backlog_first_byte_offset"] = "61" if branch > 50 else "1"
-    assert find_resumption(track.history, track.marked, track.end, info) == offset
+    assert find_resumption(chain.history, chain.pinned, chain.end, info) == offset
 
 
-def test_a_segment_has_no_gap_and_lists_the_tracks_of_its_marks() -> None:
+def test_a_segment_has_no_gap_and_lists_the_chains_of_its_restore_points() -> None:
     with closing(Spool(1, [], [])) as spool:
-        track = spool.begin_track("history", 0, 1)
-        late = 2001 + MAX_MARK_DISTANCE_MS
+        chain = spool.begin_chain("history", 0, 1)
+        late = 2001 + MAX_POINT_DISTANCE_MS
         for time in (1000, 2000, late, 500):
-            spool.add_mark(Mark(time, [ShardMark(track.name, 0, "", "")]))
-        spool.end_track(track)
+            spool.add_restore_point(RestorePoint(time, [ShardPoint(chain.name, 0, "", "")]))
+        spool.end_chain(chain)
         times = [(name.first, name.last) for name, _ in spool.waiting]
         assert times == [(1000, 2000), (late, late), (500, 500)]
         file = spool.waiting[-1].file
         file.seek(0)
-        assert decode_index(file.read()).tracks == [track]
+        assert decode_index(file.read()).chains == [chain]
 
 
 def test_the_spool_is_bounded() -> None:
@@ -252,9 +252,9 @@ def test_cooldown_counts_only_pause_time_and_delays_only_pauses() -> None:
         info = {"sentrio_version": "1", "cluster_enabled": "1"}
         info |= {"sync_replication": "yes", "sync_state": "serving"}
         master = ShardMaster(Address("127.0.0.1", 1), info, cast("Any", member))
-        marker = Marker(cast("Any", shard), 1.0)
+        reader = PositionReader(cast("Any", shard), 1.0)
         for shard.offset in (1, 1, 2):
-            await marker.read([master])
+            await reader.read([master])
             times.append(trio.current_time())
         return times
 
@@ -284,4 +284,4 @@ def test_a_replay_that_fails_on_a_skipped_key_names_the_skipped_data(tmp_path: P
     snapshot.write_bytes(b"REDIS0009\xff" + bytes(8))
     stream.write_bytes(encode([b"TALLY.ADD", b"a", b"x"], 2) + encode([b"RENAME", b"a", b"b"], 2))
     with pytest.raises(Refused, match=r"'rename'.*may need .*TALLY.ADD"):
-        trio.run(replay_track, snapshot, stream, io.BytesIO(), 16, [], Omissions(), False, print)
+        trio.run(replay_chain, snapshot, stream, io.BytesIO(), 16, [], Omissions(), False, print)

@@ -37,7 +37,7 @@ SYNTAX_ERROR = Error(b"ERR syntax error")
 
 
 class Visitor(LocalClient):
-    """A client with an address and a way to close it, which the hub provides otherwise."""
+    """A client with an address and a way to close it, which the event loop provides otherwise."""
 
     def __init__(self, server: LocalServer, address: bytes, protocol: int = 2) -> None:
         super().__init__(server.engine, protocol)
@@ -635,21 +635,21 @@ def is_unauthenticated(client: Arrival) -> bool:
 
 
 class Arrival(Visitor):
-    """A client that has connected through the hub. ``welcome`` is False if it was refused."""
+    """A client that has connected to the event loop. ``welcome`` is False if it was refused."""
 
     def __init__(self, server: LocalServer, address: bytes = b"127.0.0.1:1001") -> None:
         super().__init__(server, address)
         self.ends = socket.socketpair()
-        hub = server.server.hub
-        self.connection = Connection(hub, self.ends[0], self.session)
+        loop = server.server.loop
+        self.connection = Connection(loop, self.ends[0], self.session)
         self.session.socket.fd = self.connection.fd
-        self.welcome = all(check(self.connection) for check in hub.accept_checks)
-        hub.connections[self.connection.fd] = self.connection
+        self.welcome = all(check(self.connection) for check in loop.accept_checks)
+        loop.connections[self.connection.fd] = self.connection
 
     def close(self) -> None:
         """Disconnect the client."""
         super().close()
-        self.connection.hub.connections.pop(self.session.socket.fd, None)
+        self.connection.loop.connections.pop(self.session.socket.fd, None)
         for end in self.ends:
             end.close()
 

@@ -256,7 +256,7 @@ def test_large_reply_to_a_blocked_command(plain: LocalServer) -> None:
 
 
 async def test_large_requests(tmp_path: Path) -> None:
-    """The hub marks them, however they arrive. Queued commands are not logged."""
+    """The event loop marks them, however they arrive. Queued commands are not logged."""
     large = encode_request([b"SET", b"k", b"x" * 2**20])
     small = encode_request([b"SET", b"k", b"x" * 2**19])
     many = encode_request([b"DEL", *[b"y" * 1000] * 1100])

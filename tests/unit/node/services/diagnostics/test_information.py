@@ -47,11 +47,11 @@ def find_outdated(server: LocalServer) -> dict[str, tuple[str | None, str | None
 
 
 def refuse_a_client(server: LocalServer) -> None:
-    server.server.hub.statistics.refused += 1
+    server.server.loop.statistics.refused += 1
 
 
 def cut_clients(server: LocalServer) -> None:
-    server.server.hub.statistics.query_limit_disconnections += 1
+    server.server.loop.statistics.query_limit_disconnections += 1
     server.server.engine.output_limits.disconnections += 1
     find_component(server.engine.components, ClientLimits).evicted += 1
 

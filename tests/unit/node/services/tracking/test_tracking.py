@@ -51,8 +51,8 @@ def tracking_of(server: LocalServer) -> Tracking:
 
 
 def end_batch(server: LocalServer) -> None:
-    """Do what the hub does before it sends the replies of a batch."""
-    server.server.hub.barriers.run()
+    """Do what the event loop does before it sends the replies of a batch."""
+    server.server.loop.barriers.run()
 
 
 def test_key_is_invalidated_once_per_read(server: LocalServer) -> None:
@@ -290,7 +290,7 @@ def test_nothing_is_observed_while_nobody_tracks(server: LocalServer) -> None:
     server.advance(1)
     fields = server.info("clients", "stats")
     assert [fields[name] for name in fields if name.startswith("tracking")] == ["0"] * 4
-    assert BARRIER_INVALIDATIONS not in server.server.hub.barriers
+    assert BARRIER_INVALIDATIONS not in server.server.loop.barriers
     assert tracking_of(server).idle_time() > 0
 
 

@@ -44,7 +44,7 @@ class ShardPosition(NamedTuple):
     memory_limit: int
 
 
-class Marker:
+class PositionReader:
     """Reads the :class:`ShardPosition` of all masters at one instant, for a restore point.
 
     Writes are paused for at most ``max_pause`` seconds at a time. ``clock`` returns Unix
@@ -104,8 +104,7 @@ class Marker:
         """Check that ``master`` is still the master at ``position``. Raises Unavailable if not.
 
         DBSIZE acts as a barrier. Like any read under synchronous replication, it is answered only
-        when the earlier writes are committed and the master holds its lease (its replicas' promise
-        not to serve as masters).
+        when the earlier writes are committed and the master holds its lease.
         """
         replies = await self._pool.pipeline(master.address, [["DBSIZE"], ["INFO", "replication"]])
         _, info = map(raise_if_error, replies)

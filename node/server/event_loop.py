@@ -1,23 +1,24 @@
-"""The hub, which serves all client sockets in one task.
+"""The event loop, which serves all client sockets in one task.
 
-The hub has a poller (epoll) for all sockets. The server's task waits until one of them is ready,
-and then calls :meth:`Hub.serve`, which never awaits. As in Redis's event loop, requests are served
-in *batches*. A batch has three steps:
+The event loop has a poller (epoll) for all sockets. The server's task waits until one of them is
+ready, and then calls :meth:`EventLoop.serve`, which never awaits. As in Redis,
+requests are served in *batches*. A batch has three steps:
 
 1. Read from every ready socket, and execute the requests.
 2. Run the *barriers* (:mod:`.barriers`). They do what must precede the replies, such as syncing the
    append-only file, once for the whole batch.
 3. Send the replies.
 
-While clients are active, the hub does not return to the task after each batch. It polls again and
-blocks for up to a few milliseconds, because the next request usually arrives in that time. As long
-as clients keep it busy, time is divided into *turns* of two milliseconds. After a turn the hub
-returns to let the other tasks run, or after two turns if they had no work the last time and no
-request was slow. Such a pause costs the clients 50 to 100 µs.
+While clients are active, the event loop does not return to the task after each batch. It polls
+again and blocks for up to a few milliseconds, because the next request usually arrives in that
+time. As long as clients keep it busy, time is divided into *turns* of two milliseconds. After a
+turn the event loop returns to let the other tasks run, or after two turns if they had no work the
+last time and no request was slow. Such a pause costs the clients 50 to 100 µs.
 
 With many active clients, a turn may end before every ready socket has been read. Then the next turn
-begins with the preferred connections (:meth:`Hub.prefer`) and the master's stream. Sentinels are
-preferred, because they would consider a slow server to be down, and replicas are preferred as well.
+begins with the preferred connections (:meth:`EventLoop.prefer`) and the master's stream. Sentinels
+are preferred, because they would consider a slow server to be down, and replicas are preferred as
+well.
 
 A connection is closed only when its work is done. Requests that a client sent before it closed its
 side are executed unless CLIENT PAUSE or a similar pause holds them, and replies are sent as long as
@@ -78,30 +79,30 @@ MAX_DISCARD_READS: Final = 64
 # kernel's tick, which is up to 4 ms, costs each request about 3 µs.
 POLL_TIMEOUT_MS: Final = 4
 SHORT_POLL_TIMEOUT_MS: Final = 1
-# After this long without a command, the hub (the clients' event loop) returns to trio without
-# waiting for another request.
+# After this long without a command, the event loop returns to trio without waiting for another
+# request.
 IDLE_GAP_NS: Final = 10_000_000
-# If the pause between two turns (periods of serving clients) takes longer than this, the other
-# tasks had work.
+# If the pause between two turns takes longer than this, the other tasks had work.
 BUSY_PAUSE_NS: Final = 200_000
-# The length of a turn, for which the hub serves clients before other tasks may run, and the minimum
-# time that a client gets even at the end of a turn.
+# The length of a turn, for which the event loop serves clients before other tasks may run, and the
+# minimum time that a client gets even at the end of a turn.
 TURN_NS: Final = 2_000_000
 MIN_SHARE_NS: Final = 250_000
-# The hub uses the engine's cached time to limit how long it serves one client. Rejected requests do
-# not update that time, so the hub reads the clock after this many requests of a pipeline.
+# The event loop uses the engine's cached time to limit how long it serves one client. Rejected
+# requests do not update that time, so the event loop reads the clock after this many requests of a
+# pipeline.
 REQUESTS_PER_CLOCK_READ: Final = 64
 # The socket option for the idle seconds before the first keep-alive probe. macOS has another name
 # for it.
 TCP_KEEPIDLE: Final[int] = vars(socket).get("TCP_KEEPIDLE") or vars(socket)["TCP_KEEPALIVE"]
 
 
-class Hub:
+class EventLoop:
     """The event loop for a server's client sockets: accepts, reads, executes and replies.
 
-    The hub owns the listeners and one :class:`~.connection.Connection` per client. It passes parsed
-    requests to the engine and sends what appears in ``Session.out``. It corresponds to ae.c and the
-    I/O half of networking.c in Redis. The module's docstring describes batches and turns.
+    The event loop owns the listeners and one :class:`~.connection.Connection` per client. It passes
+    parsed requests to the engine and sends what appears in ``Session.out``. It corresponds to ae.c
+    and the I/O half of networking.c in Redis. The module's docstring describes batches and turns.
 
     Invariants:
 
@@ -112,16 +113,15 @@ class Hub:
       backlog, and are executed in later turns.
     - An unexpected exception while serving a client disconnects only that client.
 
-    Components extend the hub through ``barriers``, ``accept_checks`` and ``on_accept``, and have
-    their own sockets polled through ``read_handlers`` and ``event_handlers``. No method awaits, and
-    none is thread-safe.
+    Components extend the event loop through ``barriers``, ``accept_checks`` and ``on_accept``, and
+    have their own sockets polled through ``read_handlers`` and ``event_handlers``. No method
+    awaits, and none is thread-safe.
 
     Example::
 
-        hub.add_listener(listener)
-        while True:
-            if hub.serve():
-                await network.wait_ready(hub.poller)
+        loop.add_listener(listener) while True:
+            if loop.serve():
+                await network.wait_ready(loop.poller)
             else:
                 await trio.lowlevel.checkpoint()
     """
@@ -140,7 +140,8 @@ class Hub:
         self._socketless = 0
         self.on_accept: list[Callable[[Connection], None]] = []  # called with each new client
         # Called after `on_accept`, before the client's first request. If a check returns False, the
-        # hub sends what the check has appended to ``session.out``, and closes the connection.
+        # event loop sends what the check has appended to ``session.out``, and closes the
+        # connection.
         self.accept_checks: list[Callable[[Connection], bool]] = []
         self._listeners: dict[int, socket.socket] = {}  # by descriptor
         self.is_accepting = True  # if False, listeners are not polled until `start_accepting`
@@ -150,7 +151,7 @@ class Hub:
         # that the poller reports.
         self.event_handlers: dict[int, Callable[[int], None]] = {}
 
-        # Work of the current turn (a period of serving clients before other tasks may run).
+        # Work of the current turn.
         self._serving = False  # a batch is running, and will flush `pending`
         self._turn_end = 0  # when the current turn ends, in monotonic nanoseconds
         # (descriptor, events) that the poller has reported, and that have not been handled yet.
@@ -162,17 +163,17 @@ class Hub:
 
         # What runs once per batch, before its replies are sent.
         self.barriers = Barriers()
-        # After the barriers (the work that precedes a batch's replies, such as an fsync), the
-        # confirmer decides whether replies that depend on the data may be sent.
+        # After the barriers, the confirmer decides whether replies that depend on the data may be
+        # sent.
         self.confirmer = Confirmer()
-        # Set while each batch waits for an fsync. The hub then waits briefly for more requests, so
-        # that one fsync covers a larger batch.
+        # Set while each batch waits for an fsync. The event loop then waits briefly for more
+        # requests, so that one fsync covers a larger batch.
         self.group_commit = False
         self.is_lingering = False
         self._last_batch_size = 0  # the number of clients in the last group commit
 
         # Pauses between turns, in which the other tasks run. `urgent` holds the components whose
-        # tasks must run soon. While `urgent` is not empty, the hub polls without blocking.
+        # tasks must run soon. While `urgent` is not empty, the event loop polls without blocking.
         self.urgent: set[object] = set()
         self._paused_ns = 0  # when the last pause began; 0 if the last turn left no work
         # Set when there are so few requests that the server has postponed its next periodic work.
@@ -197,10 +198,10 @@ class Hub:
         listener: socket.socket,
         receive: Callable[[socket.socket, object], object] | None = None,
     ) -> None:
-        """Accept clients from a non-blocking listening socket. The hub takes ownership of it.
+        """Accept clients from a non-blocking listening socket, and take ownership of it.
 
         If ``receive`` is given, it is called with each accepted socket and its address, and must
-        call :meth:`adopt` later. Otherwise the hub adopts the sockets at once.
+        call :meth:`adopt` later. Otherwise the event loop adopts the sockets at once.
         """
         self._listeners[listener.fileno()] = listener
         self._accept_handlers[listener.fileno()] = receive or self.adopt
@@ -342,7 +343,7 @@ class Hub:
         self._handle(connection.fd, READABLE)
 
     def prefer(self, session: Session, preferred: bool) -> None:
-        """Set whether a client is served first when the hub has more work than fits in one turn."""
+        """Set whether a client is served first when there is more work than fits in one turn."""
         connection = self.connections.get(session.socket.fd)
         if connection is None or connection.session is not session:
             return
@@ -361,8 +362,8 @@ class Hub:
         """
         engine = self.engine
         read_handlers = self.read_handlers
-        # Do not block in the poller if another task has woken the hub. That task may need to run
-        # again soon, for example to queue the rest of a snapshot.
+        # Do not block in the poller if another task has woken the event loop. That task may need to
+        # run again soon, for example to queue the rest of a snapshot.
         timeout_ms = 0 if self.urgent or self._wake_sent else POLL_TIMEOUT_MS
         if self._paused_ns and engine.clock.monotonic_ns() - self._paused_ns > BUSY_PAUSE_NS:
             timeout_ms = min(timeout_ms, SHORT_POLL_TIMEOUT_MS)
@@ -503,8 +504,8 @@ class Hub:
     def linger(self) -> None:
         """Have the barriers (:mod:`.barriers`) run again once requests stop arriving.
 
-        A barrier calls this when it holds work back to batch it with further requests. The hub
-        keeps ``is_lingering`` set until no request has arrived for a millisecond.
+        A barrier calls this when it holds work back to batch it with further requests. The event
+        loop keeps ``is_lingering`` set until no request has arrived for a millisecond.
         """
         self.is_lingering = True
         self.wake()
@@ -816,8 +817,7 @@ class Hub:
     def flush(self) -> None:
         """Send pending replies and execute backlogs, until nothing is left or the turn ends.
 
-        A backlog holds the requests that a client could not run in its share of a turn. A turn is
-        the period for which clients are served before other tasks may run.
+        A backlog holds the requests that a client could not run in its share of a turn.
         """
         for _ in range(16):
             if self.pending:

@@ -1,4 +1,4 @@
-"""The hub with real sockets: a bug closes one client's connection, and never ends the server."""
+"""The event loop with real sockets: a bug closes one connection, and never ends the server."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from sentrio.node.engine.promises import SUPPRESSED, Promises
 from sentrio.node.engine.session import CLASS_NORMAL, CLASS_REPLICA, Session
 from sentrio.node.protocol.resp import Reply, encode_request
 from sentrio.node.server.connection import Connection
-from sentrio.node.server.hub import POLL_TIMEOUT_MS, READ_SIZE
+from sentrio.node.server.event_loop import POLL_TIMEOUT_MS, READ_SIZE
 from sentrio.testing import scale_timeout
 from tests.support.engine.inprocess import LocalServer
 from tests.support.engine.served import receive, serving
@@ -100,7 +100,7 @@ async def test_a_large_request_after_many_small_ones(tmp_path: Path) -> None:
     ("seconds", "is_urgent", "least", "most"),
     [(b"0.00001", False, 300, 500), (b"0.00001", True, 150, 250), (b"0.005", False, 1, 1)],
 )
-def test_hub_yields_periodically_while_other_tasks_are_idle(
+def test_event_loop_yields_periodically_while_other_tasks_are_idle(
     seconds: bytes, is_urgent: bool, least: int, most: int
 ) -> None:
     """There is one after two turns of 2 ms.
@@ -108,25 +108,25 @@ def test_hub_yields_periodically_while_other_tasks_are_idle(
     If the first turn takes longer, or a request leaves urgent work, there is one after that.
     """
     with LocalServer("--enable-debug-command", "yes") as local:
-        hub = local.server.hub
+        loop = local.server.loop
 
         def make_urgent(session: Session, command: Command, argv: list[bytes]) -> Reply:
             if is_urgent:
-                hub.urgent.add(local)
+                loop.urgent.add(local)
             return None
 
         local.engine.guards.add(STAGE_ACL, make_urgent)
         client, served = socket.socketpair()
         served.setblocking(False)
-        hub.adopt(served, b"")
+        loop.adopt(served, b"")
         statistics = local.engine.statistics
         counts = []
         with client:
             client.sendall(encode_request([b"DEBUG", b"SLEEP", seconds]) * 1500)
             while statistics.executed < 1500:
                 before = statistics.executed
-                hub.urgent.clear()
-                hub.serve()
+                loop.urgent.clear()
+                loop.serve()
                 counts.append(statistics.executed - before)
         assert least <= median(counts) <= most
 
@@ -134,25 +134,25 @@ def test_hub_yields_periodically_while_other_tasks_are_idle(
 def test_output_of_a_task_is_not_followed_by_a_wait() -> None:
     """The task may have more, as the one that relays a snapshot has."""
     with LocalServer() as local:
-        hub = local.server.hub
+        loop = local.server.loop
         timeouts: list[int] = []
 
         def poll(timeout: int) -> list[tuple[int, int]]:
             timeouts.append(timeout)
-            return hub.poller.poll(0)
+            return loop.poller.poll(0)
 
-        hub._poll = poll
+        loop._poll = poll
         client, served = socket.socketpair()
         served.setblocking(False)
-        connection = hub.adopt(served, b"")
+        connection = loop.adopt(served, b"")
         assert connection is not None
         with client:
             local.engine.begin_batch()
             connection.session.send(b"message")
-            hub.serve()
+            loop.serve()
             assert (client.recv(100), max(timeouts)) == (b"message", 0)
             client.sendall(b"PING\r\n")
-            hub.serve()
+            loop.serve()
             assert (client.recv(100), timeouts[-1]) == (b"+PONG\r\n", POLL_TIMEOUT_MS)
 
 
@@ -189,7 +189,7 @@ async def test_read_handler_is_called_until_it_is_removed(tmp_path: Path) -> Non
                     end.send(b"more")
                 return came[-1] in (b"flow", b"more")
 
-            server.hub.read_handlers.add(fd, attend)
+            server.loop.read_handlers.add(fd, attend)
             for data, expected in ((b"one", [b"one"]), (b"flow", [b"flow", b"more"])):
                 came.clear()
                 rested = trio.Event()
@@ -200,7 +200,7 @@ async def test_read_handler_is_called_until_it_is_removed(tmp_path: Path) -> Non
             end.send(b"again")
             while came[-1] != b"again":
                 await trio.lowlevel.checkpoint()
-            server.hub.read_handlers.remove(fd)
+            server.loop.read_handlers.remove(fd)
             end.send(b"lost")
             await client.send_all(b"PING\r\n")
             assert await receive(client, 7) == b"+PONG\r\n"
@@ -220,7 +220,7 @@ async def test_the_stream_may_be_sent_in_larger_packets(tmp_path: Path) -> None:
             await client.send_all(b"CONFIG SET repl-disable-tcp-nodelay yes\r\n")
             assert await receive(client, 5) == b"+OK\r\n"
             await replica.send_all(b"PSYNC ? -1\r\n")
-            connections = server.hub.connections
+            connections = server.loop.connections
             while not any(
                 connection.session.client_class == CLASS_REPLICA
                 for connection in connections.values()
@@ -270,10 +270,10 @@ async def test_error_in_an_accept_check_closes_only_that_connection(tmp_path: Pa
         async with serving(log) as (server, port):
 
             def fail(connection: Connection) -> bool:
-                server.hub.accept_checks.remove(fail)
+                server.loop.accept_checks.remove(fail)
                 raise ZeroDivisionError
 
-            server.hub.accept_checks.append(fail)
+            server.loop.accept_checks.append(fail)
             async with await trio.open_tcp_stream("127.0.0.1", port) as unlucky:
                 assert await receive(unlucky, 1) == b""
             async with await trio.open_tcp_stream("127.0.0.1", port) as other:
@@ -308,7 +308,7 @@ async def test_a_client_with_too_many_requests_waiting_is_cut_off_once(tmp_path:
             with contextlib.suppress(trio.BrokenResourceError):
                 await stream.send_all(encode_request([b"SET", b"key", b"x" * 300_000]) * 5)
                 assert await receive(stream, 1) == b""
-            assert server.hub.statistics.query_limit_disconnections == 1
+            assert server.loop.statistics.query_limit_disconnections == 1
     assert log.read_text().count("max query buffer") == 1
 
 
@@ -327,7 +327,7 @@ async def test_queued_commands_count_towards_the_query_limit(tmp_path: Path) -> 
                     break
                 queued += 1
             assert 100 <= queued <= 105
-            assert server.hub.statistics.query_limit_disconnections == 1
+            assert server.loop.statistics.query_limit_disconnections == 1
 
 
 async def test_closed_connection_does_not_use_a_reused_descriptor(tmp_path: Path) -> None:
@@ -339,9 +339,9 @@ async def test_closed_connection_does_not_use_a_reused_descriptor(tmp_path: Path
         ):
             await stream.send_all(b"PING\r\n")
             assert await receive(stream, 7) == b"+PONG\r\n"
-            (connection,) = server.hub.connections.values()
+            (connection,) = server.loop.connections.values()
             fd = connection.fd
-            server.hub.drop(connection)
+            server.loop.drop(connection)
             ends = socket.socketpair()
             # One of the sockets has the same descriptor already, unless a lower one was free.
             is_taken = fd in [end.fileno() for end in ends]
@@ -367,7 +367,7 @@ async def test_a_reply_that_is_released_just_before_the_input_ends_is_sent(tmp_p
         ):
             await stream.send_all(b"PING\r\n")
             assert await receive(stream, 7) == b"+PONG\r\n"
-            (connection,) = server.hub.connections.values()
+            (connection,) = server.loop.connections.values()
             session = connection.session
             session.out.append(b":1\r\n")
             promises = session.promises = Promises(session)
@@ -377,5 +377,5 @@ async def test_a_reply_that_is_released_just_before_the_input_ends_is_sent(tmp_p
             stream.socket.shutdown(socket.SHUT_WR)
             select.select([connection.sock], [], [], scale_timeout(10))
             batch.fulfill(SUPPRESSED, b"")
-            server.hub.read_now(connection)
+            server.loop.read_now(connection)
             assert await receive(stream, 4) == b":1\r\n"
