@@ -48,9 +48,6 @@ TOGETHER: Final = (
     tuple(page for page in TOOL_PAGES if "password" in page),
 )
 
-# Their examples start one cluster after another, with options that test_up.py tries, too.
-REPETITIVE: Final = ("sentrio up --help", "sentrio down --help")
-
 # What the text above the first command of a section assumes (sandbox.sh has the functions).
 STAGES: Final = {
     "The operator's tool: `sentrio cluster`": """
@@ -218,7 +215,8 @@ def _sandbox() -> None:
 @pytest.mark.timeout(scale_timeout(LIMIT + 30))
 @pytest.mark.parametrize(
     "pages",
-    [long(pages) if pages[0] in REPETITIVE else pages for pages in list_groups()],
+    # The examples of the help pages mostly repeat those of the documentation.
+    [long(pages) if pages[0].endswith("--help") else pages for pages in list_groups()],
     ids=lambda pages: Path(pages[0]).stem,
 )
 def test_command_lines(pages: tuple[str, ...], tmp_path: Path) -> None:

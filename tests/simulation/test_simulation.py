@@ -169,14 +169,14 @@ def run_until_broken(world: str) -> None:
     ("world", "part", "method", "lie"),
     [
         ("replication", History, "fork", _keep_id),
-        ("replication", Acknowledgements, "_count", _count_sent),
-        ("replication", Acknowledgements, "_is_fsynced_locally", _trust_the_log),
-        ("replication", AckSender, "encode_ack", _tell_all),
-        ("replication", Failover, "_check", _hand_over_at_once),
-        ("sentinel", LeaderElection, "vote", _vote_for_all),
-        ("sentinel", selection, "_rank", _rank_by_id),
+        long("replication", Acknowledgements, "_count", _count_sent),
+        long("replication", Acknowledgements, "_is_fsynced_locally", _trust_the_log),
+        long("replication", AckSender, "encode_ack", _tell_all),
+        long("replication", Failover, "_check", _hand_over_at_once),
+        long("sentinel", LeaderElection, "vote", _vote_for_all),
+        long("sentinel", selection, "_rank", _rank_by_id),
         ("moves", SlotMoves, "apply_pauses", _pause_nothing),
-        ("moves", StoringPeer, "is_empty", _mix_old_keys),
+        long("moves", StoringPeer, "is_empty", _mix_old_keys),
     ],
 )
 def test_simulation_detects_an_injected_bug(

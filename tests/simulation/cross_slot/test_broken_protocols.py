@@ -20,6 +20,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     WAIT,
     TransactionRequest,
 )
+from tests.plugins.suites import long
 from tests.simulation.cross_slot.shard import Shard
 from tests.simulation.cross_slot.world import CrossSlotWorld
 from tests.simulation.timeline import Action
@@ -96,7 +97,9 @@ BUGS: Final = [
 ]
 
 
-@pytest.mark.parametrize("case", BUGS, ids=[case[2].__name__ for case in BUGS])
+@pytest.mark.parametrize(
+    "case", [long(BUGS[0]), *BUGS[1:]], ids=[case[2].__name__ for case in BUGS]
+)
 def test_a_bug_is_found(
     monkeypatch: pytest.MonkeyPatch, case: tuple[type, str, object, str, int]
 ) -> None:

@@ -20,6 +20,7 @@ from sentrio.node.replication.sync.protocol.machine import SyncMachine
 from sentrio.node.replication.sync.protocol.messages import Report, VoteRequest, VoteResponse
 from sentrio.node.replication.sync.protocol.record import InSyncMember, Record
 from sentrio.node.replication.sync.protocol.state import SavedState
+from tests.plugins.suites import long
 from tests.simulation.in_sync.server import SimulatedServer
 from tests.simulation.in_sync.world import SyncWorld
 from tests.simulation.timeline import Timeline
@@ -165,10 +166,12 @@ def run_until_broken(faults: list[str]) -> None:
         (propose_before_waiting, ["partition"], f"stale read|two masters|{LOST}"),
         (promote_former_members, ["isolate"], f"stale read|two masters|{LOST}"),
         (trust_unclean_restarts, ["power cut of all"], LOST),
-        (skip_the_sync_before_being_alone, ["kill"], "only in the memory"),
-        (reply_from_memory, ["kill"], "only in the memory"),
+        long(skip_the_sync_before_being_alone, ["kill"], "only in the memory"),
+        long(reply_from_memory, ["kill"], "only in the memory"),
         (forget_accepted_values, ["partition"], "two records in one epoch"),
-        (recover_without_waiting, ["kill"], "although a member is running|two masters|stale read"),
+        long(
+            recover_without_waiting, ["kill"], "although a member is running|two masters|stale read"
+        ),
         (hide_losses, ["power cut of all"], "does not report it"),
         (never_add_replicas, ["kill"], "the members are"),
     ],
