@@ -18,17 +18,20 @@ from django.core.cache import cache  # type: ignore[import-untyped]
 from django.test import Client as Visitor  # type: ignore[import-untyped]
 from limits import parse
 from limits.storage import storage_from_string
+from limits.strategies import STRATEGIES
 from redis import Redis
 from rq import Queue
 
 from bench.cpu.catalogue import Request
 from sentrio.node.protocol.words import split_words
 from sentrio.testing import ServerProcess, wait_until
-from tests.applications import tasks, test_celery, test_django, test_limits, test_rq
+from tests.applications import tasks
 from tests.applications.celery_app import make_app
+from tests.applications.django_app import use_site
 from tests.applications.packages import install_packages
 from tests.applications.programs import Programs
 from tests.applications.target import Target
+from tests.applications.workers import await_rq_result, start_celery_worker, start_rq_worker
 from tests.support.checkout.installation import ROOT
 from tests.support.clients.wire import NULL_ARRAY, NULL_BULK, Client, Error, Simple
 
@@ -56,7 +59,7 @@ class Recording:
 def run_celery(target: Target, programs: Programs) -> None:
     app = make_app(target.url)
     results = [app.tasks["add"].delay(number, 1) for number in range(JOBS)]
-    test_celery.start_worker(programs, target)
+    start_celery_worker(programs, target)
     for result in results:
         result.get(timeout=TIMEOUT_SECONDS)
     app.close()
@@ -65,9 +68,9 @@ def run_celery(target: Target, programs: Programs) -> None:
 def run_rq(target: Target, programs: Programs) -> None:
     queue = Queue(connection=Redis(port=target.port))
     jobs = [queue.enqueue(tasks.add, number, 1) for number in range(JOBS // 4)]  # each one forks
-    test_rq.start_worker(programs, target)
+    start_rq_worker(programs, target)
     for job in jobs:
-        test_rq.await_result(job)
+        await_rq_result(job)
 
 
 def run_bullmq(target: Target, programs: Programs) -> None:
@@ -80,7 +83,7 @@ def run_bullmq(target: Target, programs: Programs) -> None:
 
 
 def run_django(target: Target, programs: Programs) -> None:
-    with test_django.use_site(target):
+    with use_site(target):
         visitors = [Visitor() for _ in range(JOBS // 4)]
         for number in range(JOBS):
             visitors[number % len(visitors)].get("/")
@@ -90,7 +93,7 @@ def run_django(target: Target, programs: Programs) -> None:
 
 def run_rate_limiter(target: Target, programs: Programs) -> None:
     limit = parse("15/hour")
-    for strategy in test_limits.STRATEGIES:
+    for strategy in STRATEGIES.values():
         limiter = strategy(storage_from_string(target.url, key_prefix=strategy.__name__))
         for number in range(JOBS):
             limiter.hit(limit, f"user:{number % 20}")

@@ -17,10 +17,10 @@ from rq import Queue
 from sentrio.testing import Cluster, scale_timeout, wait_until
 from tests.applications import tasks
 from tests.applications.celery_app import make_app
+from tests.applications.django_app import VALUES, use_site
 from tests.applications.dramatiq_app import set_broker
 from tests.applications.programs import Programs
 from tests.applications.target import Target
-from tests.applications.test_django import VALUES, use_site
 from tests.support.clients.background import Background
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(scale_timeout(300))]

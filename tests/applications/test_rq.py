@@ -2,38 +2,21 @@
 
 from __future__ import annotations
 
-import sys
 import time
 
 import pytest
 from redis import Redis
 from rq import Queue, Retry
 from rq.exceptions import DuplicateJobError
-from rq.job import Job
 from rq.rate_limit import RateLimit
 from rq.registry import StartedJobRegistry
 
-from sentrio.testing import scale_timeout, wait_until
+from sentrio.testing import wait_until
 from tests.applications import tasks
 from tests.applications.catalogue import RQ, uses
-from tests.applications.programs import Program, Programs
+from tests.applications.programs import Programs
 from tests.applications.target import Target
-
-LIMIT = round(scale_timeout(30))
-
-
-def start_worker(programs: Programs, target: Target) -> Program:
-    """Start a worker for the default queue."""
-    words = ["-m", "rq.cli", "worker", "--url", target.url]
-    return programs.start(sys.executable, *words, BROKER=target.url)
-
-
-def await_result(job: Job) -> object:
-    """Wait until the job succeeds, and return its result."""
-    result = job.latest_result(timeout=LIMIT)
-    assert result is not None
-    assert result.type == result.Type.SUCCESSFUL, result.exc_string
-    return result.return_value
+from tests.applications.workers import await_rq_result, start_rq_worker
 
 
 @pytest.mark.quick("sentrio")
@@ -50,10 +33,10 @@ def test_jobs(target: Target, programs: Programs) -> None:
     repeated = queue.enqueue(tasks.fail_once, retry=Retry(max=1), job_id="only", unique=True)
     with pytest.raises(DuplicateJobError):
         queue.enqueue(tasks.fail_once, job_id="only", unique=True)
-    start_worker(programs, target)
-    assert [await_result(job) for job in sums] == [0, 2, 4]
+    start_rq_worker(programs, target)
+    assert [await_rq_result(job) for job in sums] == [0, 2, 4]
     wait_until(lambda: repeated.get_status() == "finished", "the second run")
-    assert await_result(repeated) == "repeated"
+    assert await_rq_result(repeated) == "repeated"
 
 
 @pytest.mark.long_except("sentrio-router")
@@ -61,10 +44,10 @@ def test_jobs(target: Target, programs: Programs) -> None:
 def test_killed_worker(target: Target, programs: Programs) -> None:
     queue = Queue(connection=Redis(port=target.port))
     job = queue.enqueue(tasks.hang_once, retry=Retry(max=1))
-    worker = start_worker(programs, target)
+    worker = start_rq_worker(programs, target)
     target.wait_for("runs:hang_once", "1")
     worker.kill()
     # RQ does this regularly, when the worker has not reported for a minute.
     StartedJobRegistry(queue=queue).cleanup(timestamp=time.time() + 1000)
-    start_worker(programs, target)
-    assert await_result(job) == "delivered again"
+    start_rq_worker(programs, target)
+    assert await_rq_result(job) == "delivered again"

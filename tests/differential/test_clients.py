@@ -8,28 +8,23 @@ from __future__ import annotations
 
 import itertools
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from hypothesis.strategies import SearchStrategy
 
 from sentrio.testing import ServerProcess, scale_timeout
 from tests.conftest import require_oracle
+from tests.differential.families.blocking import BLOCKING, WAKING, end, forever, some_key
+from tests.differential.families.pubsub import PUBSUB
+from tests.differential.families.transactions import TRANSACTIONS
 from tests.differential.grammar import (
     PROLOGUE,
     Command,
-    Step,
-    among,
-    counts,
     either,
-    integers,
-    keys,
-    members,
     optional,
-    patterns,
     sequence,
     some,
     step,
@@ -42,15 +37,12 @@ from tests.differential.pair import (
     exact,
     members_of,
     plain,
-    scores,
     start_both,
 )
-from tests.support.clients.wire import QUEUED, Client, Closed, Error, Push, Reply, client_id
+from tests.differential.schedules import CLIENTS, Reader, Schedule, schedules
+from tests.support.clients.wire import Client, Closed, Error, Push, Reply, client_id
 
-CLIENTS = 3
 WAIT_LIMIT = 10.0
-
-Schedule = list[tuple[int, Step]]
 
 
 @pytest.fixture(scope="module")
@@ -83,44 +75,7 @@ def connected(
             pair.close()
 
 
-def schedules(commands: Sequence[Command], max_size: int = 25) -> SearchStrategy[Schedule]:
-    """Generate steps, each with the number of the client that runs it."""
-    one = st.tuples(st.integers(0, CLIENTS - 1), step(commands))
-    return st.lists(one, min_size=1, max_size=max_size)
-
-
 # --- transactions --------------------------------------------------------------------------------
-
-key = keys(b"x", b"y", b"n")
-
-TRANSACTIONS = [
-    Command("MULTI", weight=5),
-    Command("EXEC", weight=5, check=scores),
-    Command("DISCARD"),
-    Command("WATCH", some(key), weight=3),
-    Command("UNWATCH"),
-    Command("RESET", mangle=False),
-    Command("SET", key, values, weight=3),
-    Command("GET", key),
-    Command("INCR", key, weight=2),
-    Command("RPUSH", key, some(values)),
-    Command("LPOP", key, optional(counts)),
-    Command("DEL", some(key), weight=2),
-    Command("TOUCH", key),
-    Command("EXPIRE", key, b"1000"),
-    Command("PEXPIREAT", key, among(b"1", b"4000000000000")),
-    Command("PERSIST", key),
-    Command("RENAME", key, key),
-    Command("SELECT", among(b"0", b"1", b"x")),
-    Command("SWAPDB", b"0", b"1"),
-    Command("COPY", key, key, optional(b"REPLACE")),
-    Command("FLUSHDB", mangle=False),
-    Command("FLUSHALL", mangle=False),
-    Command("SUBSCRIBE", mangle=False),
-    Command("NOSUCH", key),
-    Command("GET"),
-    Command("DBSIZE"),
-]
 
 
 @pytest.mark.long_except("resp2")
@@ -137,70 +92,6 @@ def test_transactions(
 
 
 # --- pub/sub -------------------------------------------------------------------------------------
-
-channels = among(b"a", b"b", b"news.it", b"news.art", b"")
-channel_patterns = among(b"a", b"news.*", b"*", b"[ab]", b"?")
-
-PUBSUB = [
-    Command("SUBSCRIBE", some(channels), weight=3),
-    Command("UNSUBSCRIBE", some(channels, least=0), weight=2),
-    Command("PSUBSCRIBE", some(channel_patterns), weight=3),
-    Command("PUNSUBSCRIBE", some(channel_patterns, least=0)),
-    Command("SSUBSCRIBE", some(channels), weight=2),
-    Command("SUNSUBSCRIBE", some(channels, least=0)),
-    Command("PUBLISH", channels, values, weight=5),
-    Command("SPUBLISH", channels, values, weight=3),
-    Command("PUBSUB NUMSUB", some(channels, least=0)),
-    Command("PUBSUB SHARDNUMSUB", some(channels, least=0)),
-    Command("PUBSUB NUMPAT"),
-    Command("GET", key),
-    Command("RESET", mangle=False),
-    Command("MULTI", mangle=False),
-    Command("EXEC", mangle=False),
-    Command("DISCARD", mangle=False),
-    # Keyspace events are messages, too.
-    Command("PSUBSCRIBE", among(b"__key*__:*", b"__keyevent@0__:*"), weight=3, mangle=False),
-    Command("SUBSCRIBE", among(b"__keyspace@0__:x", b"__keyevent@0__:del"), mangle=False),
-    Command("SET", key, values, optional(b"EX", b"1000"), weight=2),
-    Command("DEL", some(key)),
-    Command("RPUSH", key, some(values)),
-    Command("RPOPLPUSH", key, key),
-    Command("LPOP", key),
-    Command("SADD", key, some(members)),
-    Command("SMOVE", key, key, members),
-    Command("SINTERSTORE", key, some(key)),
-    Command("ZADD", key, b"1", members),
-    Command("ZINCRBY", key, among(b"1", b"0.5", b"-2", b"x"), members),
-    Command("ZREMRANGEBYRANK", key, b"0", b"0"),
-    Command("HSET", key, members, values),
-    Command("HDEL", key, some(members)),
-    Command("HINCRBY", key, members, integers),
-    Command("EXPIRE", key, among(b"1000", b"-1")),
-    Command("PERSIST", key),
-    Command("RENAME", key, key),
-    Command("COPY", key, key, optional(b"REPLACE")),
-    Command("MOVE", key, b"1"),
-    Command("APPEND", key, values),
-    Command("SETRANGE", key, among(b"0", b"3"), values),
-    Command("INCRBYFLOAT", key, integers),
-    Command("GETDEL", key),
-    Command("GETEX", key, either(b"PERSIST", sequence(b"EX", among(b"1000", b"-1")))),
-    Command("SETBIT", key, among(b"0", b"9"), b"1"),
-    Command("SORT", key, b"ALPHA", b"STORE", key),
-]
-
-BARRIER = b"the barrier after a step"
-
-
-def barrier_reached(reply: Reply) -> bool:
-    """Return whether this is the reply to `PING BARRIER`, in either protocol, subscribed or not."""
-    match reply:
-        case bytes():
-            return reply == BARRIER
-        case [b"pong", bytes() as text]:
-            return text == BARRIER
-        case _:
-            return False
 
 
 def in_some_order(messages: list[Reply]) -> list[object]:
@@ -250,32 +141,6 @@ def kind_of_message(message: Reply) -> bytes:
     return items[0] if len(items) > 2 and isinstance(items[0], bytes) else b""
 
 
-class Reader:
-    """Reads everything that a server has sent to a client, up to the reply to a PING."""
-
-    def __init__(self, client: Client) -> None:
-        self.client = client
-        self.in_transaction = False
-
-    def read_all(self, *, acted: bool) -> list[Reply]:
-        """Return what has arrived so far. `acted`: the client has just sent a command."""
-        self.client.send("PING", BARRIER)
-        # In a transaction, the PING is queued, and the command before it may have been queued, too.
-        owed = 1 if acted and self.in_transaction else 0
-        found: list[Reply] = []
-        while True:
-            reply = self.client.read()
-            if barrier_reached(reply):
-                self.in_transaction = False
-                return found
-            found.append(reply)
-            if owed and not isinstance(reply, Push):
-                owed -= 1
-            elif reply == QUEUED:
-                self.in_transaction = True
-                return found
-
-
 @pytest.mark.long_except("resp3")
 @pytest.mark.parametrize("protocol", [2, 3], ids=["resp2", "resp3"])
 @settings(suppress_health_check=list(HealthCheck))
@@ -305,59 +170,7 @@ def test_pubsub(
 
 # --- blocking ------------------------------------------------------------------------------------
 
-some_key = among(b"k", b"l", b"m")
-forever = among(b"0")
-end = among(b"LEFT", b"RIGHT")
-extreme = among(b"MIN", b"MAX")
 
-# Each waits for one key. Since 7.2, a command runs again as a whole when one of its keys appears.
-# Before, it was served from that key. So with several keys, the replies may differ.
-BLOCKING = [
-    Command("BLPOP", some_key, forever, mangle=False, weight=2),
-    Command("BRPOP", some_key, forever, mangle=False),
-    Command("BLMOVE", some_key, some_key, end, end, forever, mangle=False, weight=2),
-    Command("BRPOPLPUSH", some_key, some_key, forever, mangle=False),
-    Command("BLMPOP", forever, b"1", some_key, end, optional(b"COUNT", b"2"), mangle=False),
-    Command("BZPOPMIN", some_key, forever, mangle=False, weight=2),
-    Command("BZPOPMAX", some_key, forever, mangle=False),
-    Command("BZMPOP", forever, b"1", some_key, extreme, optional(b"COUNT", b"2"), mangle=False),
-    Command(
-        "XREAD",
-        b"BLOCK",
-        b"0",
-        b"STREAMS",
-        some_key,
-        among(b"0", b"5", b"$"),
-        mangle=False,
-        weight=3,
-    ),
-]
-WAKING = [
-    Command("RPUSH", some_key, some(values), mangle=False, weight=4),
-    Command("LPUSH", some_key, some(values), mangle=False, weight=2),
-    Command("ZADD", some_key, some(integers, members), mangle=False, weight=3),
-    Command(
-        "XADD", some_key, among(b"1", b"5-*", b"6-*", b"7"), b"a", b"b", mangle=False, weight=3
-    ),
-    Command("SET", some_key, values, mangle=False),
-    Command("DEL", some(some_key), mangle=False, weight=2),
-    Command("LPOP", some_key, mangle=False),
-    Command("RENAME", some_key, some_key, mangle=False),
-    Command("COPY", some_key, some_key, b"REPLACE", mangle=False),
-    Command("LMOVE", some_key, some_key, end, end, mangle=False),
-    Command("SORT", b"a:list", b"ALPHA", b"STORE", some_key, mangle=False),
-    Command("ZUNIONSTORE", some_key, b"1", b"a:zset", mangle=False),
-    Command("MULTI", mangle=False),
-    Command("EXEC", mangle=False, weight=2, check=scores),
-    Command("SELECT", among(b"0", b"1"), mangle=False),
-    Command("MOVE", some_key, b"1", mangle=False),
-    Command("SWAPDB", b"0", b"1", mangle=False),
-    Command("FLUSHALL", mangle=False),
-    Command("PEXPIREAT", some_key, b"1", mangle=False),
-    Command("RPUSH", some_key, b"a", b"b", b"c", b"d", mangle=False),
-    Command("UNBLOCK", either(b"TIMEOUT", b"ERROR"), mangle=False),
-    Command("GET", patterns, mangle=False),
-]
 # With several keys, replies are the same if one key appears at a time, and always a list.
 numbered = either(sequence(b"2", some_key, some_key), sequence(b"3", some_key, some_key, some_key))
 SEVERAL = [

@@ -17,10 +17,12 @@ from hypothesis import strategies as st
 from sentrio.testing import ServerProcess
 from tests.conftest import require_newest, require_patched_oracle, require_valkey
 from tests.differential.families import FAMILIES
+from tests.differential.families.acl import RULES
+from tests.differential.families.blocking import BLOCKING, WAKING
+from tests.differential.families.pubsub import PUBSUB
+from tests.differential.families.transactions import TRANSACTIONS
 from tests.differential.grammar import Step, step
 from tests.differential.pair import Argv, Pair, as_multiset, compare, members_of, plain
-from tests.differential.test_acl import RULES
-from tests.differential.test_clients import BLOCKING, PUBSUB, TRANSACTIONS, WAKING
 from tests.support.clients.wire import Client, Error, Map, Reply, Set, Simple
 
 # What 7.2 has changed since 7.0, the oracle: command, field, value in 7.2.

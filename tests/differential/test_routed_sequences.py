@@ -18,10 +18,10 @@ from hypothesis import strategies as st
 
 from sentrio.testing import Cluster, ServerProcess
 from tests.conftest import require_newest, require_oracle
+from tests.differential.encodings import SMALL
 from tests.differential.families import FAMILIES, NEWER_FAMILIES
 from tests.differential.grammar import CLEANING, PROLOGUE, Command, Step, steps
 from tests.differential.pair import Pair, compare, exact, members_of, plain
-from tests.differential.test_sequences import SMALL
 from tests.plugins.suites import long
 from tests.support.clients.wire import Client, Error, encode
 from tests.support.deployments.clusters import make_managed_cluster

@@ -10,21 +10,10 @@ from hypothesis import strategies as st
 
 from sentrio.testing import ServerProcess
 from tests.conftest import require_newest, require_oracle
+from tests.differential.encodings import SMALL
 from tests.differential.families import FAMILIES, NEWER_FAMILIES
 from tests.differential.grammar import CLEANING, PROLOGUE, Step, steps
 from tests.differential.pair import Pair, start_both
-
-# So small that a few elements are enough to change an encoding.
-SMALL = [
-    *["--hash-max-listpack-entries", "4"],
-    *["--hash-max-listpack-value", "32"],
-    *["--zset-max-listpack-entries", "4"],
-    *["--zset-max-listpack-value", "32"],
-    *["--set-max-intset-entries", "3"],
-    *["--list-max-listpack-size", "4"],
-    *["--hll-sparse-max-bytes", "200"],
-    *["--stream-node-max-entries", "3"],
-]
 
 
 @pytest.fixture(scope="module")

@@ -9,9 +9,9 @@ import pytest
 from sentrio.node.protocol.slots import find_ranges
 from sentrio.testing import Cluster, ClusterNode
 from tests.conftest import require_newest
-from tests.integration.test_slot_migration import read_all
 from tests.support.clients.wire import OK, Error, Reply, ask, call
 from tests.support.deployments.clusters import OURS, REAL, ask_owner, make_cluster
+from tests.support.deployments.slot_migrations import read_all
 
 REFUSED = (
     "IMPORT",

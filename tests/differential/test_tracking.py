@@ -18,7 +18,7 @@ from sentrio.testing import ServerProcess
 from tests.conftest import require_oracle
 from tests.differential.grammar import Command, among, either, keys, options, sequence, some, values
 from tests.differential.pair import Argv, Pair, plain, start_both
-from tests.differential.test_clients import Reader, Schedule, schedules
+from tests.differential.schedules import Reader, Schedule, schedules
 from tests.support.clients.wire import (
     NULL,
     OK,

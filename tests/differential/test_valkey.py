@@ -16,11 +16,11 @@ from tests.conftest import StartServer, require_newest, require_valkey
 from tests.differential.families import FAMILIES, NEWER_FAMILIES
 from tests.differential.grammar import CLEANING, PROLOGUE, steps
 from tests.differential.pair import as_numbers
-from tests.differential.test_stream_replicas import describe
-from tests.integration.test_migrating import Writer, hand_over
+from tests.differential.stream_state import describe_streams
 from tests.support.clients.wire import OK, Argument, Client, info
 from tests.support.deployments.replicas import Traffic, offset, wait_for_link
 from tests.support.deployments.servers import node_command
+from tests.support.deployments.switchovers import Writer, hand_over
 
 DIRECTIVES: Final = (
     *("--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"),
@@ -124,7 +124,9 @@ def test_replicas_repeat_every_write(
             goal = offset(master)
             wait_until(lambda: offset(replica) >= goal)
             assert read_all(replica) == read_all(master), said
-            assert describe(replica, counts=True) == describe(master, counts=True), said
+            assert describe_streams(replica, counts=True) == describe_streams(
+                master, counts=True
+            ), said
             assert count_failures(below) == before, (said, below.log[-1000:])
 
         run()

@@ -24,12 +24,13 @@ from tests.conftest import (
     require_program,
     require_valkey,
 )
-from tests.integration.test_snapshots import DEBUG, LOADING, TIMEOUT_SECONDS, fill, messages
 from tests.plugins.suites import long
 from tests.support.clients.background import Background
 from tests.support.clients.wire import OK, Client, Closed, Error, Simple, info
+from tests.support.deployments.persistence import DEBUG, LOADING, TIMEOUT_SECONDS, messages
 from tests.support.deployments.replicas import digest
 from tests.support.deployments.servers import node_command
+from tests.support.samples.all_types import fill
 
 LOGGED = ("--save", "", "--appendonly", "yes", *DEBUG)
 LOG_FOLDER = "appendonlydir"

@@ -31,7 +31,13 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.replication.sync.protocol.commit import LEASE_MS
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wait_until
-from tests.integration.test_backup import (
+from tests.plugins.suites import long
+from tests.support.clients.coordinator import commit_alone, make_prepare
+from tests.support.clients.wire import OK, Client
+from tests.support.deployments.clusters import make_managed_cluster, run_tool
+from tests.support.deployments.servers import node_command
+from tests.support.operator.archives import Archive, stop
+from tests.support.operator.backup_load import (
     ACCOUNTS,
     BALANCE,
     FIRST,
@@ -43,12 +49,6 @@ from tests.integration.test_backup import (
     check_order,
     wait_for_progress,
 )
-from tests.plugins.suites import long
-from tests.support.clients.coordinator import commit_alone, make_prepare
-from tests.support.clients.wire import OK, Client
-from tests.support.deployments.clusters import make_managed_cluster, run_tool
-from tests.support.deployments.servers import node_command
-from tests.support.operator.archives import Archive, stop
 from tests.support.operator.backups import expect
 
 TALLY: Final = str(Path(__file__).parents[2] / "examples" / "modules" / "tally.py")

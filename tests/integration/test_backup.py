@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from itertools import count
 from pathlib import Path
-from typing import Final
 
 import pytest
 import trio
@@ -29,11 +28,22 @@ from sentrio.node.system.replacement import replace_file
 from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wait_until
 from tests.conftest import require_newest, require_oracle, require_valkey
 from tests.plugins.suites import long
-from tests.support.clients.background import Background
 from tests.support.clients.coordinator import commit_alone, make_prepare
 from tests.support.clients.wire import OK, Client, Error
 from tests.support.deployments.clusters import count_blocked
 from tests.support.deployments.servers import node_command
+from tests.support.operator.backup_load import (
+    ACCOUNTS,
+    BALANCE,
+    FIRST,
+    SECOND,
+    STEPS,
+    Mover,
+    Stepper,
+    Teller,
+    check_order,
+    wait_for_progress,
+)
 from tests.support.operator.backups import (
     PAUSE,
     back_up,
@@ -44,64 +54,11 @@ from tests.support.operator.backups import (
     wait_for_tool,
 )
 
-ACCOUNTS: Final = [b"account:%d" % number for number in range(30)]
-BALANCE: Final = 1000
-# One key in each of three shards, in the order of the slots.
-FIRST, SECOND, THIRD = STEPS = (b"b", b"c", b"a")
-
 
 @pytest.fixture
 def cluster(sentrio_cluster: Cluster) -> Cluster:
     """Three shards with synchronous replication."""
     return sentrio_cluster
-
-
-class Teller(Background):
-    """Moves money between accounts through the router, in transactions."""
-
-    def __init__(self, cluster: Cluster, seed: int) -> None:
-        super().__init__()
-        self.done = 0
-        self._router = cluster.router
-        self._random = random.Random(seed)
-
-    def run(self) -> None:
-        with Client(self._router, timeout=60) as client:
-            while not self.stopping.is_set():
-                payer, payee = self._random.sample(ACCOUNTS, 2)
-                amount = b"%d" % self._random.randrange(1, 100)
-                transfer = [[b"DECRBY", payer, amount], [b"INCRBY", payee, amount]]
-                replies = client.pipeline([[b"MULTI"], *transfer, [b"EXEC"]])
-                assert isinstance(replies[-1], list), replies
-                self.done += 1
-
-
-class Stepper(Background):
-    """Writes 1, 2, 3... to each of STEPS in turn, each time after the previous reply."""
-
-    def __init__(self, servers: list[ServerProcess]) -> None:
-        super().__init__()
-        self.done = 0
-        self._servers = servers  # one for each key
-
-    def run(self) -> None:
-        with ExitStack() as stack:
-            clients = [stack.enter_context(Client(each, timeout=60)) for each in self._servers]
-            while not self.stopping.is_set():
-                for client, key in zip(clients, STEPS, strict=True):
-                    assert client("SET", key, self.done + 1) == OK
-                self.done += 1
-
-
-def wait_for_progress(*workers: Teller | Stepper) -> None:
-    before = {worker: worker.done for worker in workers}
-    wait_until(lambda: all(w.done > before[w] or w.has_failed for w in workers), "more writes")
-
-
-def check_order(saved: dict[bytes, bytes], acknowledged: int) -> None:
-    """Assert that a backup has the stepper's writes up to one point, and none after it."""
-    first, second, third = (int(saved[key]) for key in STEPS)
-    assert first >= second >= third >= max(first - 1, acknowledged)
 
 
 @contextmanager
@@ -130,22 +87,6 @@ def test_no_transfer_is_torn(cluster: Cluster, tmp_path: Path) -> None:
     with running_bank(cluster, tmp_path) as audit:
         for _ in range(12):
             audit()
-
-
-class Mover(Background):
-    """Moves a quarter of the slots back and forth."""
-
-    def __init__(self, cluster: Cluster) -> None:
-        super().__init__()
-        self.done = 0
-        self._cluster = cluster
-
-    def run(self) -> None:
-        first, second, _ = self._cluster.masters
-        while not self.stopping.is_set():
-            for target in (second, first):
-                self._cluster.reshard(range(4096), to=target)
-                self.done += 1
 
 
 @pytest.mark.parametrize("moves", [2, long(30)])

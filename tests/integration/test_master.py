@@ -21,11 +21,12 @@ from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests.conftest import StartServer, require_oracle, require_program
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import Step, steps
-from tests.integration.test_replication_protocol import Link
 from tests.support.clients.background import Background
+from tests.support.clients.replica_link import Link
 from tests.support.clients.wire import NULL_BULK, OK, Client, Error, Push, Reply, encode, info
 from tests.support.deployments.replicas import wait_for_link
 from tests.support.deployments.servers import node_command
+from tests.support.samples.all_types import fill
 
 DEBUG: Final = ("--enable-debug-command", "yes")
 AT_ONCE: Final = ("--repl-diskless-sync-delay", "0")
@@ -66,30 +67,6 @@ def same_data(master: Client, replica: Client) -> bool:
     return there == info(master)["master_repl_offset"] and (
         master("DEBUG", "DIGEST") == replica("DEBUG", "DIGEST")
     )
-
-
-def fill(client: Client, keys: int = 300) -> None:
-    """Write keys of all types, one of them with an expiry, to two databases."""
-    requests = [[b"SET", b"string:%d" % n, os.urandom(n % 90).hex().encode()] for n in range(keys)]
-    for size in (3, 700):
-        names = [b"member:%d" % n for n in range(size)]
-        pairs = [word for name in names for word in (name, b"value of " + name)]
-        scores = [word for n, name in enumerate(names) for word in (b"%d.5" % n, name)]
-        requests += [
-            [b"RPUSH", b"list:%d" % size, *names],
-            [b"HSET", b"hash:%d" % size, *pairs],
-            [b"SADD", b"set:%d" % size, *names],
-            [b"SADD", b"intset:%d" % size, *(b"%d" % n for n in range(size))],
-            [b"ZADD", b"zset:%d" % size, *scores],
-        ]
-    requests += [
-        [b"SET", b"passing", b"1", b"EX", b"1000"],
-        [b"SELECT", b"3"],
-        [b"SET", b"elsewhere", b"2"],
-        [b"SELECT", b"0"],
-    ]
-    for reply in client.pipeline(requests):
-        assert not isinstance(reply, Error)
 
 
 class Writer(Background):
@@ -178,7 +155,7 @@ def test_one_child_for_several_replicas(
 ) -> None:
     node = start_node(
         *(*DEBUG, "--repl-diskless-sync", diskless, "--repl-diskless-sync-delay", "60"),
-        *("--repl-diskless-sync-max-replicas", "2", "--rdb-key-save-delay", "3000"),
+        *("--repl-diskless-sync-max-replicas", "2", "--rdb-key-save-delay", "50000"),
     )
     with Client(node) as master:
         fill(master)
@@ -225,7 +202,7 @@ def test_a_killed_child_is_followed_by_another(
     start_node: StartServer, start_oracle: StartServer
 ) -> None:
     """FLUSHALL kills the child that writes the snapshot; the replica then requests another one."""
-    node = start_node(*DEBUG, *AT_ONCE, "--rdb-key-save-delay", "20000")
+    node = start_node(*DEBUG, *AT_ONCE, "--rdb-key-save-delay", "300000")
     with Client(node) as master:
         fill(master)
         replica = start_oracle(*DEBUG, "--replicaof", f"127.0.0.1 {node.port}")

@@ -9,10 +9,10 @@ import pytest
 
 from sentrio.testing import ServerProcess, free_port, scale_timeout, wait_until
 from tests.conftest import StartServer, require_oracle
-from tests.integration.test_master import fill
 from tests.support.clients.wire import Argument, Client, Error, Null, Reply, Simple, info
 from tests.support.deployments.replicas import digest, wait_for_equality, wait_for_link
 from tests.support.deployments.servers import node_command
+from tests.support.samples.all_types import fill
 
 OK = Simple(b"OK")
 DIRECTIVES = ["--enable-debug-command", "yes", "--notify-keyspace-events", "KEA"]
@@ -138,8 +138,8 @@ def test_all_types_arrive_whole(
         client("SET", "long", "x" * 3_000_000)
         client("SADD", "wide", *range(40_000))
         before = digest(client)
-        deadline = client("PEXPIRETIME", "passing")
-        for number in (0, 3):
+        deadline = client("PEXPIRETIME", "deadline")
+        for number in (0, 5):
             client("SELECT", number)
             found = client("KEYS", "*")
             assert isinstance(found, list)
@@ -148,14 +148,14 @@ def test_all_types_arrive_whole(
             assert client("MIGRATE", *at, "KEYS", *names) == OK
             assert client("DBSIZE") == 0
         assert isinstance(deadline, int)
-        arrived = other("PEXPIRETIME", "passing")
+        arrived = other("PEXPIRETIME", "deadline")
         assert isinstance(arrived, int)
         assert abs(arrived - deadline) < 10_000
         # The target counts the remaining time to live from the arrival of the key.
         for end in (client, other):
             end("SELECT", 0)
-        other("PERSIST", "passing")
-        other("PEXPIREAT", "passing", deadline)
+        other("PERSIST", "deadline")
+        other("PEXPIREAT", "deadline", deadline)
         assert digest(other) == before
 
 

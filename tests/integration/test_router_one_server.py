@@ -16,7 +16,6 @@ import redis
 
 from sentrio.testing import Cluster, RouterProcess, ServerProcess, wait_until
 from tests.conftest import require_oracle
-from tests.integration.test_top import read_json
 from tests.support.clients.wire import OK, PONG, Client, Double, Error, Map, Push, Reply, Simple
 from tests.support.deployments.clusters import (
     OURS,
@@ -25,6 +24,7 @@ from tests.support.deployments.clusters import (
     make_managed_cluster,
     run_tool,
 )
+from tests.support.operator.reports import read_json
 
 KEYS = ("b", "c", "a")  # one for each of three masters, in their order
 
@@ -198,7 +198,10 @@ def test_backup_and_top_know_other_databases(
     entry = cluster[0].endpoint
     assert run_tool("backup", entry, str(tmp_path)).code == 0
     assert any(b"ninth" in path.read_bytes() for path in tmp_path.glob("*.rdb"))
-    assert sum(each["keys"] for each in read_json(entry)["nodes"] if each["role"] == "master") == 2
+    assert (
+        sum(each["keys"] for each in read_json("top", entry)["nodes"] if each["role"] == "master")
+        == 2
+    )
 
 
 # Reports.
@@ -598,7 +601,7 @@ def test_routers_and_scripts_outlast_restarts(pair: Cluster) -> None:
     (finding,) = [each for each in document["findings"] if each["kind"] == "router-down"]
     assert finding["severity"] == "error"
     assert f"CLUSTER ROUTERS FORGET {router.endpoint}" in finding["text"]
-    survey = read_json(master.endpoint)
+    survey = read_json("top", master.endpoint)
     assert survey["state"] == "Degraded"
     assert [each["state"] for each in survey["nodes"] if each["role"] == "router"] == ["down"]
 

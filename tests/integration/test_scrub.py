@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sentrio.testing import NODE, Cluster, ServerProcess, wait_until
 from tests.conftest import require_oracle
-from tests.integration.test_sync_operations import read_json
+from tests.support.operator.reports import read_json
 
 
 def scrub(server: ServerProcess) -> None:

@@ -12,7 +12,10 @@ import pytest
 from sentrio.testing import Cluster, free_port
 from sentrio.testing.faults import fill_disk, free_disk
 from tests.conftest import require_valkey
-from tests.integration.test_slot_migration import (
+from tests.support.clients.wire import call
+from tests.support.deployments.clusters import OURS, REAL, ask_owner, make_cluster
+from tests.support.deployments.servers import node_command
+from tests.support.deployments.slot_migrations import (
     check_failed,
     count_stored,
     hold,
@@ -22,9 +25,6 @@ from tests.integration.test_slot_migration import (
     read_all,
     release,
 )
-from tests.support.clients.wire import call
-from tests.support.deployments.clusters import OURS, REAL, ask_owner, make_cluster
-from tests.support.deployments.servers import node_command
 from tests.support.machines.certificates import Certificates
 
 WORDS: Final = ("--cluster-allow-replica-migration", "no", "--appendonly", "yes")

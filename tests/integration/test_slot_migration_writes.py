@@ -13,9 +13,9 @@ import pytest
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, ClusterNode
 from tests.conftest import StartServer, require_valkey
-from tests.integration.test_slot_migration import count_stored, migrations
 from tests.support.clients.wire import NULL_ARRAY, OK, Argument, Client, Error, call, render
 from tests.support.deployments.clusters import OURS, REAL, connected, count_blocked, make_cluster
+from tests.support.deployments.slot_migrations import count_stored, migrations
 
 SLOT: Final = key_slot(b"b")  # of the first node, like that of the key "c"
 CROSSING: Final = "allow-cross-slot-keys"

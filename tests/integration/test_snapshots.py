@@ -18,49 +18,18 @@ import pytest
 
 from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from tests.conftest import StartServer, require_oracle
-from tests.support.clients.wire import OK, Argument, Client, Closed, Error, Simple, info
+from tests.support.clients.wire import OK, Client, Closed, Error, Simple, info
 from tests.support.deployments import metered
+from tests.support.deployments.persistence import DEBUG, LOADING, TIMEOUT_SECONDS, messages
 from tests.support.deployments.replicas import digest
 from tests.support.deployments.servers import node_command
-
-DEBUG = ("--enable-debug-command", "yes")
-TIMEOUT_SECONDS = 60.0
-LOADING = Error(b"LOADING Redis is loading the dataset in memory")
+from tests.support.samples.all_types import fill
 
 
 def saved(client: Client) -> None:
     """Wait for the background snapshot to end, and check that it succeeded."""
     wait_until(lambda: info(client)["rdb_bgsave_in_progress"] == "0")
     assert info(client)["rdb_last_bgsave_status"] == "ok"
-
-
-def messages(log: str) -> list[str]:
-    """Return the level's sign and the text of each line of a log."""
-    return [line.split(" ", 5)[-1] for line in log.splitlines()]
-
-
-def fill(client: Client) -> None:
-    """Write values of all types, in small and large encodings, some with an expiry."""
-
-    def send(*words: Argument) -> None:
-        assert not isinstance(client(*words), Error)
-
-    for size in (3, 600):
-        members = [f"member:{n}" for n in range(size)]
-        send("SET", f"string:{size}", "x" * size)
-        send("SET", f"random:{size}", os.urandom(size))
-        send("SET", f"number:{size}", size * 10**15)
-        send("RPUSH", f"list:{size}", *members)
-        send("SADD", f"set:{size}", *members)
-        send("SADD", f"intset:{size}", *range(-size, size))
-        send("HSET", f"hash:{size}", *(word for m in members for word in (m, m * 2)))
-        send("ZADD", f"zset:{size}", *(word for m in members for word in (len(m) / 7, m)))
-        send("APPEND", f"string:{size}", "more")
-    send("SET", "deadline", "value", "EX", 1000)
-    send("PEXPIRE", "hash:3", 1_000_000)
-    send("SELECT", 5)
-    send("SET", "elsewhere", "value")
-    send("SELECT", 0)
 
 
 @pytest.mark.parametrize("compression", ["yes", "no"])

@@ -2,24 +2,15 @@
 
 from __future__ import annotations
 
-import json
 import shutil
-import subprocess
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from sentrio.testing import SENTRIO, Cluster, Sentinels, ServerProcess, wait_until
+from sentrio.testing import Cluster, Sentinels, ServerProcess, wait_until
 from sentrio.testing.errors import StartFailed
 from tests.plugins.suites import long
-
-
-def read_json(*words: str) -> Any:
-    """Run one of our programs with `--json`, and return its document."""
-    done = subprocess.run([*SENTRIO, *words, "--json"], capture_output=True, check=False)
-    assert done.stdout, done.stderr
-    return json.loads(done.stdout)
+from tests.support.operator.reports import read_json
 
 
 def remove_data(node: ServerProcess) -> None:

@@ -26,6 +26,7 @@ from tests.conftest import require_oracle
 from tests.support.deployments.clusters import nodes_running, run_tool, wait_until_up
 from tests.support.deployments.sentinels import start_monitored
 from tests.support.deployments.servers import node_command
+from tests.support.operator.reports import read_json
 
 LIMIT = 60.0
 LEAVE_SCREEN = b"\x1b[?1049l"
@@ -42,12 +43,6 @@ def run_top(*words: str, **variables: str) -> subprocess.CompletedProcess[str]:
         timeout=scale_timeout(LIMIT),
         check=False,
     )
-
-
-def read_json(*words: str) -> dict[str, Any]:
-    """Return what `--json` prints."""
-    found: dict[str, Any] = json.loads(run_top(*words, "--json").stdout)
-    return found
 
 
 @pytest.fixture(scope="module", params=["redis", "ours"])
@@ -78,7 +73,7 @@ def test_state_is_printed_once_without_a_terminal(cluster: Sequence[ClusterNode]
 @pytest.mark.quick("ours")
 @pytest.mark.long_except("ours")
 def test_json(cluster: Sequence[ClusterNode]) -> None:
-    document = read_json(cluster[0].endpoint)
+    document = read_json("top", cluster[0].endpoint)
     assert document["cluster"] is True
     roles = [node["role"] for node in document["nodes"]]
     assert roles == ["master", "replica"] * 3
@@ -168,7 +163,7 @@ def guarded() -> Iterator[Sentinels]:
 @pytest.mark.long
 def test_sentinels_are_found(guarded: Sentinels) -> None:
     for entry in (guarded.nodes[1], guarded.sentinels[0]):
-        document = read_json(str(entry.port))
+        document = read_json("top", str(entry.port))
         assert document["cluster"] is False
         found = {(node["role"], node["address"]) for node in document["nodes"]}
         addresses = [f"127.0.0.1:{server.port}" for server in guarded.nodes]
@@ -180,7 +175,7 @@ def test_sentinels_are_found(guarded: Sentinels) -> None:
 @pytest.mark.long
 def test_sentinels_are_found_from_a_replica_of_a_cluster() -> None:
     with Cluster(shards=1, replicas=1, sentinels=1) as cluster:
-        found = read_json(str(cluster.replicas[0].port))["nodes"]
+        found = read_json("top", str(cluster.replicas[0].port))["nodes"]
         assert sorted(node["role"] for node in found) == ["master", "replica", "sentinel"]
 
 

@@ -19,7 +19,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from tests.plugins.suites import long
-from tests.simulation.test_exactly_once import Scene, count_calls, play
+from tests.simulation.routed import Scene, count_calls, play
 from tests.workload.platform import Process
 
 POP: Final = "BRPOP {a}urgent {b}jobs {a}low 0"

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from contextlib import closing
 from functools import partial
-from typing import Final
 from unittest.mock import Mock
 
 import pytest
@@ -24,7 +23,8 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import parse_view
 from sentrio.node.consensus.codec import encode
 from sentrio.node.protocol.slots import SLOTS
-from tests.simulation.test_exactly_once import Scene
+from tests.simulation.routed import Scene
+from tests.simulation.sparse_bus import OTHER_KEY, SPARSE, await_catalog, drop_links
 from tests.simulation.two_shards import (
     SLOT,
     STILL_KEYS,
@@ -37,26 +37,9 @@ from tests.workload.deployment import NotYet, extend_config
 from tests.workload.platform import CONFIG_FILE, Process
 from tests.workload.resharding import recover_quorum
 
-SPARSE: Final = "cluster-mesh-limit 2"
-OTHER_KEY: Final = b"a"  # of the second shard
-
 
 def find(viewer: Process, node: Process) -> ClusterNode | None:
     return get_machine(viewer).state.find(get_machine(node).myself.name)
-
-
-async def await_catalog(cluster: TwoShards) -> None:
-    """Wait until all nodes have the same catalog, which lists all nodes and slots."""
-
-    def is_complete() -> bool:
-        machines = list(map(get_machine, cluster.nodes))
-        topologies = [machine.catalog.view.topology for machine in machines]
-        return len({(each.state.catalog, each.catalog.epoch) for each in machines}) == 1 and all(
-            len(each.nodes) == len(machines) and each.slots.bit_count() == SLOTS
-            for each in topologies
-        )
-
-    await cluster.wait_until(is_complete)
 
 
 def test_a_master_that_is_cut_off_from_the_other_shards_keeps_serving() -> None:
@@ -332,18 +315,6 @@ def test_the_sentinels_monitor_a_cluster_that_is_recreated_on_the_same_nodes() -
 
 
 # Large clusters.
-
-
-async def drop_links(cluster: TwoShards) -> None:
-    """Close the links that the formation has left between the shards."""
-    await trio.sleep(1)
-    for node in cluster.nodes:
-        machine = get_machine(node)
-        for other in machine.state.others():
-            if other.shard != machine.myself.shard:
-                machine.drop_link(other.link)
-                machine.drop_link(other.inbound)
-    await trio.sleep(1)
 
 
 def test_the_shards_of_a_large_cluster_need_no_links_to_each_other() -> None:

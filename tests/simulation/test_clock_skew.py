@@ -19,7 +19,7 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.engine.command import Command
 from tests.plugins.suites import long
 from tests.simulation.process import Process as Simulated
-from tests.simulation.test_exactly_once import Pipeline, Scene, play
+from tests.simulation.routed import Pipeline, Scene, play
 from tests.simulation.two_shards import get_participant
 from tests.workload.platform import Process
 

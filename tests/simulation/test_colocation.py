@@ -20,7 +20,7 @@ from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
 from tests.plugins.suites import long
-from tests.simulation.test_exactly_once import Scene, play
+from tests.simulation.routed import Scene, play
 from tests.simulation.two_shards import get_machine
 from tests.workload.deployment import NotYet
 from tests.workload.resharding import move_slot

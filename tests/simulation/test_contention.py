@@ -12,7 +12,7 @@ from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.info import parse_info
 from tests.plugins.suites import long
-from tests.simulation.test_exactly_once import Scene, play
+from tests.simulation.routed import Scene, play
 from tests.workload.platform import Process
 
 SLOW_LATENCY_SECONDS: Final = 0.015

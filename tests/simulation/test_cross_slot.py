@@ -6,7 +6,7 @@ All scenarios run whole servers in virtual time.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from functools import partial
 from typing import Final
 
@@ -17,46 +17,18 @@ from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from tests.plugins.suites import long
-from tests.simulation.test_exactly_once import SCRIPT, Pipeline, Scene, play
+from tests.simulation.routed import SCRIPT, Scene, play
+from tests.simulation.transaction_steps import (
+    FAULTS,
+    FIRST_KEY,
+    SECOND_KEY,
+    STEPS,
+    TRANSFER,
+    at_step,
+    crash,
+)
 from tests.simulation.two_shards import get_participant
 
-FIRST_KEY: Final = b"{b}account"
-SECOND_KEY: Final = b"{a}account"
-TRANSFER: Final[Pipeline] = [("MULTI",), ("INCR", FIRST_KEY), ("INCR", SECOND_KEY), ("EXEC",)]
-
-
-# Each step is shown by a node, named by its place, in an attribute of its participant.
-STEPS: Final = {
-    "prepared": (0, "prepared"),
-    "other prepared": (2, "prepared"),
-    "preparation replicated": (1, "prepared"),
-    "committed": (0, "outcomes"),
-    "commit replicated": (1, "outcomes"),
-}
-
-
-def at_step(scene: Scene, step: str, act: Callable[[], None]) -> trio.Event:
-    at, attribute = STEPS[step]
-    node = scene.cluster.nodes[at]
-    participant = get_participant(node)
-    return scene.cluster.when(node, lambda: bool(getattr(participant, attribute)), act)
-
-
-def crash(scene: Scene, *places: int, power: bool) -> None:
-    for at in places:
-        scene.cluster.nodes[at].crash(power=power)
-
-
-FAULTS: Final[dict[str, Callable[[Scene], None]]] = {
-    "router is killed": lambda scene: scene.router.crash(power=False),
-    "router loses power": lambda scene: scene.router.crash(power=True),
-    "first master is killed": lambda scene: crash(scene, 0, power=False),
-    "second master is killed": lambda scene: crash(scene, 2, power=False),
-    "both masters lose power": lambda scene: crash(scene, 0, 2, power=True),
-    "first shard restarts": lambda scene: crash(scene, 0, 1, power=False),
-    "second shard restarts": lambda scene: crash(scene, 2, 3, power=False),
-    "all nodes lose power": lambda scene: crash(scene, 0, 1, 2, 3, power=True),
-}
 QUICK: Final = {("preparation replicated", "router loses power")}
 
 

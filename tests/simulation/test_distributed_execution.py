@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
 from typing import Final
 
 import pytest
@@ -21,9 +20,9 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from tests.simulation.everything import Node
-from tests.simulation.test_exactly_once import Pipeline, Scene, count_calls, play
+from tests.simulation.routed import Pipeline, Scene, count_calls, list_keys, play, send_together
+from tests.simulation.transaction_steps import count_requests, read_counter
 from tests.simulation.two_shards import get_participant
-from tests.workload.platform import Process
 
 # With this, the large keys can move only in chunks.
 SMALL_CHUNKS: Final = "cluster-transaction-chunk-size 8kb"
@@ -43,19 +42,6 @@ return redis.call('LRANGE', KEYS[1], -2, -1)
 """
 
 
-async def read_counter(scene: Scene, name: str) -> int:
-    text = await scene.cluster.call(scene.router, "INFO", "router")
-    return int(text.partition(b"router_transaction_%b:" % name.encode())[2].split()[0])
-
-
-def count_requests(scene: Scene) -> int:
-    """Return how many requests of transactions the first shard has had, apart from commits."""
-    assert isinstance(scene.master, Node)
-    commands = scene.master.engine.table.commands[b"cluster"].subcommands
-    assert commands is not None
-    return commands[b"transaction_ro"].calls
-
-
 async def count_traffic(scene: Scene) -> int:
     """Return how many bytes the masters have received and logged."""
     total = 0
@@ -63,29 +49,6 @@ async def count_traffic(scene: Scene) -> int:
         info = parse_info(await scene.cluster.call(master, "INFO", "stats", "replication"))
         total += int(info["total_net_input_bytes"]) + int(info["master_repl_offset"])
     return total
-
-
-def list_keys(node: Process) -> list[bytes]:
-    """Return the keys that are stored, including any that are not committed."""
-    assert isinstance(node, Node)
-    return list(node.engine.keyspace.databases[0].keys())
-
-
-async def send_together(scene: Scene, pipelines: Sequence[Pipeline]) -> list[Reply]:
-    """Send each pipeline on a connection of its own, and return the last reply of each."""
-    replies: list[Reply] = [None] * len(pipelines)
-
-    async def send(at: int, client: AsyncConnection) -> None:
-        replies[at] = (await client.pipeline(pipelines[at]))[-1]
-
-    with ExitStack() as stack:
-        clients = [stack.enter_context(scene.connect()) for _ in pipelines]
-        for client in clients:
-            await client.call("EXISTS", "{a}", "{b}")
-        async with trio.open_nursery() as nursery:
-            for at, client in enumerate(clients):
-                nursery.start_soon(send, at, client)
-    return replies
 
 
 def test_keys_of_one_shard_need_no_transaction() -> None:

@@ -21,7 +21,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK
 from tests.plugins.suites import long
 from tests.simulation.everything import Helper, Node
-from tests.simulation.test_exactly_once import Scene, count_calls, play
+from tests.simulation.routed import Scene, count_calls, play
 from tests.simulation.two_shards import get_participant
 from tests.workload.platform import Process
 

@@ -6,8 +6,7 @@ time.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable
 from typing import Final
 
 import pytest
@@ -16,24 +15,18 @@ import trio
 from sentrio.cluster.managed import completion_log
 from sentrio.cluster.managed.completion_log import CompletionLog
 from sentrio.cluster.router.sessions.rights import MAX_RULES_AGE_NS
-from sentrio.node.client.address import Address
-from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.codec import Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
-from sentrio.node.client.login import Credentials
 from sentrio.node.engine.component import find_component
 from sentrio.node.engine.recording import MAX_RECORD_BYTES
 from sentrio.node.server.server import ShutdownRequest
 from tests.plugins.suites import long
-from tests.simulation.everything import Node, Simulation
-from tests.simulation.two_shards import BUSY_KEY, TwoShards, get_record, is_recorded, run_scenario
+from tests.simulation.everything import Node
+from tests.simulation.routed import KEY, QUEUE, SCRIPT, Pipeline, Scene, count_calls, play
+from tests.simulation.two_shards import get_record, is_recorded
 from tests.workload.platform import Process
 
-Pipeline = Sequence[Sequence[Word]]
-
-KEY: Final = BUSY_KEY
-QUEUE: Final = b"{b}queue"
-SCRIPT: Final = "for i = 1, ARGV[1] do redis.call('PING') end return redis.call('INCR', KEYS[1])"
 # Requests that increment KEY twice.
 MIXED: Final[Pipeline] = [
     *[("GET", KEY), ("INCR", KEY), ("GET", KEY), ("LPUSH", KEY, "x")],
@@ -41,76 +34,9 @@ MIXED: Final[Pipeline] = [
 ]
 
 
-class Scene:
-    """A router in front of two shards. ``KEY`` belongs to ``master``."""
-
-    def __init__(self, cluster: TwoShards, *router_lines: str) -> None:
-        assert isinstance(cluster.platform, Simulation)
-        self.simulation = cluster.platform
-        self.cluster = cluster
-        self.master, self.replica = cluster.first
-        seeds = ",".join(f"{node.host}:{cluster.platform.port}" for node in cluster.nodes)
-        self.router = cluster.create("router", "router", [f"cluster {seeds}", *router_lines])
-
-    def connect(self, server: Process | None = None) -> closing[AsyncConnection]:
-        platform = self.cluster.platform
-        address = Address((server or self.router).host, platform.port)
-        return closing(AsyncConnection(platform.connector, address, Credentials(), 60))
-
-    def lose_replies(self) -> None:
-        """Let the master go on, but nothing that it sends reach the router."""
-        self.simulation.lose(self.master.host, self.router.host)
-
-    def lose_writes(self) -> None:
-        """Let the master go on, but nothing that it sends reach its replica."""
-        self.simulation.lose(self.master.host, self.replica.host)
-
-    def kill(self) -> None:
-        """Kill the master, and let its peers know."""
-        for peer in (self.router, self.replica):
-            self.simulation.reset(self.master.host, peer.host)
-        self.master.crash(power=False)
-
-    async def send_and_kill(self, client: AsyncConnection, pipeline: Pipeline) -> list[Reply]:
-        """Return the replies to requests whose master is killed after it has executed them."""
-
-        async def kill() -> None:
-            await trio.sleep(0.3)
-            self.kill()
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(kill)
-            return await client.pipeline(pipeline)
-        raise AssertionError("unreachable")
-
-
-def play(
-    scenario: Callable[[Scene, AsyncConnection], Awaitable[None]],
-    *lines: str,
-    router_line: str = "router-colocation no",
-) -> None:
-    """Run a scenario with a client whose connections to the master are open."""
-
-    async def prepare(cluster: TwoShards) -> None:
-        scene = Scene(cluster, router_line)
-        scene.router.start()
-        await cluster.order(scene.router, "DEL", KEY)
-        with scene.connect() as client:
-            assert await client.call("BLPOP", QUEUE, "0.01") is None
-            await client.pipeline([("MULTI",), ("EXEC",)])  # the router now has the user's rules
-            await scenario(scene, client)
-
-    run_scenario(prepare, *lines)
-
-
 def get_log(node: Process) -> CompletionLog:
     assert isinstance(node, Node)
     return find_component(node.engine.components, CompletionLog)
-
-
-def count_calls(node: Process, name: bytes) -> int:
-    assert isinstance(node, Node)
-    return node.engine.table.commands[name].calls
 
 
 async def check_mixed(scene: Scene, client: AsyncConnection, loss: Callable[[], None]) -> None:

@@ -26,9 +26,8 @@ from sentrio.node.keyspace.observer import KeyspaceObserver
 from tests.plugins.suites import long
 from tests.simulation.contents import describe_data
 from tests.simulation.everything import Node
-from tests.simulation.test_cross_slot import FAULTS, at_step
-from tests.simulation.test_distributed_execution import list_keys, read_counter, send_together
-from tests.simulation.test_exactly_once import Pipeline, Scene, play
+from tests.simulation.routed import Pipeline, Scene, list_keys, play, send_together
+from tests.simulation.transaction_steps import FAULTS, at_step, read_counter
 from tests.simulation.two_shards import SLOT, STILL_KEYS, get_participant
 from tests.workload.deployment import SERVICE
 from tests.workload.platform import Process

@@ -17,7 +17,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Reply
 from sentrio.node.telemetry.readiness import ServerFault, find_fault
 from tests.simulation.everything import Helper, Node
-from tests.simulation.test_exactly_once import Pipeline, Scene, count_calls, play
+from tests.simulation.routed import Pipeline, Scene, count_calls, play
 
 ENDLESS: Final = "while redis.call('INCR', KEYS[1]) do redis.call('TIME') end"
 LIBRARY: Final = f"""#!lua name=long

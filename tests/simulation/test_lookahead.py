@@ -12,7 +12,7 @@ import pytest
 
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
-from tests.simulation.test_exactly_once import Scene, count_calls, play
+from tests.simulation.routed import Scene, count_calls, play
 
 # BullMQ's way to finish one job and take the next.
 NEXT_JOB: Final = """

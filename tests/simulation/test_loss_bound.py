@@ -9,9 +9,10 @@ import trio
 import trio.testing
 
 from tests.simulation.machine import Machine, Playback
-from tests.simulation.test_scenarios import story, until
-from tests.simulation.test_sync_scenarios import play
+from tests.simulation.stories import story
+from tests.simulation.sync_stories import play
 from tests.support.engine.inprocess import LocalClient
+from tests.support.engine.virtual_time import until
 from tests.workload.deployment import TAGS, NotYet
 from tests.workload.sync_deployment import SyncCluster, SyncMonitored
 

@@ -17,7 +17,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.engine.component import find_component
 from sentrio.node.module_api.component import Modules
 from tests.simulation.everything import Helper, Node
-from tests.simulation.test_exactly_once import Scene, play
+from tests.simulation.routed import Scene, play
 from tests.simulation.two_shards import SLOT, get_machine, get_participant
 from tests.workload.platform import Process
 

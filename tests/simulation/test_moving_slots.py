@@ -22,8 +22,8 @@ from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.slots import SLOTS, key_slot
 from tests.plugins.suites import long
 from tests.simulation.everything import Node
-from tests.simulation.test_exactly_once import Pipeline, Scene, play
-from tests.simulation.test_sync_slots import open_slot, owns_slot
+from tests.simulation.move_steps import open_slot, owns_slot
+from tests.simulation.routed import Pipeline, Scene, play
 from tests.simulation.two_shards import SLOT, STILL_KEYS, TwoShards, get_machine, run_scenario
 from tests.workload.platform import Process
 

@@ -14,8 +14,8 @@ import trio
 from sentrio.node.client.codec import Word
 from sentrio.node.client.connection import AsyncConnection
 from tests.plugins.suites import long
-from tests.simulation.test_exactly_once import Scene, play
-from tests.simulation.test_sync_slots import KEY_STEPS, fail_over, inject, open_slot, owns_slot
+from tests.simulation.move_steps import KEY_STEPS, fail_over, inject, open_slot, owns_slot
+from tests.simulation.routed import Scene, play
 from tests.simulation.two_shards import SLOT, STILL_KEYS, TwoShards, get_machine
 
 OTHER_KEY: Final = b"{a}other"  # of the second shard

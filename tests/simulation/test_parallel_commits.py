@@ -12,8 +12,8 @@ from sentrio.cluster.transactions.protocol.locks import key_lock
 from sentrio.node.client.codec import Request
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.info import parse_info
-from tests.simulation.test_cross_slot import FIRST_KEY, TRANSFER, at_step
-from tests.simulation.test_exactly_once import Pipeline, Scene, play
+from tests.simulation.routed import Pipeline, Scene, play
+from tests.simulation.transaction_steps import FIRST_KEY, TRANSFER, at_step
 from tests.simulation.two_shards import get_participant
 
 KEYS: Final = [f"{{{tag}}}{number}" for number in range(10) for tag in "ab"]

@@ -17,7 +17,7 @@ from sentrio.node.client.info import parse_info
 from tests.plugins.suites import long
 from tests.simulation.disk import _File
 from tests.simulation.everything import Node
-from tests.simulation.test_exactly_once import Pipeline, Scene, play
+from tests.simulation.routed import Pipeline, Scene, play
 from tests.simulation.two_shards import get_record, is_recorded
 from tests.workload.deployment import Shard
 

@@ -2,63 +2,18 @@
 
 from __future__ import annotations
 
-import random
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-
 import pytest
 import trio
 import trio.testing
 
-from tests.simulation.clockwork import drive
-from tests.simulation.machine import Machine
-from tests.simulation.network import Network, both_ways
-from tests.simulation.timeline import Timeline
+from tests.simulation.network import both_ways
+from tests.simulation.stories import story
 from tests.support.engine.inprocess import LocalClient
+from tests.support.engine.virtual_time import until
 
 pytestmark = pytest.mark.quick
 
 FROM_DISK = ("--repl-diskless-sync", "no", "--save", "")
-LIMIT = 1000.0
-
-
-class Story:
-    """Machines in one network, which the test starts."""
-
-    def __init__(self, nursery: trio.Nursery) -> None:
-        self.timeline = Timeline()
-        self.network = Network(self.timeline, random.Random(1))
-        self._nursery = nursery
-        nursery.start_soon(drive, self.timeline)
-
-    def start(self, name: str, *directives: str, master: Machine | None = None) -> Machine:
-        """Start a node on a new machine, and return the machine."""
-        machine = Machine(
-            name, self.timeline, self.network, random.Random(name), _ignore_note, directives
-        )
-        machine.master = master
-        self._nursery.start_soon(machine.live)
-        machine.start()
-        return machine
-
-
-def _ignore_note(who: str, what: str) -> None:
-    return None
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Wait until the condition holds."""
-    with trio.fail_after(LIMIT):
-        while not condition():  # noqa: ASYNC110 there is no event to wait for
-            await trio.sleep(0.01)
-
-
-@asynccontextmanager
-async def story() -> AsyncIterator[Story]:
-    """Provide a network, and end all its machines with the context."""
-    async with trio.open_nursery() as nursery:
-        yield Story(nursery)
-        nursery.cancel_scope.cancel()
 
 
 async def ask_waiting(client: LocalClient, *words: str) -> object:

@@ -12,7 +12,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from tests.simulation.everything import Node
-from tests.simulation.test_exactly_once import Scene, count_calls, play
+from tests.simulation.routed import Scene, count_calls, play
 
 COUNT: Final = """
 local count = (redis.call('GET', KEYS[1]) or 0) + 1

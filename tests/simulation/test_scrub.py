@@ -15,8 +15,9 @@ from sentrio.sentinel.checksums import find_damage
 from tests.simulation.contents import describe_data
 from tests.simulation.machine import Machine
 from tests.simulation.process import Process
-from tests.simulation.test_scenarios import Story, story, until
-from tests.simulation.test_sync_scenarios import play
+from tests.simulation.stories import Story, story
+from tests.simulation.sync_stories import play
+from tests.support.engine.virtual_time import until
 from tests.workload.deployment import TAGS
 from tests.workload.platform import CONFIG_FILE
 from tests.workload.sync_deployment import SyncCluster

@@ -12,7 +12,7 @@ from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.modules.search.aggregation import cursors
-from tests.simulation.test_exactly_once import Scene, play
+from tests.simulation.routed import Scene, play
 from tests.simulation.two_shards import TwoShards, run_scenario
 from tests.workload.platform import Process
 

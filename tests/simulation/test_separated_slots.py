@@ -15,8 +15,8 @@ import trio
 from sentrio.cluster.router.upstream import discovery
 from sentrio.node.client.codec import Reply
 from tests.plugins.suites import long
-from tests.simulation.test_exactly_once import Scene
-from tests.simulation.test_sync_slots import open_slot
+from tests.simulation.move_steps import open_slot
+from tests.simulation.routed import Scene
 from tests.simulation.two_shards import TwoShards, run_scenario
 
 ADD: Final = "return{redis.call('INCR',KEYS[1]),redis.call('INCR',KEYS[2]or(ARGV[1]))}"

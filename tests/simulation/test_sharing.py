@@ -22,8 +22,8 @@ from sentrio.cluster.managed.protocol.definitions import (
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
-from tests.simulation.test_catalog import OTHER_KEY, SPARSE, await_catalog, drop_links
-from tests.simulation.test_exactly_once import KEY, Scene
+from tests.simulation.routed import KEY, Scene
+from tests.simulation.sparse_bus import OTHER_KEY, SPARSE, await_catalog, drop_links
 from tests.simulation.two_shards import TwoShards, get_machine, is_recorded, run_scenario
 from tests.workload.deployment import NotYet, extend_config
 from tests.workload.platform import Process

@@ -15,7 +15,7 @@ from sentrio.node.engine.component import find_component
 from sentrio.node.services.slow_reads.component import SlowReads
 from tests.plugins.suites import long
 from tests.simulation.everything import OFFLOADING_SEED, Node, run_synchronous
-from tests.simulation.test_exactly_once import QUEUE, Scene, play
+from tests.simulation.routed import QUEUE, Scene, play
 
 READ: Final = ("LRANGE", QUEUE, 0, -1)
 

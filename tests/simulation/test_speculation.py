@@ -17,8 +17,8 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from tests.simulation.everything import Helper
-from tests.simulation.test_distributed_execution import count_requests
-from tests.simulation.test_exactly_once import Scene, count_calls, play
+from tests.simulation.routed import Scene, count_calls, play
+from tests.simulation.transaction_steps import count_requests
 
 # Logs a job in both shards, and returns the length of the log.
 LOG_JOB: Final = """

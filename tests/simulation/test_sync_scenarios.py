@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import random
-import sys
-from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
-from typing import TypeVar
 
 import pytest
 import trio
@@ -14,34 +10,10 @@ import trio
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.login import Credentials
-from tests.simulation.everything import Simulation, simulate
+from tests.simulation.sync_stories import play
 from tests.workload.deployment import SERVICE, TAGS, NotYet
 from tests.workload.platform import Process
 from tests.workload.sync_deployment import SyncCluster, SyncDeployment, SyncMonitored
-
-Kind = TypeVar("Kind", bound=SyncDeployment)
-
-
-def play(
-    kind: type[Kind],
-    persistence: str,
-    scenario: Callable[[Kind], Awaitable[None]],
-    replicas: int = 1,
-    *,
-    scrubs: bool = False,
-) -> None:
-    """Run a scenario on a healthy deployment."""
-
-    async def work(simulation: Simulation) -> None:
-        simulation.scrubs = scrubs
-        deployment = kind(simulation, random.Random(1), persistence)
-        deployment.replica_count = replicas
-        deployment.min_sync_replicas = 0
-        await deployment.form()
-        await deployment.insist(deployment.check_health)
-        await scenario(deployment)
-
-    simulate(1, sys.stdout, work)
 
 
 def test_the_router_does_not_call_an_unconfirmed_transaction_discarded() -> None:

@@ -26,7 +26,7 @@ from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
 from sentrio.node.types.hash.expiry import ExpiringHashes
 from sentrio.node.types.hash.value import Hash
-from tests.support.clients.wire import Argument, Client, Closed, Reply, info, to_bytes
+from tests.support.clients.wire import OK, QUEUED, Argument, Client, Closed, Reply, info, to_bytes
 
 SLOT_MEMORY: Final = 9 if USE_C else 0
 """The bytes that each slot of a key table takes, but the first one."""
@@ -63,6 +63,21 @@ class StoppedClock(Clock):
 
     def monotonic_ns(self) -> int:
         return 0
+
+
+class TickingClock(Clock):
+    """A clock that advances each time it is read, as if work took time."""
+
+    def __init__(self, clock: FakeClock, step: int) -> None:
+        self.clock = clock
+        self.step = step
+
+    def wall(self) -> float:
+        return self.clock.wall()
+
+    def monotonic_ns(self) -> int:
+        self.clock.ns += self.step
+        return self.clock.ns
 
 
 class CountingFiles(Files):
@@ -212,3 +227,17 @@ def measure_database(db: Database) -> int:
         assert entry is not None
         total += entry_memory(entry)
     return total
+
+
+def run_transaction(client: LocalClient, *requests: list[str | int]) -> list[Reply]:
+    """Execute the requests in a transaction, and return their replies."""
+    assert client("MULTI") == OK
+    for request in requests:
+        assert client(*request) == QUEUED
+    replies = client("EXEC")
+    assert isinstance(replies, list)
+    return replies
+
+
+def check_account(db: Database) -> None:
+    assert db.memory == measure_database(db)

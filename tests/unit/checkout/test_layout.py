@@ -20,6 +20,17 @@ def test_every_unit_test_is_in_a_folder_that_the_checkout_has() -> None:
     assert misplaced == [], "move each test to the folder of the code that it tests"
 
 
+def test_nothing_imports_a_test_file() -> None:
+    statement = re.compile(r"^ *(?:from \S+ )?import (?:\([^)]*|.*)", re.MULTILINE)
+    importers = [
+        str(path.relative_to(ROOT))
+        for folder in ("bench", "docgen", "tests")
+        for path in (ROOT / folder).rglob("*.py")
+        if re.search(r"\btest_", " ".join(statement.findall(path.read_text())))
+    ]
+    assert importers == [], "move what they import into a support module"
+
+
 def test_the_index_of_findings_lists_every_script_once() -> None:
     index = (ROOT / "findings/README.md").read_text()
     listed = re.findall(r"^- \[.+?\]\((.+?)\): ", index, re.MULTILINE)

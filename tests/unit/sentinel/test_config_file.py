@@ -8,11 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.node.config import Config, ConfigFileError, make_config
+from sentrio.node.config import ConfigFileError
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.sentinel.checksums import remove_checksums
-from sentrio.sentinel.config_file import ConfigFile, ConfigReader, format_state
-from sentrio.sentinel.monitor.machine import is_ip
+from sentrio.sentinel.config_file import ConfigFile, format_state
 from sentrio.sentinel.monitor.state import (
     FAILOVER_IN_PROGRESS,
     RECONF_SLAVES,
@@ -22,10 +21,10 @@ from sentrio.sentinel.monitor.state import (
 from sentrio.sentinel.monitor.translation import parse_translations
 from tests.support.checkout.installation import ROOT
 from tests.support.engine.faulty import FaultyFiles
+from tests.unit.sentinel.config_text import NOW, parse
 
 ID = "e608c162a59c8b5dcb0eda5f3ce04826daca5663"
 PEER = "6873bb197727a1f1f97a6ff98a0881315af94101"
-NOW = 1_700_000_000_000
 
 # Written by redis-sentinel 7.0.15.
 REAL = f"""\
@@ -61,23 +60,6 @@ sentinel known-replica shop 127.0.0.1 36381
 sentinel known-sentinel shop 127.0.0.1 36392 {PEER}
 sentinel auth-pass shop secret
 """
-
-
-def find_ip(host: str) -> str:
-    """Return the IP of a host. Only one host name is known."""
-    return host if is_ip(host) else {"shop.example": "10.0.0.1"}.get(host, "")
-
-
-def parse(path: Path, content: str) -> tuple[SentinelState, Config]:
-    path.write_text(content)
-    config = make_config()
-    config.adopt("port", 26379)
-    config.adopt("protected-mode", False)
-    config.file = str(path)
-    config.read_file(str(path))
-    state = SentinelState("")
-    ConfigReader(state, find_ip, NOW).read(config.statements("sentinel"))
-    return state, config
 
 
 def read_without_checksums(path: Path) -> str:

@@ -17,8 +17,8 @@ from sentrio.sentinel.checksums import MARKER, find_damage, remove_checksums
 from sentrio.sentinel.config_file import ConfigReader, format_state, read_config
 from sentrio.sentinel.monitor.state import SentinelState
 from tests.support.clients.wire import OK
-from tests.unit.node.replication.sync.protocol.test_paxos import BASE, REPORT
-from tests.unit.sentinel.test_driver import Desk
+from tests.unit.node.replication.sync.protocol.records import BASE, REPORT
+from tests.unit.sentinel.desk import Desk
 
 CONFIGURATION: Final = """port 26400
 bind 127.0.0.1

@@ -12,8 +12,8 @@ import trio.testing
 from sentrio.cluster.member.slot_contents import BATCH_KEYS
 from sentrio.node.protocol.slots import key_slot
 from tests.support.clients.wire import NULL_ARRAY, NULL_BULK, OK, QUEUED, Error
+from tests.support.engine.cluster_node import AGAIN, MINE, OTHER, LocalNode, moved
 from tests.support.engine.inprocess import LocalClient
-from tests.unit.cluster.member.test_routing import AGAIN, MINE, OTHER, LocalNode, moved
 
 SLOT = key_slot(MINE.encode())
 ASK = Error(b"ASK %d 10.0.0.2:7002" % SLOT)

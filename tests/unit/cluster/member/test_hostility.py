@@ -16,7 +16,7 @@ from sentrio.cluster.protocol.message import GossipEntry, Malformed, Packet, dec
 from sentrio.cluster.protocol.state import MASTER, REPLICA, ClusterLink, ClusterNode, slot_bitmap
 from sentrio.node.engine.component import find_component
 from sentrio.node.replication.replication import Replication
-from tests.unit.cluster.member.test_routing import LocalNode
+from tests.support.engine.cluster_node import LocalNode
 
 PACKETS: Final = 500
 PAUSES: Final = (0, 0, 0, 10, 100, 100, 3000, 20_000)

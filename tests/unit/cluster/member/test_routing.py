@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.member.component import ClusterMode
 from sentrio.cluster.member.routing import (
     EACH,
     FIRST,
@@ -17,48 +16,22 @@ from sentrio.cluster.member.routing import (
     SPECIFIED,
     find_kind,
 )
-from sentrio.cluster.protocol.state import FAIL, MASTER, MIGRATE_TO, PFAIL, ClusterNode
+from sentrio.cluster.protocol.state import FAIL, MIGRATE_TO, PFAIL
 from sentrio.modules import Context, Module
 from sentrio.node.engine.component import find_component
 from sentrio.node.module_api.component import Modules
 from sentrio.node.protocol.client_addresses import parse_addresses
 from sentrio.node.protocol.slots import key_slot
 from tests.support.clients.wire import NULL_BULK, OK, QUEUED, Error, Reply, render
+from tests.support.engine.cluster_node import AGAIN, MINE, MINE_TOO, OTHER, THEIRS, LocalNode, moved
 from tests.support.engine.inprocess import FakeClock, LocalClient, LocalServer, follow_log, read_log
 
-OTHER = "b" * 40
 CROSS = Error(b"CROSSSLOT Keys in request don't hash to the same slot")
 DOWN = Error(b"CLUSTERDOWN The cluster is down")
 FOREIGN = (
     b"ERR %b option of SORT denied in Cluster mode when keys formed by the pattern may be in "
     b"different slots."
 )
-AGAIN = Error(b"TRYAGAIN Multiple keys request during rehashing of slot")
-
-
-class LocalNode(LocalServer):
-    """A master that owns the slots below 8192, and knows another one that owns the others."""
-
-    def __init__(self, folder: Path, *directives: str) -> None:
-        path = str(folder / "nodes.conf")
-        super().__init__("--cluster-enabled", "yes", "--cluster-config-file", path, *directives)
-        self.cluster = find_component(self.engine.components, ClusterMode)
-        state = self.state = self.cluster.state
-        other = self.other = ClusterNode(OTHER, MASTER, self.cluster.now())
-        other.ip, other.port, other.bus_port, other.hostname = (
-            "10.0.0.2",
-            7002,
-            17002,
-            "two.example",
-        )
-        state.add(other)
-        for slot in range(16384):
-            state.assign(slot, state.myself if slot < 8192 else other)
-        state.up = True
-
-    def close(self) -> None:
-        self.cluster.file.close()
-        super().close()
 
 
 @pytest.fixture
@@ -71,19 +44,6 @@ def node(tmp_path: Path) -> Iterator[LocalNode]:
 @pytest.fixture
 def client(node: LocalNode) -> LocalClient:
     return node.connect()
-
-
-def key(low: bool, tag: int = 0) -> str:
-    """Return a key in a slot below 8192, or in one above."""
-    names = (f"key{i}" for i in range(1000))
-    return [name for name in names if (key_slot(name.encode()) < 8192) == low][tag]
-
-
-MINE, MINE_TOO, THEIRS = key(True), key(True, 1), key(False)
-
-
-def moved(name: str, host: str = "10.0.0.2") -> Error:
-    return Error(b"MOVED %d %b:7002" % (key_slot(name.encode()), host.encode()))
 
 
 def test_debug_clusterlink_kill_validates_its_arguments(tmp_path: Path) -> None:

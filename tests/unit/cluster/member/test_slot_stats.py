@@ -13,8 +13,8 @@ import pytest
 
 from sentrio.node.protocol.slots import key_slot
 from tests.support.clients.wire import NULL_BULK, OK, Error, Map, Reply
+from tests.support.engine.cluster_node import MINE, OTHER, LocalNode
 from tests.support.engine.inprocess import LocalClient
-from tests.unit.cluster.member.test_routing import MINE, OTHER, LocalNode
 
 KEY = MINE
 SLOT = key_slot(KEY.encode())

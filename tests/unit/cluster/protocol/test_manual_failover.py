@@ -18,7 +18,7 @@ from sentrio.cluster.protocol.state import MASTER, slot_bitmap
 from sentrio.node.engine.component import find_component
 from sentrio.node.replication.replication import Replication
 from tests.support.clients.wire import OK
-from tests.unit.cluster.member.test_routing import LocalNode
+from tests.support.engine.cluster_node import LocalNode
 from tests.unit.cluster.protocol.stage import TICK, TIMEOUT, Stage
 
 LIMIT = 5_000

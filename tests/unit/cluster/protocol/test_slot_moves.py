@@ -28,8 +28,8 @@ from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.node.services.memory.eviction import MAX_MISSES, NOTHING_EVICTABLE, Eviction
 from tests.support.clients.wire import OK, Error
+from tests.support.engine.cluster_node import MINE, MINE_TOO, OTHER, LocalNode, moved
 from tests.support.engine.inprocess import LocalClient
-from tests.unit.cluster.member.test_routing import MINE, MINE_TOO, OTHER, LocalNode, moved
 from tests.unit.cluster.protocol.stage import TICK, TIMEOUT, Stage, full_name
 
 LAST = SLOTS - 1  # a slot of the last master

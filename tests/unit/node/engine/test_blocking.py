@@ -9,8 +9,15 @@ from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Error as ErrorReply
 from sentrio.node.protocol.resp import Reply as HandlerReply
 from sentrio.node.types.list.value import List
-from tests.support.clients.wire import NULL, NULL_ARRAY, NULL_BULK, OK, QUEUED, Error, Reply
-from tests.support.engine.inprocess import LocalClient, LocalServer, follow_log, read_log
+from tests.support.clients.wire import NULL, NULL_ARRAY, NULL_BULK, OK, Error
+from tests.support.engine.blocking import is_waiting, wait
+from tests.support.engine.inprocess import (
+    LocalClient,
+    LocalServer,
+    follow_log,
+    read_log,
+    run_transaction,
+)
 
 WRONG_TYPE = Error(b"WRONGTYPE Operation against a key holding the wrong kind of value")
 UNBLOCKED = Error(b"UNBLOCKED client unblocked via CLIENT UNBLOCK")
@@ -20,32 +27,6 @@ UNBLOCKED = Error(b"UNBLOCKED client unblocked via CLIENT UNBLOCK")
 def pusher(server: LocalServer) -> LocalClient:
     """Return the client that creates the keys."""
     return server.connect()
-
-
-def wait(server: LocalServer, *arguments: str | int | float, protocol: int = 2) -> LocalClient:
-    """Return a new client that is blocked in a command."""
-    client = server.connect(protocol)
-    client.send(*arguments)
-    assert client.session.blocked is not None
-    assert not client.has_input()
-    return client
-
-
-def is_waiting(client: LocalClient) -> bool:
-    """Return whether a client is blocked. Otherwise it has a reply."""
-    waiting = client.session.blocked is not None
-    assert waiting is not client.has_input()
-    return waiting
-
-
-def run_transaction(client: LocalClient, *requests: list[str | int]) -> list[Reply]:
-    """Execute the requests in a transaction, and return their replies."""
-    assert client("MULTI") == OK
-    for request in requests:
-        assert client(*request) == QUEUED
-    replies = client("EXEC")
-    assert isinstance(replies, list)
-    return replies
 
 
 # --- being served --------------------------------------------------------------------------------

@@ -14,12 +14,10 @@ from sentrio.node.protocol.slots import key_slot
 from sentrio.node.replication.replication import UNBLOCKED, Replication
 from sentrio.node.services.clients.pause import PAUSE_WRITE, Pause
 from sentrio.node.services.keys.expiration import Expiration
-from tests.support.clients.wire import NULL_BULK, OK, PONG, Argument, Error
-from tests.support.engine.inprocess import LocalClient, LocalServer, follow_log, read_log
-from tests.unit.cluster.member.test_routing import LocalNode
-
-# A script is suspended here, since it looks at the real clock, which is far ahead of the test's.
-SPIN = " for i = 1, 30000 do end "
+from tests.support.clients.wire import NULL_BULK, OK, PONG, Error
+from tests.support.engine.cluster_node import LocalNode
+from tests.support.engine.inprocess import LocalServer, follow_log, read_log
+from tests.support.engine.suspension import SPIN, complete, suspend
 
 
 @pytest.fixture
@@ -34,19 +32,6 @@ def node(tmp_path: Path) -> Iterator[LocalNode]:
     with LocalNode(tmp_path) as local:
         assert isinstance(local, LocalNode)
         yield local
-
-
-def suspend(server: LocalServer, text: str, *keys: Argument) -> LocalClient:
-    """Begin a script, and return its client once it is suspended."""
-    client = server.connect()
-    client.send("EVAL", text, len(keys), *keys)
-    assert server.engine.suspension.is_active
-    return client
-
-
-def complete(server: LocalServer) -> None:
-    while server.engine.suspension.is_active:
-        server.engine.suspension.resume()
 
 
 @pytest.mark.parametrize("pauses", [False, True])

@@ -29,7 +29,7 @@ from sentrio.node.types.zset.small_scores import make_scores
 from sentrio.node.types.zset.value import SortedSet
 from tests.plugins.suites import long
 from tests.support.clients.wire import Argument, Error, Simple
-from tests.support.engine.inprocess import LocalServer, measure_database
+from tests.support.engine.inprocess import LocalServer, check_account
 from tests.support.engine.keyspaces import TYPES
 
 pytestmark = pytest.mark.needs_c
@@ -43,10 +43,6 @@ def count_objects(db: Database) -> int:
     """Return how many collections are objects in the table."""
     entries = map(db.table.get_entry, db.keys())
     return sum(isinstance(entry.value, Collection) for entry in entries if entry is not None)
-
-
-def check_account(db: Database) -> None:
-    assert db.memory == measure_database(db)
 
 
 @contextmanager

@@ -142,3 +142,18 @@ def read_raw(folder: Path, name: str) -> bytes:
 def content(folder: Path, name: str) -> bytes:
     """Return a file of the log without its checksums."""
     return re.sub(rb"(?m)^(#CRC:|# checksum ).*\n", b"", read_raw(folder, name))
+
+
+def put_log(folder: Path, *files: tuple[str, bytes], manifest: bytes | None = None) -> None:
+    place = folder / "appendonlydir"
+    place.mkdir(exist_ok=True)
+    lines = b""
+    for number, (kind, octets) in enumerate(files, 1):
+        name = f"appendonly.aof.{number}.{'base' if kind == 'b' else 'incr'}.aof"
+        (place / name).write_bytes(octets)
+        lines += b"file %b seq %d type %b\n" % (name.encode(), number, kind.encode())
+    (place / "appendonly.aof.manifest").write_bytes(lines if manifest is None else manifest)
+
+
+def snapshot_of(folder: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in (folder / "appendonlydir").iterdir()}

@@ -13,21 +13,11 @@ from tests.unit.node.persistence.logged import (
     LoggedNode,
     content,
     names,
+    put_log,
     reload_digest,
+    snapshot_of,
     wire,
 )
-
-
-def put_log(folder: Path, *files: tuple[str, bytes], manifest: bytes | None = None) -> None:
-    place = folder / "appendonlydir"
-    place.mkdir(exist_ok=True)
-    lines = b""
-    for number, (kind, octets) in enumerate(files, 1):
-        name = f"appendonly.aof.{number}.{'base' if kind == 'b' else 'incr'}.aof"
-        (place / name).write_bytes(octets)
-        lines += b"file %b seq %d type %b\n" % (name.encode(), number, kind.encode())
-    (place / "appendonly.aof.manifest").write_bytes(lines if manifest is None else manifest)
-
 
 RECORDS = [
     wire("SELECT", "0"),
@@ -45,10 +35,6 @@ def boundaries() -> list[int]:
     for record in RECORDS:
         ends.append(ends[-1] + len(record))
     return ends
-
-
-def snapshot_of(folder: Path) -> dict[str, bytes]:
-    return {path.name: path.read_bytes() for path in (folder / "appendonlydir").iterdir()}
 
 
 @pytest.mark.long

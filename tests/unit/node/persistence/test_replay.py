@@ -11,13 +11,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from sentrio.node.engine.component import find_component
 from sentrio.node.keyspace.database import LOADING_DATA
-from sentrio.node.persistence.aof_replay import AofReplay
 from sentrio.node.persistence.key_writer import KeyWriter
-from sentrio.node.protocol.resp import RequestParser, encode_request
-from sentrio.node.replication.executor import StreamExecutor
-from sentrio.node.replication.replication import Replication
+from sentrio.node.protocol.resp import encode_request
 from sentrio.node.structures.collection import Value
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.stream.value import Stream
@@ -26,7 +22,8 @@ from tests.differential.grammar import PROLOGUE, steps
 from tests.support.clients.wire import Error
 from tests.support.engine.inprocess import LocalServer
 from tests.support.engine.keyspaces import TYPES
-from tests.unit.node.engine.test_suspension import SPIN, complete
+from tests.support.engine.replay import replay_file, replay_stream
+from tests.support.engine.suspension import SPIN, complete
 
 OTHER_DIRECTIVES = [
     *["--hash-max-listpack-entries", "1", "--zset-max-listpack-entries", "1"],
@@ -71,22 +68,6 @@ def describe(server: LocalServer, now: int) -> dict[tuple[int, bytes], object]:
         for db in server.keyspace.databases
         for key, value, deadline, _ in db.rows()
     }
-
-
-def replay_file(reader: LocalServer, wire: bytes) -> None:
-    reader.keyspace.inhibit_expiry(LOADING_DATA, True)
-    requests = RequestParser(1 << 30).feed(wire)
-    AofReplay(reader.engine).run(requests, [0] * len(requests))
-
-
-def replay_stream(reader: LocalServer, wire: bytes) -> None:
-    find_component(reader.engine.components, Replication).role.set(is_replica=True)
-    session = reader.engine.open_session()
-    session.from_master = True
-    StreamExecutor(reader.engine, session, lambda _: None, lambda: None, lambda _: False).apply(
-        wire
-    )
-    assert not reader.engine.statistics.unexpected
 
 
 class Writer:

@@ -15,8 +15,7 @@ from tests.support.samples.search_records import (
     make_stack_snapshot,
     module_key,
 )
-from tests.unit.node.persistence.logged import LoggedNode, wire
-from tests.unit.node.persistence.test_aof_loading import put_log, snapshot_of
+from tests.unit.node.persistence.logged import LoggedNode, put_log, snapshot_of, wire
 
 EXPIRED = b"\xfc" + (1).to_bytes(8, "little")
 BASE = make_stack_snapshot(

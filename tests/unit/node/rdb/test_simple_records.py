@@ -26,12 +26,11 @@ from sentrio.node.rdb.output import encode_string
 from sentrio.node.rdb.packed import encode_intset, encode_listpack
 from sentrio.node.structures.collection import Limits
 from tests.support.clients.wire import OK
-from tests.support.engine.inprocess import LocalServer
+from tests.support.engine.inprocess import LocalServer, check_account
 from tests.support.engine.keyspaces import TYPES, encode_value
 from tests.support.engine.rdb_loading import NOW, describe, load, load_both_ways, save
 from tests.support.samples.rdb_files import EDGES, SELECT_0
 from tests.support.samples.rdb_files import file as make_file
-from tests.unit.node.keyspace.test_packing import check_account
 from tests.unit.node.persistence.drawn import texts
 
 pytestmark = pytest.mark.needs_c

@@ -7,203 +7,39 @@ much of the history the data include.
 from __future__ import annotations
 
 import contextlib
-import math
 import random
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
 from pathlib import Path
 
-import hiredis
 import pytest
 import trio
 import trio.testing
 
-from sentrio.node.composition import compose
-from sentrio.node.config import make_config
 from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.protocol.resp import encode_request
-from sentrio.node.rdb.format import CHECKSUM_FIELD
-from sentrio.node.rdb.writer import RdbWriter
-from sentrio.node.replication.link import MasterLink
-from sentrio.node.replication.replication import Replication
-from sentrio.node.system.log import Log
-from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import scale_timeout
 from tests.plugins.suites import long
 from tests.support.clients.wire import Error
-from tests.support.engine.inprocess import FakeClock, LocalClient
-from tests.support.engine.keyspaces import CODECS
+from tests.support.engine.inprocess import LocalClient
+from tests.support.engine.virtual_time import until
+from tests.unit.node.replication.scripted_master import (
+    ID,
+    OTHER_ID,
+    Conversation,
+    Network,
+    come_back,
+    list_files,
+    read_file,
+    running,
+    send_all_data,
+    snapshot,
+    synchronize,
+)
 
-ID = b"a" * 40
-OTHER_ID = b"b" * 40
 MARK = b"m" * 40
 INCR = encode_request([b"INCR", b"counter"])
 UNIT = (
     encode_request([b"MULTI"]) + INCR + encode_request([b"SELECT", b"0"]) + INCR
 ) + encode_request([b"EXEC"])
-
-
-def snapshot(value: int, **others: bytes) -> bytes:
-    """Return an RDB file of Sentrio with the counter and other strings."""
-    parts: list[bytes] = []
-    writer = RdbWriter(CODECS, parts.append, compress=True, checksum=True)
-    writer.begin({b"redis-ver": b"7.2.4", b"repl-stream-db": b"0", CHECKSUM_FIELD: b"1"})
-    writer.select(0, 1 + len(others), 0)
-    writer.entry(b"counter", b"%d" % value, None, None, None)
-    for key, text in others.items():
-        writer.entry(key.encode(), text, None, None, None)
-    writer.end()
-    return b"".join(parts)
-
-
-class Conversation:
-    """The master's end of one connection."""
-
-    def __init__(self, stream: trio.abc.Stream) -> None:
-        self.stream = stream
-        self._reader = hiredis.Reader()
-
-    async def read(self) -> list[bytes]:
-        """Return the replica's next request. Skip newlines, which are keepalives."""
-        while (argv := self._reader.gets()) is False:
-            data = bytes(await self.stream.receive_some(65536))
-            if not data:
-                raise EOFError
-            self._reader.feed(data.lstrip(b"\n"))
-        assert isinstance(argv, list)
-        return argv
-
-    async def say(self, data: bytes) -> None:
-        await self.stream.send_all(data)
-
-    async def introduce(self) -> list[bytes]:
-        """Answer all requests up to PSYNC, and return PSYNC."""
-        while (argv := await self.read())[0] != b"PSYNC":
-            await self.say(b"+PONG\r\n" if argv[0] == b"PING" else b"+OK\r\n")
-        return argv
-
-    async def close(self) -> None:
-        await trio.aclose_forcefully(self.stream)
-
-
-class Network(SystemNetwork):
-    """A network in which every connection leads to the test."""
-
-    def __init__(self) -> None:
-        self._send, self._receive = trio.open_memory_channel[Conversation](100)
-        self.refusing = False
-        self.attempts = 0
-        self.reachable = trio.Event()
-        self.reachable.set()
-        self.incoming: list[trio.testing.MemoryReceiveStream] = []  # read by the replicas
-
-    async def connect(
-        self, host: str, port: int, source: str = "", timeout_seconds: float = math.inf
-    ) -> trio.abc.Stream:
-        self.attempts += 1
-        await self.reachable.wait()
-        if self.refusing:
-            raise ConnectionRefusedError(111, "Connection refused")
-        ours, theirs = trio.testing.memory_stream_pair()
-        self.incoming.append(ours.receive_stream)
-        self._send.send_nowait(Conversation(theirs))
-        return ours
-
-    async def accept(self) -> Conversation:
-        """Return the next connection that the replica opens."""
-        return await self._receive.receive()
-
-
-class Replica:
-    """A node whose master is the test."""
-
-    def __init__(self, network: Network, *directives: str) -> None:
-        config = make_config()
-        words = ("--replicaof", "master", "1", "--save", "", *directives)
-        config.read_options([word.encode() for word in words])
-        self.clock = FakeClock()
-        self.log_path = Path("log").absolute()
-        self.server = compose(config, Log(self.clock, path=str(self.log_path)), self.clock, network)
-        self.engine = self.server.engine
-        parts = self.engine.components
-        self.replication = next(part for part in parts if isinstance(part, Replication))
-        link = self.replication.link
-        assert isinstance(link, MasterLink)
-        self.link = link
-        self.client = LocalClient(self.engine)
-
-    async def run(self) -> None:
-        """Run the link's task, and the ticks that make it reconnect."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.link.run)
-            while True:
-                await trio.sleep(0.1)
-                self.clock.ns += 100_000_000
-                self.link.tick(int(trio.current_time() * 1e9))
-
-    @property
-    def log(self) -> str:
-        return self.log_path.read_text() if self.log_path.exists() else ""
-
-    @property
-    def counter(self) -> int:
-        reply = self.client("GET", "counter")
-        return int(reply) if isinstance(reply, bytes) else 0
-
-    @property
-    def offset(self) -> int:
-        return self.replication.history.offset
-
-
-@asynccontextmanager
-async def running(network: Network, *directives: str) -> AsyncIterator[Replica]:
-    """Run a replica."""
-    replica = Replica(network, *directives)
-    try:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(replica.run)
-            yield replica
-            nursery.cancel_scope.cancel()
-    finally:
-        replica.server.loop.close()
-
-
-def read_file(name: str) -> bytes:
-    return Path(name).read_bytes()
-
-
-def list_files() -> list[str]:
-    return sorted(path.name for path in Path().iterdir())
-
-
-async def wait_until(condition: Callable[[], bool]) -> None:
-    with trio.fail_after(1000):
-        while not condition():  # noqa: ASYNC110 there is no event
-            await trio.sleep(0.01)
-
-
-async def synchronize(master: Conversation, value: int, offset: int, **others: bytes) -> None:
-    """Answer with a full resync from disk."""
-    await master.introduce()
-    await send_all_data(master, value, offset, **others)
-
-
-async def send_all_data(master: Conversation, value: int, offset: int, **others: bytes) -> None:
-    """Answer PSYNC with a full resync from disk."""
-    data = snapshot(value, **others)
-    await master.say(b"+FULLRESYNC %b %d\r\n" % (ID, offset))
-    await master.say(b"\n$%d\r\n%b" % (len(data), data))
-
-
-async def come_back(network: Network, replica: Replica, value: int, offset: int) -> Conversation:
-    """Synchronize the replica, disconnect it, and return its next connection after PSYNC."""
-    master = await network.accept()
-    await synchronize(master, value, offset)
-    await wait_until(lambda: replica.link.connected)
-    await master.close()
-    master = await network.accept()
-    await master.introduce()
-    return master
 
 
 @pytest.fixture(autouse=True)
@@ -226,7 +62,7 @@ async def test_a_full_synchronization_and_the_stream(
         await master.say(b"+FULLRESYNC %b 1000\r\n" % ID)
         await master.say(b"\n\n$%d\r\n" % len(data))
         await master.say(data[:50])
-        await wait_until(lambda: replica.link.state == "sync")
+        await until(lambda: replica.link.state == "sync")
         await master.say(data[50:] + INCR)
         assert await master.read() == [b"REPLCONF", b"ACK", b"%d" % (1000 + len(INCR))]
         assert replica.link.state == "connected"
@@ -267,7 +103,7 @@ async def test_offset_advances_only_after_a_complete_transaction(
         await master.read()
         wire = INCR + UNIT[:cut]
         await master.say(wire)
-        await wait_until(lambda: replica.link.fields()[5][1] == 100 + len(wire))
+        await until(lambda: replica.link.fields()[5][1] == 100 + len(wire))
         whole = len(INCR) if cut < len(UNIT) else len(INCR + UNIT)
         assert replica.offset == 100 + whole
         assert replica.counter == (1 if cut < len(UNIT) else 3)
@@ -275,7 +111,7 @@ async def test_offset_advances_only_after_a_complete_transaction(
         master = await network.accept()
         assert await master.introduce() == [b"PSYNC", ID, b"%d" % (101 + whole)]
         await master.say(b"+CONTINUE\r\n" + (INCR + UNIT)[whole:] + INCR)
-        await wait_until(lambda: replica.counter == 4)
+        await until(lambda: replica.counter == 4)
         assert replica.offset == 100 + len(INCR + UNIT + INCR)
 
 
@@ -329,7 +165,7 @@ async def test_the_data_are_a_prefix_of_the_history(
             master = await network.accept()
             try:
                 await serve(master)
-                await wait_until(lambda: replica.offset == len(history))
+                await until(lambda: replica.offset == len(history))
                 done = True
             except EOFError:
                 if draw.random() < 0.5:
@@ -361,7 +197,7 @@ async def test_silent_master_times_out(
         assert 4.9 <= trio.current_time() - began < 7
         assert "Timeout receiving bulk data from MASTER..." in replica.log
         await synchronize(master, 1, 0)
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         for _ in range(4):
             await trio.sleep(4)
             await master.say(encode_request([b"PING"]))
@@ -384,7 +220,7 @@ async def test_a_master_that_falls_silent_while_its_data_are_loaded(
         await master.introduce()
         data = snapshot(1, other=b"x" * 1000)
         await master.say(b"+FULLRESYNC %b 0\r\n$%d\r\n%b" % (ID, len(data), data[:-20]))
-        await wait_until(lambda: replica.link.state == "sync")
+        await until(lambda: replica.link.state == "sync")
         began = trio.current_time()
         with trio.fail_after(scale_timeout(20)):
             await network.accept()
@@ -405,7 +241,7 @@ async def test_reconnects_back_off_to_one_per_second(
         assert replica.link.state == "connect"
         network.refusing = False
         await network.accept()
-        await wait_until(lambda: replica.link.state == "handshake")
+        await until(lambda: replica.link.state == "handshake")
 
 
 @pytest.mark.parametrize("how", ["disabled", "on-empty-db", "swapdb"])
@@ -415,7 +251,7 @@ async def test_a_snapshot_that_is_broken(
     async with running(network, "--repl-diskless-load", how) as replica:
         master = await network.accept()
         await synchronize(master, 7, 0, other=b"x" * 1000)
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         await master.close()
         master = await network.accept()
         data = bytearray(snapshot(8, other=b"y" * 1000))
@@ -424,7 +260,7 @@ async def test_a_snapshot_that_is_broken(
         await master.say(
             b"+FULLRESYNC %b 0\r\n$%d\r\n%b" % (OTHER_ID, len(data), bytes(data[:-30]))
         )
-        await wait_until(lambda: replica.log.count("sync: receiving") == 2)
+        await until(lambda: replica.log.count("sync: receiving") == 2)
         assert replica.link.resumable
         await master.close()
         master = await network.accept()
@@ -432,7 +268,7 @@ async def test_a_snapshot_that_is_broken(
         assert "Reconnecting to MASTER master:1 after failure" in replica.log
         data[-20] ^= 1
         await master.say(b"+FULLRESYNC %b 0\r\n$%d\r\n%b" % (OTHER_ID, len(data), bytes(data)))
-        await wait_until(lambda: "Failed trying to load the MASTER" in replica.log)
+        await until(lambda: "Failed trying to load the MASTER" in replica.log)
         assert not replica.server.loading
         if how == "swapdb":
             assert "Discarding temporary DB in background" in replica.log
@@ -446,7 +282,7 @@ async def test_a_snapshot_that_is_broken(
         await master.say(b"+FULLRESYNC %b 50\r\n" % OTHER_ID)
         good = snapshot(9)
         await master.say(b"$%d\r\n%b" % (len(good), good))
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         assert replica.counter == 9
         assert replica.replication.history.id == OTHER_ID
         assert replica.offset == 50
@@ -462,7 +298,7 @@ async def test_swapdb_load_serves_old_data_only_of_the_same_history(
         data = snapshot(8)
         history = ID if same else OTHER_ID
         await master.say(b"+FULLRESYNC %b 0\r\n$%d\r\n%b" % (history, len(data), data[:30]))
-        await wait_until(lambda: replica.server.loading)
+        await until(lambda: replica.server.loading)
         reply = replica.client("GET", "counter")
         if same:
             assert reply == b"7"
@@ -472,7 +308,7 @@ async def test_swapdb_load_serves_old_data_only_of_the_same_history(
             assert reply.text.startswith(b"LOADING")
         assert isinstance(replica.client("REPLICAOF", "NO", "ONE"), Error)
         await master.say(data[30:])
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         assert replica.counter == 8
         assert not replica.server.loading
 
@@ -486,7 +322,7 @@ async def test_the_old_data_are_freed_lazily_or_at_once(
         for serial in range(100):
             replica.engine.keyspace.databases[1].put(b"key:%d" % serial, b"old")
         await synchronize(await network.accept(), 7, 0)
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         memory = replica.client("INFO", "memory")
         assert isinstance(memory, bytes)
         assert (b"lazyfree_pending_objects:0\r\n" not in memory) == lazily
@@ -504,7 +340,7 @@ async def test_a_shorter_history_of_a_redis_master_is_refused(
         LocalClient(replica.engine)("SUBSCRIBE", "__sentinel__:hello")
         master = await network.accept()
         await synchronize(master, 5, 1000)
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         await master.close()
         for offset in (0, 2000):
             master = await network.accept()
@@ -523,7 +359,7 @@ async def test_partial_resync_adopts_a_new_replication_id(
     async with running(network) as replica:
         master = await come_back(network, replica, 0, 10)
         await master.say(b"+CONTINUE %b\r\n%b" % (OTHER_ID, INCR))
-        await wait_until(lambda: replica.counter == 1)
+        await until(lambda: replica.counter == 1)
         history = replica.replication.history
         assert (history.id, history.second.id, history.second.offset) == (OTHER_ID, ID, 10)
         assert f"Master replication ID changed to {OTHER_ID.decode()}" in replica.log
@@ -536,7 +372,7 @@ async def test_promotion_aborts_a_snapshot_transfer(
         master = await network.accept()
         await master.introduce()
         await master.say(b"+FULLRESYNC %b 0\r\n$1000\r\nREDIS" % ID)
-        await wait_until(lambda: replica.link.state == "sync")
+        await until(lambda: replica.link.state == "sync")
         replica.client("REPLICAOF", "NO", "ONE")
         assert replica.client("SET", "key", "value") is not None
         with pytest.raises((EOFError, trio.BrokenResourceError)):
@@ -559,7 +395,7 @@ async def test_promotion_when_the_master_has_just_answered(
             said = b"+FULLRESYNC %b 0\r\n$%d\r\n%b" % (OTHER_ID, len(data), data)
         if answer == "last chunk":
             await master.say(said[:-1])
-            await wait_until(lambda: replica.link.state == "sync")
+            await until(lambda: replica.link.state == "sync")
             said = said[-1:]
         await trio.testing.wait_all_tasks_blocked()
         network.incoming[-1].put_data(said)
@@ -581,7 +417,7 @@ async def test_switching_masters_just_as_the_connection_opens(
 ) -> None:
     network.reachable = trio.Event()
     async with running(network) as replica:
-        await wait_until(lambda: replica.link.state == "connecting")
+        await until(lambda: replica.link.state == "connecting")
         network.reachable.set()
         replica.client("REPLICAOF", "another", 1)
         with trio.fail_after(scale_timeout(10)):
@@ -590,7 +426,7 @@ async def test_switching_masters_just_as_the_connection_opens(
                 with contextlib.suppress(EOFError, trio.BrokenResourceError):
                     await synchronize(master, 7, 10)
                     break
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         assert replica.counter == 7
 
 
@@ -604,7 +440,7 @@ async def test_an_old_master_that_knows_only_sync(
         assert await master.read() == [b"SYNC"]
         data = snapshot(3)
         await master.say(b"$%d\r\n%b%b" % (len(data), data, INCR))
-        await wait_until(lambda: replica.link.connected and replica.counter == 4)
+        await until(lambda: replica.link.connected and replica.counter == 4)
         # A master that streams snapshots waits for this one. There are no others.
         assert await master.read() == [b"REPLCONF", b"ACK", b"-1"]
         await trio.sleep(3)
@@ -624,14 +460,14 @@ async def test_a_disk_that_fails(
         replica.replication._aof.end = ended.append
         master = await network.accept()
         await synchronize(master, 1, 0)
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         replica.engine.guards.add(STAGE_DISK, lambda session, command, argv: None)
         ping = encode_request([b"PING"])
         await master.say(ping)
-        await wait_until(lambda: replica.offset == len(ping))
+        await until(lambda: replica.offset == len(ping))
         assert "to disk" not in replica.log.partition("Finished with success")[2]
         await master.say(INCR + INCR)
-        await wait_until(lambda: replica.counter == 3)
+        await until(lambda: replica.counter == 3)
         assert ended == ([] if ignored else [1, 1])
         refusal = "Replica was unable to write command to disk."
         assert (refusal in replica.log) is not ignored
@@ -656,9 +492,9 @@ async def test_failed_command_follows_propagation_error_behavior(
         replica.replication._aof.end = ended.append
         master = await network.accept()
         await synchronize(master, 1, 0)
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         await master.say(encode_request([b"LPUSH", b"counter", b"x"]))
-        await wait_until(lambda: "== CRITICAL == This replica is sending an error" in replica.log)
+        await until(lambda: "== CRITICAL == This replica is sending an error" in replica.log)
         assert ended == ([1] if ends else [])
         text = "This replica panicked sending an error to its master after processing the command"
         assert (f"{text} 'lpush'" in replica.log) is ends
@@ -676,21 +512,21 @@ async def test_no_sentinel_promotes_a_replica_whose_data_differ(
     async with running(network, "--replica-priority", "7") as replica:
         master = await network.accept()
         await synchronize(master, 1, 0)
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         assert tell() == (0, 7)
         await master.say(encode_request([b"NEWCOMMAND", b"counter", b"x"]))
-        await wait_until(lambda: tell() == (1, 0))
+        await until(lambda: tell() == (1, 0))
         assert b"repl-failed-commands" in replica.replication._snapshot_aux_fields()
         await master.close()
         master = await network.accept()
         await master.introduce()
         await master.say(b"+CONTINUE\r\n")
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         assert tell() == (1, 0)
         await master.close()
         master = await network.accept()
         await synchronize(master, 1, 0)
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         assert tell() == (0, 7)
 
 
@@ -700,7 +536,7 @@ async def test_no_sentinel_promotes_a_replica_that_a_resync_has_emptied(
     async with running(network) as replica:
         master = await network.accept()
         await synchronize(master, 1, 0)
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         await master.close()
         master = await network.accept()
         await master.introduce()
@@ -727,12 +563,12 @@ async def test_a_failed_command_leads_to_a_full_resync(
         pauses: list[float] = []
         for calm in [0] * 11 + [4000, 0]:
             await send_all_data(master, 1, 1000)
-            await wait_until(lambda: replica.link.connected)
+            await until(lambda: replica.link.connected)
             assert replica.replication.history.failures == 0
             await trio.sleep(calm)
             began = trio.current_time()
             await master.say(before + FAILING + INCR)
-            await wait_until(lambda: not replica.link.connected)
+            await until(lambda: not replica.link.connected)
             assert replica.replication.history.failures == 1
             assert replica.counter == 1 + before.count(b"INCR")
             assert replica.offset == 1000 + len(before + FAILING)
@@ -749,11 +585,11 @@ async def test_a_failed_part_of_a_transaction_leads_to_a_full_resync(
     async with running(network, "--propagation-error-behavior", "resync") as replica:
         master = await network.accept()
         await synchronize(master, 1, 1000)
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         push = encode_request([b"LPUSH", b"counter", b"x"])
         unit = UNIT.replace(INCR, push, 1)
         await master.say(unit + INCR)
-        await wait_until(lambda: not replica.link.connected)
+        await until(lambda: not replica.link.connected)
         assert (replica.offset, replica.counter) == (1000 + len(unit), 2)
 
 
@@ -764,7 +600,7 @@ async def test_rdb_del_sync_files_applies_only_without_persistence(
     async with running(network, *f"--rdb-del-sync-files {how}".split()) as replica:
         master = await network.accept()
         await synchronize(master, 1, 0)
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         assert ("dump.rdb" in list_files()) is (how != "yes")
 
 
@@ -776,7 +612,7 @@ async def test_bad_commands_are_logged_and_protocol_errors_reconnect(
         await synchronize(master, 0, 0)
         wrong = encode_request([b"LPUSH", b"counter", b"x"])
         await master.say(wrong + encode_request([b"NOSUCH"]) + encode_request([b"GET"]) + INCR)
-        await wait_until(lambda: replica.counter == 1)
+        await until(lambda: replica.counter == 1)
         assert replica.log.count("== CRITICAL ==") == 3
         await master.say(b"*1\r\n+x\r\n")
         master = await network.accept()

@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 import trio.testing
 
+from tests.support.engine.virtual_time import until
 from tests.support.samples.search_records import TEMPORARY, make_stack_snapshot, module_key
-from tests.unit.node.replication.test_link import (
+from tests.unit.node.replication.scripted_master import (
     ID,
     OTHER_ID,
     Network,
@@ -17,7 +18,6 @@ from tests.unit.node.replication.test_link import (
     read_file,
     running,
     snapshot,
-    wait_until,
 )
 
 UNSUPPORTED = make_stack_snapshot(module_key(b"trends", "TopK-TYPE"), indexes=[TEMPORARY])
@@ -57,5 +57,5 @@ async def test_a_refused_snapshot_replaces_nothing(
 
         replica.client("CONFIG", "SET", "skip-unsupported-data", "yes")
         await master.say(offer(UNSUPPORTED))
-        await wait_until(lambda: replica.link.connected)
+        await until(lambda: replica.link.connected)
         assert (replica.client("DBSIZE"), replica.client("FT._LIST")) == (2, [b"boats"])

@@ -11,8 +11,8 @@ import trio.testing
 from sentrio.cluster.member.bus import BusLink
 from sentrio.cluster.protocol.state import FAIL, PFAIL
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component, has_periodic_work
+from tests.support.engine.cluster_node import MINE, LocalNode
 from tests.support.engine.inprocess import LocalServer
-from tests.unit.cluster.member.test_routing import MINE, LocalNode
 
 
 def test_every_periodic_component_overrides_idle_time(tmp_path: Path) -> None:

@@ -17,8 +17,8 @@ from sentrio.node.engine.component import find_component
 from sentrio.node.engine.guards import STAGE_MIGRATION
 from sentrio.node.protocol.slots import key_slot
 from tests.support.clients.wire import NULL_ARRAY, NULL_BULK, OK, Error
+from tests.support.engine.cluster_node import MINE, LocalNode, moved
 from tests.support.engine.inprocess import LocalClient, LocalServer, follow_log, read_log
-from tests.unit.cluster.member.test_routing import MINE, LocalNode, moved
 
 SLOT = key_slot(MINE.encode())
 

@@ -10,8 +10,8 @@ import pytest
 from sentrio.cluster.managed.wait_queues import MAX_RESERVATION_NS
 from sentrio.node.protocol.slots import key_slot
 from tests.support.clients.wire import Push, Reply
+from tests.support.engine.cluster_node import MINE, LocalNode
 from tests.support.engine.inprocess import LocalClient, read_all
-from tests.unit.cluster.member.test_routing import MINE, LocalNode
 
 MINUTE_US = 60_000_000
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from sentrio.cluster.member.migration.component import SlotMigration
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.slots import key_slot
-from tests.unit.cluster.member.test_routing import OTHER, THEIRS, LocalNode
+from tests.support.engine.cluster_node import OTHER, THEIRS, LocalNode
 
 SLOT = key_slot(THEIRS.encode())
 

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Sequence
 from dataclasses import replace
 
 from hypothesis import given
 from hypothesis import strategies as st
 
 from sentrio.cluster.operator.admin.placement import PlacedNode, choose_masters, plan_attachments
+from tests.unit.cluster.operator.admin.plans import apply_plan, list_domains
 
 
 def make_ring(hosts: int, replicas: int) -> list[PlacedNode]:
@@ -19,29 +18,6 @@ def make_ring(hosts: int, replicas: int) -> list[PlacedNode]:
         for n in range(hosts)
         for k in range(replicas + 1)
     ]
-
-
-def apply_plan(nodes: Sequence[PlacedNode], shards: int, replicas: int) -> list[list[PlacedNode]]:
-    """Return the shards after all steps, none of which may leave one with too few copies."""
-    state = {node.id: node for node in nodes}
-    masters = choose_masters(nodes, shards)
-
-    def count_running() -> Counter[str]:
-        return Counter(n.master or n.id for n in state.values() if n.is_up)
-
-    before = count_running()
-    for step in plan_attachments(nodes, masters, replicas):
-        assert step.master in masters
-        assert state[step.node].is_up
-        assert not state[step.node].slots
-        state[step.node] = replace(state[step.node], master=step.master)
-        now = count_running()
-        assert all(now[master] >= min(before[master], replicas + 1) for master in masters)
-    return [[n for n in state.values() if master in (n.id, n.master)] for master in masters]
-
-
-def list_domains(shards: Sequence[Sequence[PlacedNode]]) -> list[list[str]]:
-    return [sorted({node.domain for node in shard}) for shard in shards]
 
 
 @given(st.integers(3, 6), st.integers(1, 2))

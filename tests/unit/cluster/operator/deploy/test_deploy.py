@@ -10,18 +10,15 @@ import stat
 import subprocess
 from collections import Counter
 from pathlib import Path
-from typing import Final
 
 import pytest
 import yaml
-from click.testing import CliRunner, Result
 from cryptography import x509
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 from sentrio.cluster.operator.admin.layout import plan_layout
 from sentrio.cluster.operator.admin.placement import PlacedNode
-from sentrio.cluster.operator.deploy.command import deploy
 from sentrio.cluster.operator.deploy.folder import read_plan, write_folder
 from sentrio.cluster.operator.deploy.plan import (
     MIB,
@@ -36,13 +33,8 @@ from sentrio.cluster.operator.deploy.services import list_services
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.node.config import make_config
 from tests.conftest import require_program
-from tests.unit.cluster.operator.admin.test_placement import apply_plan, list_domains
-
-HOSTS: Final = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
-
-
-def run(folder: Path, *words: str) -> Result:
-    return CliRunner().invoke(deploy, [*words, "--dir", str(folder)], catch_exceptions=False)
+from tests.unit.cluster.operator.admin.plans import apply_plan, list_domains
+from tests.unit.cluster.operator.deploy.invocation import HOSTS, run
 
 
 def read_all(folder: Path) -> dict[str, bytes]:

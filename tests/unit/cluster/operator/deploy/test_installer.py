@@ -18,7 +18,7 @@ from typing import Final
 import pytest
 
 from sentrio.testing import scale_timeout
-from tests.unit.cluster.operator.deploy.test_deploy import HOSTS, run
+from tests.unit.cluster.operator.deploy.invocation import HOSTS, run
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the script needs GNU's programs")
 

@@ -31,7 +31,7 @@ from sentrio.node.telemetry.telemetry import Telemetry
 from tests.support.clients.wire import OK
 from tests.support.engine.inprocess import LocalServer
 from tests.support.samples.modules import finish_tasks, serve
-from tests.unit.node.modules.search.test_vectors import ignore_cost, parse
+from tests.unit.node.modules.search.vector_options import ignore_cost, parse
 
 WORDS = ["run", "runs", "running", "kind", "kinder", "cats", "sun", "the"]
 QUERIES = [

@@ -10,11 +10,12 @@ import numpy as np
 import pytest
 from pyroaring import BitMap
 
-from sentrio.node.module_api import Arguments, ReplyError
+from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.search.vectors import graph, segment
 from sentrio.node.modules.search.vectors import index as vector_index
 from sentrio.node.modules.search.vectors.index import VectorIndex
-from sentrio.node.modules.search.vectors.options import Floats, VectorOptions, parse_vector_options
+from sentrio.node.modules.search.vectors.options import Floats
+from tests.unit.node.modules.search.vector_options import ignore_cost, parse
 
 METRICS = ["L2", "IP", "COSINE"]
 
@@ -25,14 +26,6 @@ def _use_small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(graph, "MAX_GRAPH_ROWS", 256)
     monkeypatch.setattr(graph, "ROWS_PER_CANDIDATE", 1)
     monkeypatch.setattr(vector_index, "MIN_GRAPH_SCAN_NS", 1000)
-
-
-def parse(text: str) -> VectorOptions:
-    return parse_vector_options(Arguments(text.encode().split(), 0))
-
-
-def ignore_cost(_ns: int) -> None:
-    pass
 
 
 class Model:

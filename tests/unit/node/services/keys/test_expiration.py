@@ -10,26 +10,10 @@ import trio.testing
 
 from sentrio.node.keyspace.database import Database
 from sentrio.node.services.keys.expiration import FAST_INTERVAL_SECONDS, SLICE_NS, Expiration
-from sentrio.node.system.clock import Clock
 from sentrio.testing import scale_timeout
-from tests.support.engine.inprocess import FakeClock, LocalServer
+from tests.support.engine.inprocess import LocalServer, TickingClock
 
 FAR = 10**15
-
-
-class TickingClock(Clock):
-    """A clock that advances each time it is read, as if work took time."""
-
-    def __init__(self, clock: FakeClock, step: int) -> None:
-        self.clock = clock
-        self.step = step
-
-    def wall(self) -> float:
-        return self.clock.wall()
-
-    def monotonic_ns(self) -> int:
-        self.clock.ns += self.step
-        return self.clock.ns
 
 
 @pytest.fixture

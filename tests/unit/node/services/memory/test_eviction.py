@@ -18,8 +18,7 @@ from sentrio.node.services.memory.eviction import (
     Eviction,
 )
 from tests.support.clients.wire import NULL, OK, QUEUED, Error, Reply
-from tests.support.engine.inprocess import LocalClient, LocalServer
-from tests.unit.node.services.keys.test_expiration import TickingClock
+from tests.support.engine.inprocess import LocalClient, LocalServer, TickingClock
 
 OOM = Error(b"OOM command not allowed when used memory > 'maxmemory'.")
 ABORTED = Error(b"EXECABORT Transaction discarded because of previous errors.")

@@ -7,7 +7,6 @@ from collections import Counter
 
 import pytest
 
-from tests.differential.test_large import hash_request
 from tests.support.clients.wire import OK, Error, Map, Reply
 from tests.support.engine.inprocess import (
     LocalClient,
@@ -16,6 +15,7 @@ from tests.support.engine.inprocess import (
     measure_database,
     read_log,
 )
+from tests.support.samples.large_requests import hash_request
 
 
 def fill(client: LocalClient, key: str, size: int) -> dict[bytes, bytes]:

@@ -8,9 +8,9 @@ import pytest
 
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_LIST
 from tests.support.clients.wire import NULL, NULL_ARRAY, OK, QUEUED, Error
+from tests.support.engine.blocking import wait
 from tests.support.engine.inprocess import LocalClient, LocalServer, follow_log, read_log
 from tests.support.engine.keyspaces import observe_events
-from tests.unit.node.engine.test_blocking import wait
 
 WRONG_TYPE = Error(b"WRONGTYPE Operation against a key holding the wrong kind of value")
 

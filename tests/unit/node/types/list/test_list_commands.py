@@ -6,7 +6,6 @@ import random
 
 import pytest
 
-from tests.differential.test_large import list_request
 from tests.support.clients.wire import OK, Error, Reply
 from tests.support.engine.inprocess import (
     LocalClient,
@@ -15,6 +14,7 @@ from tests.support.engine.inprocess import (
     measure_database,
     read_log,
 )
+from tests.support.samples.large_requests import list_request
 
 
 def encoding(client: LocalClient, key: str = "l") -> Reply:

@@ -8,10 +8,16 @@ import pytest
 from sentrio.node.types.stream.consumer_group import ClaimQueue, ConsumerGroup
 from sentrio.node.types.stream.value import Stream
 from tests.support.clients.wire import NULL_ARRAY, Error, Reply
-from tests.support.engine.inprocess import LocalClient, LocalServer, follow_log, read_log
+from tests.support.engine.blocking import is_waiting, wait
+from tests.support.engine.inprocess import (
+    LocalClient,
+    LocalServer,
+    follow_log,
+    read_log,
+    run_transaction,
+)
 from tests.support.engine.keyspaces import encode_key
-from tests.unit.node.engine.test_blocking import is_waiting, run_transaction, wait
-from tests.unit.node.engine.test_suspension import SPIN, complete, suspend
+from tests.support.engine.suspension import SPIN, complete, suspend
 
 NOW = 1_700_000_001_000  # of the first request, in milliseconds
 MAX_INTEGER = (1 << 63) - 1

@@ -5,8 +5,14 @@ from __future__ import annotations
 import pytest
 
 from tests.support.clients.wire import NULL_ARRAY, OK, Error, Map, Reply
-from tests.support.engine.inprocess import LocalClient, LocalServer, follow_log, read_log
-from tests.unit.node.engine.test_blocking import is_waiting, run_transaction, wait
+from tests.support.engine.blocking import is_waiting, wait
+from tests.support.engine.inprocess import (
+    LocalClient,
+    LocalServer,
+    follow_log,
+    read_log,
+    run_transaction,
+)
 
 NOW = 1_700_000_001_000
 WRONG_TYPE = Error(b"WRONGTYPE Operation against a key holding the wrong kind of value")

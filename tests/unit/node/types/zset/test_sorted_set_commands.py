@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from tests.support.clients.wire import NULL, NULL_ARRAY, NULL_BULK, OK, Double, Error, Reply
+from tests.support.engine.blocking import wait
 from tests.support.engine.inprocess import LocalClient, LocalServer, follow_log, read_log
-from tests.unit.node.engine.test_blocking import wait
 
 WRONG_TYPE = Error(b"WRONGTYPE Operation against a key holding the wrong kind of value")
 

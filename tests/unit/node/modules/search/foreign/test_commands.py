@@ -13,8 +13,8 @@ from sentrio.node.modules.search.word_tables import WordTable
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.executor import StreamExecutor
 from tests.support.engine.inprocess import LocalServer, follow_log, read_log
+from tests.support.engine.replay import replay_file, replay_stream
 from tests.support.samples.search_records import KIND, encode_fields, make_index
-from tests.unit.node.persistence.test_replay import replay_file, replay_stream
 
 Replay = Callable[[LocalServer, bytes], None]
 CREATE = "FT._CREATEIFNX boats SCHEMA kind TAG"

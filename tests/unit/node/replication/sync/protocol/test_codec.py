@@ -21,7 +21,7 @@ from sentrio.node.replication.sync.protocol.state import (
 )
 from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.sentinel.config_file import ConfigFile
-from tests.unit.sentinel.test_config_file import parse
+from tests.unit.sentinel.config_text import parse
 
 SHARD = 'the "shop\'s" \\ café'
 MEMBERS = (InSyncMember("n1", "r1", "[::1]:6379"), InSyncMember("n2", "r2", "db:6379"))

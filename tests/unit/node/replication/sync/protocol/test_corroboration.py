@@ -13,8 +13,8 @@ from sentrio.node.consensus.corroboration import MAX_UNVERIFIED_MS, Corroboratio
 from sentrio.node.consensus.votes import Ballot, Vote
 from sentrio.node.replication.sync.protocol.messages import VoteResponse
 from sentrio.node.replication.sync.protocol.record import Record
+from tests.unit.node.replication.sync.protocol.records import ADDRESSES, BASE, NOW, make_record
 from tests.unit.node.replication.sync.protocol.scenario import Scenario
-from tests.unit.node.replication.sync.protocol.test_paxos import ADDRESSES, BASE, NOW, make_record
 
 NEXT = make_record(2, "next")
 

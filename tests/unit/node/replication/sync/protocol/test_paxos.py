@@ -7,24 +7,19 @@ from random import Random
 
 from sentrio.node.consensus.votes import Ballot, Vote
 from sentrio.node.replication.sync.protocol.acceptor import Acceptor
-from sentrio.node.replication.sync.protocol.messages import Report, VoteRequest
+from sentrio.node.replication.sync.protocol.messages import VoteRequest
 from sentrio.node.replication.sync.protocol.proposer import RecordProposer
-from sentrio.node.replication.sync.protocol.record import InSyncMember, Record
+from sentrio.node.replication.sync.protocol.record import Record
 from sentrio.node.replication.sync.protocol.timing import REPORT_VALIDITY_MS
+from tests.unit.node.replication.sync.protocol.records import (
+    ADDRESSES,
+    BASE,
+    NOW,
+    REPORT,
+    make_record,
+)
 
-ADDRESSES = ("1", "2", "3")
-REPORT = Report("node", "run", 1, True, 1, 0)
-NOW = 1_000
 LATER = 10_000  # after any backoff
-
-
-def make_record(epoch: int, master: str) -> Record:
-    return Record(
-        "cache", epoch, epoch, (InSyncMember(master, master, master),), ("v1", "v2", "v3")
-    )
-
-
-BASE = make_record(1, "first")
 
 
 def make_acceptors() -> dict[str, Acceptor]:
