@@ -158,7 +158,6 @@ STAGES: Final = {
         command sentrio up --wait --port auto --dir srv/test""",
     "The live view: `sentrio top`": "start_cluster 3 10.0.0.{1,2,3,4,5,6}:7000",
     "The control socket": "kill_node 7001",
-    "In scripts": "start_cluster 1 127.0.0.1:7000",
     "sentrio cluster create": """
         for port in 700{0,1,2,3,4,5,6,7,8}; do
             PROGRAM="sentrio node" start_redis 127.0.0.1 $port --cluster-enabled yes \\
