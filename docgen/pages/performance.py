@@ -65,19 +65,17 @@ def _introduce(run: Run) -> Iterator[Block]:
     yield "# Performance"
     yield "<!-- Generated from performance.json by `python -m docgen.pages`. Do not edit. -->"
     yield f"""
-        This page compares Sentrio with Redis {redis} and Valkey {valkey}. Unless a section says
-        otherwise, its figures are from [one run](performance.json) of `./run bench publish`: commit
-        `{run.commit}`{changes} on Python {python}, measured on {run.date} on {machine["cores"]}
-        cores of {machine["processor"]} with {machine["memory"]} of memory and
-        {machine["system"]}."""
+        This page compares Sentrio with Redis {redis} and Valkey {valkey}. Most sections measure a
+        single node. A whole cluster behind its router [costs much more](reference/cost.md)."""
+    yield f"""
+        **The figures describe commit `{run.commit}`{changes}, measured on {run.date},** unless a
+        section says otherwise. Later code may perform differently. They come from [one
+        run](performance.json) of `./run bench publish` with Python {python}, on {machine["cores"]}
+        cores of {machine["processor"]} with {machine["memory"]} and {machine["system"]}."""
     yield """
-        **Most sections measure a single node, and each names its deployment.** A whole cluster
-        behind its router, as `sentrio up` starts it, [costs much more](reference/cost.md)."""
-    yield """
-        Servers and clients share those cores and talk over loopback, and the servers take turns.
-        Even the ratios [differ twofold between processors](reference/cost.md#processor-time). Treat
-        small differences as noise. Targets are the project's own goals. Each section lists the ones
-        that were missed, and ends with the method and all measurements."""
+        Servers and clients share those cores and talk over loopback. Even the ratios can differ
+        twofold between processors, so treat small differences as noise. Targets are the project's
+        own goals."""
     rows = []
     for result in run:
         title = SECTIONS[result.name].title
@@ -123,10 +121,9 @@ def _describe_cost(result: Result) -> Iterator[Block]:
     three, one = result["3 shards"], result["1 shard"]
     growth = max(result["Small changes"].rows, key=lambda row: row.ratio)
     yield f"""
-        This benchmark counts the processor time of all processes, for {len(one.rows) - 2}
-        operations that plain clients send without hash tags. It compares with one Redis that has an
-        append-only file and a replica. In the geometric mean, **three shards need
-        {_ratio(three[MEAN])} the time of Redis, and one shard {_ratio(one[MEAN])}**. The worst
+        Across {len(one.rows) - 2} operations without hash tags, **three shards need
+        {_ratio(three[MEAN])} the processor time of Redis, and one shard {_ratio(one[MEAN])}**
+        (geometric means). That counts all processes, against one Redis with a replica. The worst
         operations need {_ratio(three.rows[1])} and {_ratio(one.rows[1])}. A small change to a key
         of {result.options["elements"]:,} elements costs at most {_ratio(growth)} as much as the
         same change to a key of 100."""
@@ -141,12 +138,10 @@ def _describe_cpu(result: Result) -> Iterator[Block]:
     standalone = result["Standalone"]
     ranked = sorted(setups["Standalone"], key=lambda row: row.ratio)
     yield f"""
-        A server executes commands on one thread, so its processor time per request decides how much
-        one shard can serve. The benchmark has {len(ranked)} workloads: everyday commands, and the
-        recorded traffic of real applications. Each is compared with whichever of Redis and Valkey
-        is faster at it. In the geometric mean, **one Sentrio node needs {plain} their time** as a
-        standalone server, {replicated} with an append-only file and a replica, and {clustered} in
-        cluster mode."""
+        Processor time per request limits what one shard can serve. Across {len(ranked)} workloads,
+        **a standalone node needs {plain} the time of Redis or Valkey**, whichever is faster at each
+        (geometric mean). The ratio is {replicated} with an append-only file and a replica, and
+        {clustered} in cluster mode."""
     title = "Processor time per request, relative to the faster of Redis and Valkey"
     yield Chart("cpu", title, draw_ratios(title, setups, "one workload"))
     familiar = [standalone[name] for name in FAMILIAR_REQUESTS]
@@ -155,9 +150,8 @@ def _describe_cpu(result: Result) -> Iterator[Block]:
     yield "### Where Sentrio is slower"
     slower = [row for row in ranked if row.ratio > 1]
     yield f"""
-        As a standalone server, Sentrio needs more time than the faster of the two in {len(slower)}
-        of the {len(ranked)} workloads. The ratios range from {_ratio(ranked[0])} ({ranked[0].name})
-        to {_ratio(ranked[-1])} ({ranked[-1].name})."""
+        A standalone node is slower in {len(slower)} of these workloads. The ratios range from
+        {_ratio(ranked[0])} for {ranked[0].name} to {_ratio(ranked[-1])} for {ranked[-1].name}."""
     title = "The workloads with the highest ratios, standalone (lower is better)"
     yield _chart("cpu-slowest", title, standalone, ranked[::-1][:SLOWEST_COUNT])
     yield from _list_missed_workloads([result[title] for title in CPU_SETUPS])
@@ -244,8 +238,8 @@ def _describe_router(result: Result) -> Iterator[Block]:
     latency, rate = routes["GET, 1 client: latency"], routes["GET, 50 clients"]
     (transaction,) = result["Transactions"].rows
     yield f"""
-        The [router](reference/router.md) is optional: it presents a cluster as one server, at the
-        price of a second hop. A single client's GET takes {_ours(latency)} through it, and
+        The [router](reference/router.md) adds a second hop. A single client's GET takes
+        {_ours(latency)} through it, and
         {_theirs(latency)} directly. With 50 clients, the rate is {rate.ratio:.0%} of the direct
         one. Transactions across two shards run at {transaction.ratio:.0%} of the rate of those in
         one slot."""

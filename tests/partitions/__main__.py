@@ -75,11 +75,13 @@ def main() -> int:
     use_fetched()
     trials = plan_trials(options)
     version = subprocess.run([*SENTRIO, "--version"], capture_output=True, text=True, check=True)
+    git = ["git", "describe", "--always", "--dirty"]
+    commit = subprocess.run(git, capture_output=True, text=True, check=False).stdout.strip()
     print(f"Progress, reports and logs are in {options.output}", flush=True)
     signal.signal(signal.SIGINT, lambda *_: None)  # the trials get it, too, and report
     results = run_trials(trials)
     command = shlex.join(["python", "-m", "tests.partitions", *sys.argv[1:]])
-    page = format_page(results, command, f"`{version.stdout.splitlines()[0]}`")
+    page = format_page(results, command, f"`{version.stdout.splitlines()[0]}` at commit `{commit}`")
     print(page.partition("## Method")[0])
     if options.markdown:
         options.markdown.write_text(page)

@@ -73,12 +73,14 @@ def format_page(results: Sequence[TrialResult], command: str, build: str) -> str
     blocks = [
         "# Partitions, pauses and kills",
         _wrap(
-            "Real servers, each in a network namespace of its own, under one schedule of faults. "
-            "Clients on both sides of the partitions append to lists and read them, and [the "
-            "checker of `sentrio chaos`](reference/chaos.md#what-is-checked) examines every reply. "
-            f"`{command}` wrote this page on {dt.datetime.now(dt.UTC):%Y-%m-%d}, with "
-            f"{build}. All systems ran at the same time on {os.cpu_count()} cores "
-            f"({platform.system()}, {platform.machine()})."
+            "Does a system keep the writes that it has acknowledged? This test kills, pauses and "
+            "partitions real servers, each in its own network namespace, and [checks every "
+            "reply](reference/chaos.md#what-is-checked) to clients on both sides."
+        ),
+        _wrap(
+            f"**Measured on {dt.datetime.now(dt.UTC):%Y-%m-%d} with {build}.** All systems ran at "
+            f"the same time on {os.cpu_count()} cores ({platform.system()}, {platform.machine()}). "
+            f"To repeat it, run `{command}` as root."
         ),
     ]
     for layout, title in TITLES.items():
