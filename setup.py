@@ -14,7 +14,7 @@ If there is a compiler and the build fails, so does the installation.
 
 mypyc compiles the modules that have the line ``# Compiled by mypyc.`` below their docstring. The C
 compiler optimizes them with -O1, unless the line names a level: ``# Compiled by mypyc with -O2.``
-docs/internals/runtime.md says when to use which.
+docs/internals/building.md says when to use which.
 """
 
 from __future__ import annotations
