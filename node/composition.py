@@ -188,6 +188,7 @@ def _make_components(
     child.after_fork.append(telemetry.abandon)
     replication = Replication(server, role, history, child, snapshots, loading, aof, pause, pubsub)
     replication.master_side.on_restore.append(eviction.raise_limit)
+    telemetry.checks.append(replication.sync.find_unready_reason)
     migration = Migration(server, replication.sync)
     scrub = make_scrub(server, aof, snapshots, replication)
 

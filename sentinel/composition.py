@@ -27,6 +27,7 @@ from sentrio.sentinel.cluster_commands import MonitoredClusterCommands
 from sentrio.sentinel.commands import SentinelCommands
 from sentrio.sentinel.driver import SentinelDriver
 from sentrio.sentinel.options import OptionCommands
+from sentrio.sentinel.readiness import SentinelReadiness
 from sentrio.sentinel.rotation import SentinelRotation
 from sentrio.sentinel.telemetry import collect_master_samples
 from sentrio.sentinel.votes import VoteCommands
@@ -96,6 +97,8 @@ def compose(
         driver = SentinelDriver(server, pubsub, scrub)
         telemetry.sources.append(lambda: collect_master_samples(driver.machine))
         commands = SentinelCommands(driver)
+        votes = VoteCommands(driver)
+        telemetry.checks.append(SentinelReadiness(driver.state, votes).find_unready_reason)
         rotation = SentinelRotation(server, driver)
         add_sealed_file(scrub, rotation.path, COMMENT_SEAL, rotation.save, rotation.has_record)
         return [
@@ -115,7 +118,7 @@ def compose(
             commands,
             MonitoredClusterCommands(driver, commands),
             OptionCommands(driver),
-            VoteCommands(driver),
+            votes,
             Restriction(server.engine),
             # This must come after Restriction, so that ACL rules name only commands that exist.
             AccessControl(server, connections),

@@ -38,13 +38,17 @@ class VoteCommands(Component):
         super().__init__(driver.engine)
         self._driver = driver
         self._acceptor = driver.state.acceptor
-        self._runs: dict[int, str] = {}  # maps each session ID to the run ID of its node
+        # The connected nodes by session ID: the run IDs from SYNC-VOTE, and the node IDs from
+        # SYNC-CATALOG.
+        self.runs: dict[int, str] = {}
+        self.nodes: dict[int, str] = {}
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
 
     def session_closed(self, session: Session) -> None:
-        self._acceptor.disconnect(self._runs.pop(session.id, ""))
+        self._acceptor.disconnect(self.runs.pop(session.id, ""))
+        self.nodes.pop(session.id, None)
 
     @GROUP.command(
         "sentinel|sync-vote",
@@ -69,9 +73,9 @@ class VoteCommands(Component):
         driver = self._driver
         acceptor = self._acceptor
         self._become_voter(request.refuted, request.shard)
-        is_new_client = ctx.id not in self._runs
-        acceptor.disconnect(self._runs.get(ctx.id, ""))
-        self._runs[ctx.id] = request.report.run
+        is_new_client = ctx.id not in self.runs
+        acceptor.disconnect(self.runs.get(ctx.id, ""))
+        self.runs[ctx.id] = request.report.run
         if not driver.machine.admit_ballot(request, driver.now()):
             request = replace(request, ballot=None, proposal=None)
         master = driver.state.masters.get(request.shard)
@@ -136,6 +140,7 @@ class VoteCommands(Component):
             raise ReplyError(f"ERR SENTINEL SYNC-CATALOG is malformed: {error}".encode()) from None
         driver = self._driver
         self._become_voter(request.refuted, f"the catalog {request.catalog}")
+        self.nodes[ctx.id] = request.node
         acceptor = driver.state.catalogs.get(request.catalog) or CatalogAcceptor()
         epoch = acceptor.catalog.epoch
         vote = acceptor.handle(request)

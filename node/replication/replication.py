@@ -103,7 +103,7 @@ class Replication(Component):
             master_side.acknowledgements,
             master_side.disk_feed,
             failover,
-            Shutdown(server, role, history, master_side, pause),
+            Shutdown(server, role, history, master_side, pause, sync),
             ReplicaRestrictions(server, role, self.link, failover),
             supervision,
             restart,

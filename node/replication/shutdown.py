@@ -6,7 +6,8 @@ seconds. SHUTDOWN ABORT cancels the shutdown.
 
 With SHUTDOWN FAILOVER, a master in a cluster then asks a replica that has all data to take over, as
 in Valkey 9. Unlike Valkey, the master keeps running until the replica has taken over, so that
-paused writes are redirected.
+paused writes are redirected. In a managed cluster, it keeps trying for ``shutdown-timeout``, and
+serves its clients between the attempts (:mod:`.sync.handover`).
 
 Behaviour follows ``prepareForShutdown``, ``isReadyToShutdown`` and ``finishShutdown`` in server.c
 of Redis 7.2.
@@ -39,17 +40,26 @@ if TYPE_CHECKING:
     from sentrio.node.replication.history import History
     from sentrio.node.replication.master_side import MasterSide
     from sentrio.node.replication.role import Role
+    from sentrio.node.replication.sync.component import SyncReplication
     from sentrio.node.server.server import Server
 
 SECOND_NS: Final = 1_000_000_000
 ELECTION_NS: Final = 5 * SECOND_NS  # the timeout of a replica's election
+# How long a handover waits while no replica is connected. A replica stays away during its election.
+MAX_ALONE_NS: Final = 2 * ELECTION_NS
 
 
 class Shutdown(Component):
     """Postpones and completes a shutdown."""
 
     def __init__(
-        self, server: Server, role: Role, history: History, master_side: MasterSide, pause: Pause
+        self,
+        server: Server,
+        role: Role,
+        history: History,
+        master_side: MasterSide,
+        pause: Pause,
+        sync: SyncReplication,
     ) -> None:
         super().__init__(server.engine)
         self._server = server
@@ -59,6 +69,8 @@ class Shutdown(Component):
         self._history = history
         self._role = role
         self._pause = pause
+        self._sync = sync
+        self._replica_seen_ns = 0  # during a handover, when a replica was last connected
         self._request: ShutdownRequest | None = None  # the postponed shutdown; None: there is none
         self._end_ns = 0  # the monotonic deadline of the postponed shutdown
         self._failover_requested = False  # a replica has been asked to take over
@@ -81,10 +93,14 @@ class Shutdown(Component):
         if request.now or not seconds:
             self._request_failover(request)
             return False
-        if self._is_ready and not self._find_candidates(request):
+        if request.failover and self._sync.in_sync is not None and self._master_side.replicas:
+            self._sync.handover.shutdown_at = self._sync.now()
+            self._replica_seen_ns = self.engine.clock.monotonic_ns()
+        elif self._is_ready and not self._find_candidates(request):
             return False
-        self._master_side.acknowledgements.request_acks()
-        self._pause.begin(PAUSE_WRITE, FOREVER, BY_SHUTDOWN)
+        else:
+            self._master_side.acknowledgements.request_acks()
+            self._pause.begin(PAUSE_WRITE, FOREVER, BY_SHUTDOWN)
         self._log.notice("Waiting for replicas before shutting down.")
         self._request = request
         self._server.shutdown_postponed = True
@@ -102,6 +118,7 @@ class Shutdown(Component):
     def _cancel(self) -> None:
         self._request = None
         self._server.shutdown_postponed = False
+        self._sync.handover.shutdown_at = 0
         blocking = self.engine.blocking
         for wait in list(blocking.waits):
             if wait.command.name == b"shutdown":
@@ -114,7 +131,25 @@ class Shutdown(Component):
         self._pause.end(BY_SHUTDOWN)
 
     def tick(self, now_ns: int) -> None:
-        self._check()
+        if self._sync.handover.shutdown_at:
+            self._await_handover(now_ns)
+        else:
+            self._check()
+
+    def _await_handover(self, now_ns: int) -> None:
+        """Poll the sentinels until this node is a replica, or until waiting is of no more use.
+
+        The next tick then shuts down, after the postponed requests have been redirected.
+        """
+        handover = self._sync.handover
+        if self._master_side.replicas:
+            self._replica_seen_ns = now_ns
+        is_late = now_ns >= min(self._end_ns, self._replica_seen_ns + MAX_ALONE_NS)
+        if self._role.is_replica or (is_late and not handover.is_active):
+            handover.shutdown_at = 0
+            self._end_ns = now_ns
+        else:
+            self._sync.poll_soon()
 
     def keep_alive(self, now_ns: int) -> None:
         self.tick(now_ns)
@@ -125,12 +160,13 @@ class Shutdown(Component):
     def _check(self) -> None:
         """Shut down once the replicas have all data or one has taken over, or the time is up."""
         request = self._request
-        if request is None:
+        if request is None or self._sync.handover.shutdown_at:
             return
         if self._failover_requested and self._role.is_replica and self._pause.holds(BY_SHUTDOWN):
             self._pause.end(BY_SHUTDOWN)
             return  # shut down in the next tick, after the paused clients have been redirected
-        self._request_failover(request)
+        if self._pause.holds(BY_SHUTDOWN):
+            self._request_failover(request)
         is_done = self._role.is_replica if self._failover_requested else self._is_ready
         if is_done or self.engine.clock.monotonic_ns() >= self._end_ns:
             try:

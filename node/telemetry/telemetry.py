@@ -32,7 +32,8 @@ class Telemetry(Component):
     Metrics are derived from the fields of INFO. ``fields`` lists functions that return further
     fields, such as those of CLUSTER INFO; the readiness check uses these too. ``sources`` lists
     functions that return samples directly. The fields that ``totals`` return are sums over several
-    processes, and replace this process's own.
+    processes, and replace this process's own. ``checks`` lists functions that return why a server
+    without a fault is not ready yet, or an empty string.
     """
 
     def __init__(
@@ -44,6 +45,7 @@ class Telemetry(Component):
         self.fields: list[Callable[[], Fields]] = []
         self.sources: list[Callable[[], Iterable[Sample]]] = [self._sample_databases]
         self.totals: list[Callable[[], Awaitable[Fields]]] = []
+        self.checks: list[Callable[[], str]] = []
         self._slow_log = slow_log
         self._latency = latency
         if slow_log is not None:
@@ -139,7 +141,9 @@ class Telemetry(Component):
         for collect in self._collectors(*sections):
             info.update(collect())
         fault = find_fault(info)
-        return "" if fault is None else fault.unready_reason
+        if fault is not None and fault.unready_reason:
+            return fault.unready_reason
+        return next(filter(None, (check() for check in self.checks)), "")
 
     def _collectors(self, *wanted: str) -> Iterable[Callable[[], Fields]]:
         """Yield the field collectors of the ``wanted`` INFO sections, or of all by default.

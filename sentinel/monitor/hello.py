@@ -127,7 +127,8 @@ class Hellos:
     def __init__(self, machine: SentinelMachine) -> None:
         self._machine = machine
         self._state = machine.state
-        self._recent: dict[bytes, int] = {}  # maps each payload to when it was last processed
+        # When each hello was last processed, by its payload and whether it was sent directly.
+        self._recent: dict[tuple[bytes, bool], int] = {}
 
     # Sending.
 
@@ -241,7 +242,8 @@ class Hellos:
         was sent directly.
         """
         machine = self._machine
-        since = machine.now - self._recent.get(payload, NEVER)
+        key = (payload, link is None)
+        since = machine.now - self._recent.get(key, NEVER)
         if 0 <= since < machine.timings.publish_period // DEDUPLICATION_DIVISOR:
             return  # a duplicate: in a cluster, every node delivers each published message
         hello = parse_hello(payload)
@@ -254,13 +256,14 @@ class Hellos:
             return
         if len(self._recent) >= MAX_RECENT_HELLOS:
             self._recent.clear()
-        self._recent[payload] = machine.now
+        self._recent[key] = machine.now
         is_new = hello.run_id not in master.peers
         peer = machine.discovery.meet(master, hello.run_id, hello.host, hello.port)
         machine.learn_epoch(master, hello.current_epoch)
         if peer is None:
             return
         peer.last_hello_received = machine.now
+        peer.link.has_direct_hello |= link is None
         if master.cluster is not None:
             if is_new:
                 master.cluster.hellos_sent = 0  # the sender may have missed our last hello

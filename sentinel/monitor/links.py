@@ -107,6 +107,17 @@ class InstanceLinks:
             ip = self._machine.resolve(address.host)
             if ip:
                 address.ip = ip
+                for user in link.users:
+                    user.address.ip = ip
+
+    def drop_if_moved(self, peer: Peer) -> None:
+        """Close the link to a sentinel whose host name now resolves to another IP.
+
+        The former IP may have passed to another sentinel, which would go on answering.
+        """
+        address = peer.link.address
+        if self._machine.resolve(address.host) not in ("", address.ip):
+            self.drop(peer.link)
 
     def mark_ping_pending(self, link: InstanceLink) -> None:
         """Start the down-after-milliseconds countdown, unless it is already running."""

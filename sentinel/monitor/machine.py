@@ -301,6 +301,8 @@ class SentinelMachine:
             self.cluster_monitor.tick()
             masters = list(self.state.masters.values())
         for master in masters:
+            for peer in master.peers.values():
+                self.links.drop_if_moved(peer)
             for instance in list(master.instances()):
                 self.links.maintain(instance)
                 self.monitoring.send_periodic(instance)

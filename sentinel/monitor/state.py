@@ -116,6 +116,7 @@ class InstanceLink:
 
     def __init__(self, address: InstanceAddress, now: int, *, listens: bool) -> None:
         self.address = address
+        self.has_direct_hello = False  # the sentinel at the other end has connected to this one
         self.listens = listens  # whether the link has a pub/sub connection; peers have none
         self.users: list[Instance] = []  # the instances that share the link; empty once released
         # At most one of "open" and "opening" is set for each connection.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from sentrio.node.replication.loss_bound import LossBound
-from sentrio.node.replication.sync.handover import DiskHandover
+from sentrio.node.replication.sync.handover import Handover
 from sentrio.node.replication.sync.protocol.probation import Probation
 from sentrio.node.replication.sync.stalls import StallReports
 from sentrio.sentinel.monitor import machine
@@ -48,8 +48,8 @@ def test_a_successors_last_acknowledgement_does_not_remove_it() -> None:
         ("pause sentinels", machine, "has_in_sync_set", "has not served"),
         ("step clocks", machine, "has_in_sync_set", "has not served"),
         ("flapping replica", Probation, "is_running", "of the time"),
-        ("full master", DiskHandover, "begin_if_needed", "has not served|MISCONF"),
-        ("stalled master", DiskHandover, "begin_if_needed", "has kept its role"),
+        ("full master", Handover, "begin_if_needed", "has not served|MISCONF"),
+        ("stalled master", Handover, "begin_if_needed", "has kept its role"),
         ("stalled replica", LossBound, "review", "without any fsync"),
         ("unreachable master", RecordFollower, "_probe_again", "has not served"),
         ("long request", SentinelMachine, "note_stall", "failovers|has got"),

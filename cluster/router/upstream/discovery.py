@@ -332,6 +332,12 @@ class Discovery:
         live = members - failed
         if not view.has_majority():
             failed |= {line.id for line in lines if line.is_failing and line.id not in answering}
+        # A node that has lost its files shares its name with its former self, which has failed.
+        dispatcher.slots.ips = {
+            (line.hostname, line.port): line.host
+            for line in sorted(lines, key=lambda line: not line.is_failing)
+            if line.hostname and line.host
+        }
         found: dict[str, UpstreamNode] = {}  # by node ID
         ranges: list[tuple[int, int, UpstreamNode]] = []
         for first, last, nodes in parse_slot_map(reply, asked.host):
@@ -379,7 +385,6 @@ class Discovery:
         yet.
         """
         lines = view.lines.values()
-        by_name = any(line.hostname == found[line.id].host for line in lines if line.id in found)
         listed = set(found.values())
         unlisted: dict[UpstreamNode, NodeLine] = {}
         # Process failed nodes first. If a live node has taken a failed node's address, the live
@@ -387,8 +392,7 @@ class Discovery:
         for line in sorted(lines, key=lambda line: line.id not in failed):
             if line.id in found or not line.is_usable:
                 continue
-            host = (line.hostname if by_name else "") or line.host or asked.host
-            target = self._dispatcher.slots.find_target(host, line.port)
+            target = self._dispatcher.slots.find_target(line.host or asked.host, line.port)
             if target not in listed:
                 target.is_failed = line.id in failed
                 target.node_id = line.id

@@ -30,6 +30,9 @@ class SlotMap:
         self.owners: list[UpstreamNode | None] = [None] * SLOTS
         self.has_one_shard = False  # one node owns all slots
         self.targets: dict[tuple[str, int], UpstreamNode] = {}  # all nodes, by host and port
+        # The IPs of the nodes that announce host names, by name and port. After a node has moved,
+        # the cluster knows its IP long before a DNS cache does.
+        self.ips: dict[tuple[str, int], str] = {}
         self.slotless_nodes: list[UpstreamNode] = []  # replicas, and masters without slots
         # The live masters without slots, each with whether it was importing keys when last asked.
         self.slotless_masters: dict[UpstreamNode, bool] = {}
@@ -44,6 +47,7 @@ class SlotMap:
 
     def find_target(self, host: str, port: int) -> UpstreamNode:
         """Return the node at an address."""
+        host = self.ips.get((host, port), host)
         target = self.targets.get((host, port))
         if target is None:
             target = self.targets[host, port] = UpstreamNode(host, port)

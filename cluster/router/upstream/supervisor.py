@@ -174,6 +174,7 @@ class ConnectionSupervisor(ConnectionEvents):
         # An empty host means the host of the node that sent the redirection.
         host = found[3].decode(errors="replace").strip("[]") or upstream.target.host
         port = int(found[4])
+        host = self._slots.ips.get((host, port), host)
         if not port or (
             request.name in CUSTOM_ERROR_COMMANDS and (host, port) not in self._slots.targets
         ):

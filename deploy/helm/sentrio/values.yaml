@@ -42,9 +42,10 @@ nodes:
     size: 8Gi
     # Empty: the default class.
     className: ""
-  # Time for a restarted pod to join its in-sync set, before the next one of its shard stops.
+  # Time for clients to notice a restarted pod, before the next one of its shard stops. With TLS, it is
+  # at least 30, since cluster clients then depend on DNS.
   minReadySeconds: 10
-  # Time to hand over to a replica, and to sync the append-only file.
+  # A master tries to hand over for three quarters of this time. The rest is for syncing its files.
   terminationGracePeriodSeconds: 120
 
 sentinels:
@@ -53,7 +54,9 @@ sentinels:
   # How long a master may be silent before it is replaced. Choose before you install.
   downAfterMilliseconds: 2000
   resources:
-    requests: {cpu: 50m, memory: 128Mi}
+    # A sentinel is mostly idle, but busy cores are shared in proportion to the requests, and shards
+    # stall while their sentinels starve. Request as much CPU as for a node.
+    requests: {cpu: 500m, memory: 128Mi}
     limits: {memory: 192Mi}
   storage:
     size: 64Mi

@@ -9,7 +9,7 @@ state machine without I/O. The other modules connect the state machine with a se
 - :mod:`.refusals`: the errors for the requests that may not run
 - :mod:`.master_side`, :mod:`.replica_side`: the protocol's two ends of a replication link
 - :mod:`.introduction`, :mod:`.frames`: the messages between a master and a replica
-- :mod:`.handover`: how a master with a faulty disk gives up its role
+- :mod:`.handover`: how a master that shuts down or has a faulty disk gives up its role
 - :mod:`.stalls`: how a master shows the sentinels that it is busy, not dead
 - :mod:`.sentinels`: the connections to the sentinels
 - :mod:`.state_file`: the state that the node keeps across a restart

@@ -42,7 +42,7 @@ class SyncState(Enum):
     # has restarted uncleanly.
     DEPOSED = "deposed"
     SERVING = "serving"
-    # The master is handing its role to a replica, because of a planned failover or a faulty disk.
+    # The master is handing its role to a replica: a planned failover, a shutdown or a faulty disk.
     HANDING_OVER = "handing-over"
     READ_ONLY = "read-only"  # a write would not have enough copies
     # A silent replica cannot be removed from the in-sync set, or the master has no in-sync replica

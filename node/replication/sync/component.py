@@ -24,7 +24,7 @@ from sentrio.node.persistence.damage import DamagedFile
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 from sentrio.node.replication.sync.availability import Availability, SyncState
-from sentrio.node.replication.sync.handover import DiskHandover
+from sentrio.node.replication.sync.handover import Handover
 from sentrio.node.replication.sync.info import describe
 from sentrio.node.replication.sync.protocol.machine import SyncMachine, SyncSettings
 from sentrio.node.replication.sync.protocol.messages import VoteRequest, VoteResponse
@@ -115,7 +115,7 @@ class SyncReplication(Component):
         self.in_sync: InSyncSet | None = None
         self.replies = ReplyQueue(server.loop, role, feed, aof)
         self.availability = Availability(self.engine, role)
-        self.handover = DiskHandover(self.engine, feed, aof.writer)
+        self.handover = Handover(self.engine, feed, aof.writer)
         self.stalls = StallReports(server, CONNECTION_DIRECTIVES)
         # Called when the sentinels have recorded this replica's promotion. One of the callbacks
         # makes the node a master.
@@ -141,6 +141,7 @@ class SyncReplication(Component):
         self._is_unsettled = False  # whether an event has occurred since `_settle` last ran
         self._is_loaded = False
         self._has_stopped = False
+        self._has_joined = False  # this process has been the master, or able to replace it
         self._was_writable = False
         # When replies timed out waiting for the replicas, which makes this master refuse requests.
         # It is 0 if no reply has timed out, or if the writes have been committed since.
@@ -374,6 +375,18 @@ class SyncReplication(Component):
             return self.is_enabled
         return self._has_stopped or machine.is_fenced or machine.in_sync is not None
 
+    def find_unready_reason(self) -> str:
+        """Return why this replica has not been able to take over since its start, or "".
+
+        A rolling restart stops the master as soon as its replica is ready.
+        """
+        machine = self.active_machine
+        if machine is None or self._has_joined or machine.follows_async:
+            return ""
+        if not (self._role.is_replica and self.is_eligible):
+            return ""
+        return "this replica is not in the in-sync set yet, or reaches too few sentinels"
+
     def check_promotion(self) -> None:
         """Raise ReplyError if the node may not be promoted."""
         machine = self.active_machine
@@ -507,7 +520,7 @@ class SyncReplication(Component):
         Starting at once, instead of in the next tick, keeps writes from being refused with MISCONF.
         """
         if stage == STAGE_DISK and self.machine is not None and self.in_sync is not None:
-            self.handover.begin_if_needed(self.in_sync, self.now())
+            self.handover.begin_if_needed(self.machine, self.in_sync, self.now())
             self._update_availability(self.machine, self.now())
             self.poll_soon()
 
@@ -530,10 +543,11 @@ class SyncReplication(Component):
             self._restart.dismiss()
         if self.in_sync is not None:
             self._settle_replies(machine, self.in_sync, now)
-            self.handover.begin_if_needed(self.in_sync, now)
+            self.handover.begin_if_needed(machine, self.in_sync, now)
             owes_replies = bool(self.replies.held) or self.engine.suspension.is_active
             self.handover.advance(self.in_sync, owes_replies, now)
         self._update_availability(machine, now)
+        self._has_joined = self._has_joined or machine.has_joined
         self._end_promotion_waits(machine)
         for notify in self.on_event:
             notify()

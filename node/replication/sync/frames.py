@@ -7,7 +7,7 @@ frames::
     SYNCFRAME LEASE <number>      the master asks for a lease
     SYNCFRAME RECORD <record>     the in-sync set has changed
     SYNCFRAME FSYNC ""            the replica is to sync its append-only file now
-    SYNCFRAME TAKEOVER ""         the master's disk has a fault, and the replica is to replace it
+    SYNCFRAME TAKEOVER ""         the replica is to replace the master
 
 Any Sentrio replica also gets ``SYNCFRAME SCRUB`` (:mod:`sentrio.node.scrub.comparison`).
 

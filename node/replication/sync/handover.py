@@ -1,4 +1,4 @@
-"""A master whose disk is full, failing or stalled hands its role over to an in-sync replica.
+"""A master that shuts down, or whose disk is faulty, hands its role over to an in-sync replica.
 
 The master postpones new requests, waits for its pending replies, and then sends the replica a
 TAKEOVER frame. The replica proposes itself as the master, as it does at a sentinel's request. The
@@ -6,6 +6,9 @@ postponed requests are then redirected, so clients of a router see no error.
 
 Replicas report their own disk faults in their acknowledgements. If no in-sync replica has a working
 disk, the master keeps its role, and refuses writes with MISCONF.
+
+A master that shuts down can still serve, so it begins only while most sentinels answer. Without
+them, the replica would stop following it, and could be neither promoted nor removed from the set.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from sentrio.node.replication.sync.frames import TAKEOVER, encode_frame
 from sentrio.node.replication.sync.protocol.timing import (
     MAX_POSTPONEMENT_MS,
     MAX_ROUND_TRIP_MS,
+    RESPONSE_TIMEOUT_MS,
     TICK_MS,
 )
 
@@ -27,6 +31,7 @@ if TYPE_CHECKING:
     from sentrio.node.replication.feed import Feed
     from sentrio.node.replication.replica import Replica
     from sentrio.node.replication.sync.protocol.in_sync_set import InSyncSet
+    from sentrio.node.replication.sync.protocol.machine import SyncMachine
 
 # An fsync counts as stalled after this long, or after `sync-replica-timeout` if that is longer.
 # Soon after, the next write to the file may block the server.
@@ -39,9 +44,13 @@ DRAIN_TIMEOUT_MS: Final = 2 * MAX_ROUND_TRIP_MS  # how long the master waits for
 HANDOVER_TIMEOUT_MS: Final = MAX_POSTPONEMENT_MS - 5 * TICK_MS
 # The time from the start of a failed handover of the master role to the next attempt.
 RETRY_MS: Final = STALL_MEMORY_MS
+SHUTDOWN_RETRY_MS: Final = 2 * HANDOVER_TIMEOUT_MS
+# The successor disconnects to propose itself. The master waits this long before it proposes the
+# successor's removal from the in-sync set, which would defeat the promotion.
+SUCCESSOR_GRACE_MS: Final = RESPONSE_TIMEOUT_MS
 
 
-class DiskHandover:
+class Handover:
     """Detects faults of the node's disk, and runs a master's handover to an in-sync replica.
 
     Times are milliseconds on the clock of :class:`~.protocol.machine.SyncMachine`.
@@ -50,6 +59,8 @@ class DiskHandover:
     def __init__(self, engine: Engine, feed: Feed, writer: AofWriter) -> None:
         self.is_active = False  # new requests for data must wait
         self.successor: Replica | None = None  # the replica that was sent the TAKEOVER frame
+        self.shutdown_at = 0  # since when a shutdown has been waiting for a handover, or 0
+        self._successor_run = ""
         self._engine = engine
         self._feed = feed
         self._writer = writer
@@ -75,29 +86,39 @@ class DiskHandover:
     def _read_stall_limit(self) -> int:
         return max(MIN_STALL_MS, self._engine.config.integer("sync-replica-timeout"))
 
-    def begin_if_needed(self, in_sync: InSyncSet, now: int) -> None:
-        """Begin a handover if the master's disk is faulty and an in-sync replica's disk is not."""
-        has_failed = self._engine.guards.has_stage(STAGE_DISK)
-        if now - self._began_at < RETRY_MS or not (has_failed or self.is_stalled):
+    def begin_if_needed(self, machine: SyncMachine, in_sync: InSyncSet, now: int) -> None:
+        """Begin a handover if there is a reason, and an in-sync replica with a working disk."""
+        if now - self._began_at < (SHUTDOWN_RETRY_MS if self.shutdown_at else RETRY_MS):
             return
-        if self._list_successors(in_sync):
+        reason = self._find_reason(machine, now)
+        if reason and self._list_successors(in_sync):
             self.is_active = True
             self._began_at = now
-            fault = "cannot be written" if has_failed else "has stalled"
-            self._engine.log.warning(f"The disk {fault}. This master hands its role over.")
+            self._engine.log.warning(f"{reason}. This master hands its role over.")
+
+    def _find_reason(self, machine: SyncMachine, now: int) -> str:
+        if self._engine.guards.has_stage(STAGE_DISK):
+            return "The disk cannot be written"
+        if self.is_stalled:
+            return "The disk has stalled"
+        since = max(self.shutdown_at, now - RESPONSE_TIMEOUT_MS)
+        if self.shutdown_at and machine.has_quorum_since(since):
+            return "The server shuts down"
+        return ""
 
     def advance(self, in_sync: InSyncSet, owes_replies: bool, now: int) -> None:
         """Ask a replica to take over once pending replies are sent, or give up after a timeout."""
         age = now - self._began_at
         if not self.is_active:
             return
-        if age >= HANDOVER_TIMEOUT_MS:
+        has_left = self.successor is not None and not in_sync.is_listed(self._successor_run)
+        if age >= HANDOVER_TIMEOUT_MS or has_left:
             self.is_active = False
             self.successor = None
             self._engine.log.warning("No replica has taken over. This node stays the master.")
         elif self.successor is None and (not owes_replies or age >= DRAIN_TIMEOUT_MS):
             if successors := self._list_successors(in_sync):
-                self.successor = successors[self._attempts % len(successors)]
+                self.successor, self._successor_run = successors[self._attempts % len(successors)]
                 self.successor.push(encode_frame(TAKEOVER, b""))
                 self._attempts += 1
 
@@ -108,9 +129,10 @@ class DiskHandover:
         self._began_at = -RETRY_MS
         self._attempts = 0
 
-    def _list_successors(self, in_sync: InSyncSet) -> list[Replica]:
+    def _list_successors(self, in_sync: InSyncSet) -> list[tuple[Replica, str]]:
+        """Return the replicas that could take over, each with its run ID."""
         return [
-            replica
+            (replica, progress.member.run)
             for replica in self._feed.online
             if replica.state == ONLINE
             and (progress := replica.progress) is not None

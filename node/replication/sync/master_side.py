@@ -8,6 +8,7 @@ from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.protocol.resp import Reply, ReplyError, Status
 from sentrio.node.replication.replica import ONLINE, Replica
 from sentrio.node.replication.sync.frames import LEASE, RECORD, encode_frame
+from sentrio.node.replication.sync.handover import SUCCESSOR_GRACE_MS
 from sentrio.node.replication.sync.introduction import ASYNC, NOT_MASTER, STILL_MEMBER, Introduction
 from sentrio.node.replication.sync.protocol.timing import TICK_MS
 
@@ -137,7 +138,8 @@ class SyncMasterSide:
         self._early.discard(replica)
         progress, replica.progress = replica.progress, None
         if self._epochs.pop(replica, None) is not None and self._in_sync and progress:
-            self._in_sync.disconnect(progress, self._sync.now())
+            grace = SUCCESSOR_GRACE_MS if replica is self._sync.handover.successor else 0
+            self._in_sync.disconnect(progress, self._sync.now() + grace)
             self._sync.poke()
 
     def _update(self) -> None:

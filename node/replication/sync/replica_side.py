@@ -137,7 +137,7 @@ class SyncReplicaSide:
             with self.sync.event():
                 machine.learn(record, self.sync.now())
         elif frame[1] == TAKEOVER and not self.sync.handover.has_recent_fault(self.sync.now()):
-            self.sync.log("notice", "The master's disk has a fault. This replica takes over.")
+            self.sync.log("notice", "This replica takes over, as its master has asked.")
             self.sync.request_promotion()
 
     def _on_aof_progress(self) -> None:

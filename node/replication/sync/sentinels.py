@@ -17,6 +17,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.config.logins import find_login
 from sentrio.node.consensus.codec import decode, encode
+from sentrio.node.consensus.corroboration import Response
 from sentrio.node.replication.sync.protocol.timing import RESPONSE_TIMEOUT_MS
 from sentrio.node.system.network import MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS
 
@@ -28,7 +29,7 @@ TIMEOUT_SECONDS: Final = RESPONSE_TIMEOUT_MS / 1000
 MAX_EXTRA_TIMEOUT_SECONDS: Final = 8 * TIMEOUT_SECONDS
 NOT_SENTRIO: Final = "Only Sentrio's sentinels can store an in-sync set."
 
-R = TypeVar("R")
+R = TypeVar("R", bound=Response)
 
 
 class _Mailbox:
@@ -38,6 +39,7 @@ class _Mailbox:
         self.request = b""
         self.is_filled = trio.Event()
         self.scope = trio.CancelScope()
+        self.voter = ""  # the ID of the sentinel that last answered at this address
         self.error = ""  # the last request's error, kept so that a repeated error is logged once
 
 
@@ -122,12 +124,18 @@ class SentinelConnections(Generic[R]):
                     if mailbox.error:
                         self._server.log.notice(f"Sentinel {sentinel} answers again.")
                     mailbox.error = ""
+                    mailbox.voter = response.voter
+                    if sum(each.voter == mailbox.voter for each in self._mailboxes.values()) > 1:
+                        # DNS has given a former address, which another sentinel has by now.
+                        # Resolve the name again for the next request.
+                        connection.close()
                     self._on_response(sentinel, response)
                 # Extend the next timeout after a slow answer. A timeout causes a reconnect, which
                 # would add to the load of a sentinel that is merely slow.
                 slack = min(2 * (trio.current_time() - began), MAX_EXTRA_TIMEOUT_SECONDS)
 
     def _note_failure(self, sentinel: str, mailbox: _Mailbox, error: Exception) -> None:
+        mailbox.voter = ""
         if not mailbox.error and isinstance(error, ConnectionError):
             # The connection may be stale because the sentinel has restarted. Retry at once on a new
             # connection.

@@ -83,10 +83,10 @@ class InSyncSet:
         progress.heard_at = now
         return progress
 
-    def disconnect(self, progress: Progress, now: int) -> None:
-        """Note that a replica's connection has closed."""
+    def disconnect(self, progress: Progress, lost_at: int) -> None:
+        """Note that a replica's connection has closed. Its absence counts from ``lost_at``."""
         progress.is_connected = False
-        progress.lost_at = now
+        progress.lost_at = lost_at
 
     def admit_full_resync(self, progress: Progress) -> bool:
         """Return whether a replica may delete its data for a full resync.

@@ -211,6 +211,14 @@ class SyncMachine:
         return self.record is not None and self.record.find(self._runs) is not None
 
     @property
+    def has_joined(self) -> bool:
+        """Whether the in-sync set lists this very process, and most sentinels answer it.
+
+        Unlike :attr:`is_member`, this cannot rest on an outdated record from before a restart.
+        """
+        return bool(self.record and self.record.find((self.run,))) and self._has_voters()
+
+    @property
     def may_be_promoted(self) -> bool:
         """Whether a request for a promotion may succeed."""
         if self.state.damage:
@@ -300,6 +308,11 @@ class SyncMachine:
         """Return whether most voting sentinels have recently answered, or decided on a change."""
         voters = 0 if self.record is None else len(self.record.voters)
         return 2 * self.count_voters(now) > voters or now - self._learned_at < DECISION_TIMEOUT_MS
+
+    def has_quorum_since(self, since: int) -> bool:
+        """Return whether most voting sentinels have answered since the time ``since``."""
+        record = self.record
+        return record is not None and 2 * self._proposer.count_voters(since) > len(record.voters)
 
     def _has_voters(self) -> bool:
         return self.record is not None and 2 * self.count_voters(self._now) > len(

@@ -254,6 +254,19 @@ def test_a_name_is_resolved_again_before_each_attempt() -> None:
     assert stage.machine.is_host(named.address, "10.0.0.77")
 
 
+def test_the_link_to_a_sentinel_follows_its_name_although_the_old_address_answers() -> None:
+    stage = Stage(peers=0)
+    stage.machine.state.resolve_hostnames = True
+    stage.up.add(2000)
+    hello = f"peer.example,2000,{run_id(2000)},0,mymaster,{IP},{MASTER},0".encode()
+    for ip in ("10.0.0.77", "10.0.0.78"):
+        stage.resolver["peer.example"] = ip
+        stage.machine.process_hello(hello, stage.now)
+        stage.run(2000)
+        link = stage.peer(2000).link
+        assert (link.commands_open, link.address.ip) == (True, ip)
+
+
 def test_one_link_for_all_records_of_a_sentinel() -> None:
     stage = Stage(peers=1)
     other = stage.machine.monitor("other", InstanceAddress(IP, 1500), 2, stage.now)
