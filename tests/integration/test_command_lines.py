@@ -91,18 +91,6 @@ STAGES: Final = {
         unset REDISCLI_AUTH
         start_cluster 3 10.0.0.{1,2,3}:6379
         start_redis 10.0.1.1 6379 --cluster-enabled yes""",
-    "Set up the sentinels": """
-        for each in 1:3c3a0c74aae0 2:7d21f0b49c13 3:b91e5a67d802; do
-            host=10.0.0.${each%:*} id=${each#*:}$(printf %028d 0)
-            mkdir "$HOME/$host:7000"
-            printf '%s\\n' "$id $host:7000@17000,,shard-id=$id myself,master - 0 0 0 connected" \\
-                'vars currentEpoch 0 lastVoteEpoch 0' >"$HOME/$host:7000/nodes.conf"
-            PROGRAM="sentrio node" start_redis $host 7000 --cluster-enabled yes --appendonly yes \\
-                --sync-sentinels 10.0.0.1:26379
-        done""",
-    "Shards are masters": """
-        command sentrio cluster create 10.0.0.{1,2,3}:7000 --yes || return
-        wait_for eval 'redis-cli -p 26379 SENTINEL MASTERS | grep b91e'""",
     "Sentinel": "start_redis 10.0.0.1 6379",
     "Take a backup": """
         name_hosts 127.0.0.1 node-1

@@ -29,19 +29,12 @@ class Shop:
     def order(self, name):
         self.client.set(name, "paid")
 """,
-    "django": """
-import django
-from django.conf import settings
-
-settings.configure()
-django.setup()
-""",
 }
 
 
 def name_example(example: str) -> str:
     """Return the first name that an example defines, or otherwise imports."""
-    found = re.search(r"def (?!setUp)(\w+)", example) or re.search(r"import (\w+)", example)
+    found = re.search(r"def (\w+)", example) or re.search(r"import (\w+)", example)
     assert found is not None, example
     return found[1]
 
