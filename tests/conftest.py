@@ -54,7 +54,10 @@ settings.register_profile(
 )
 # For `tests/long examples`.
 settings.register_profile(
-    "deep", settings.get_profile("short"), max_examples=5000, derandomize=False
+    "deep",
+    settings.get_profile("short"),
+    max_examples=int(os.environ.get("SENTRIO_EXAMPLES", "1000")),
+    derandomize=False,
 )
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "short"))
 

@@ -135,6 +135,11 @@ def put_early_first(items: list[pytest.Item], workers: int) -> list[pytest.Item]
     return ordered
 
 
+def pytest_sessionstart() -> None:
+    # With Python's default threshold, simulated servers spend a twelfth of their time collecting.
+    gc.set_threshold(50_000)
+
+
 def pytest_collection_finish() -> None:
     # Otherwise each full garbage collection would visit all tests and their modules.
     gc.freeze()
