@@ -8,6 +8,8 @@ from typing import Final
 from sentrio.node.protocol.replies import ReplySplitter
 
 NULLS: Final = (b"*-1\r\n", b"$-1\r\n", b"_\r\n")
+# The reply to ROLE. A router presents itself as a master without replicas.
+MASTER_ROLE: Final = b"*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n"
 
 
 def read_items(wire: bytes) -> list[bytes]:

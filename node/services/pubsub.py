@@ -322,11 +322,12 @@ class PubSub(Component):
             few, many = many, few
         return len(many) + len([name for name in few if name not in many])
 
-    def _list(self, kind: int, argv: list[bytes]) -> Reply:
+    def _list(self, ctx: Session, kind: int, argv: list[bytes]) -> Reply:
         if len(argv) > 3:
             raise subcommand_error(argv)
         matches = glob.compile(argv[2]) if len(argv) == 3 else None
-        return [name for name in self._list_names(kind) if matches is None or matches(name)]
+        names = [name for name in self._list_names(kind) if not _is_hidden(ctx, name)]
+        return [name for name in names if matches is None or matches(name)]
 
     def _count(self, ctx: Session, kind: int, argv: list[bytes]) -> Reply:
         """Return each channel's name, followed by its number of subscribers.
@@ -337,7 +338,7 @@ class PubSub(Component):
         cluster = self.engine.cluster
         counts: list[Reply] = []
         for channel in argv[2:]:
-            own = len(self.find_subscribers(kind, channel))
+            own = 0 if _is_hidden(ctx, channel) else len(self.find_subscribers(kind, channel))
             routed = self.routed.count_subscribers(kind, channel)
             if ctx.info.name == ROUTER_NAME:
                 counts += (channel, own, routed)
@@ -616,7 +617,7 @@ class PubSub(Component):
     )
     def list_channels(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the names of the channels with subscribers."""
-        return self._list(CHANNEL, argv)
+        return self._list(ctx, CHANNEL, argv)
 
     @GROUP.command(
         "pubsub|numsub",
@@ -663,7 +664,7 @@ class PubSub(Component):
     )
     def list_shard_channels(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the names of the shard channels with subscribers."""
-        return self._list(SHARD_CHANNEL, argv)
+        return self._list(ctx, SHARD_CHANNEL, argv)
 
     @GROUP.command(
         "pubsub|shardnumsub",
@@ -749,3 +750,8 @@ def _remove(channels: dict[bytes, Subscribers], channel: bytes, session: Session
 def find_kind(command_name: bytes) -> int:
     """Return the kind of channel that PUBLISH or SPUBLISH sends to."""
     return SHARD_CHANNEL if command_name.lower() == b"spublish" else CHANNEL
+
+
+def _is_hidden(ctx: Session, channel: bytes) -> bool:
+    """Return whether PUBSUB omits a channel, because a router's clients see no sentinels."""
+    return channel == HELLO_CHANNEL and serves_router(ctx)

@@ -182,6 +182,31 @@ def test_settings_and_scripts_do_not_reveal_the_cluster() -> None:
         assert "cluster_enabled:0" in info
 
 
+def test_the_channel_of_the_sentinels_is_hidden(cluster: Cluster, client: Client) -> None:
+    hello = b"__sentinel__:hello"
+    wait_until(lambda: cluster[0].call("PUBSUB", "CHANNELS", hello), "a sentinel's subscription")
+    assert client("PUBSUB", "CHANNELS", hello) == []
+    assert client("PUBSUB", "NUMSUB", hello) == [hello, 0]
+
+
+def test_role_is_the_same_in_a_transaction(client: Client) -> None:
+    client("MULTI")
+    client("INCR", KEYS[0])
+    client("ROLE")
+    assert client("EXEC") == [1, [b"master", 0, []]]
+
+
+def test_digests_of_values_come_from_their_owners(cluster: Cluster, client: Client) -> None:
+    for key in KEYS:
+        client("SET", key, "same")
+    digest = Simple(cluster[0].call("DEBUG", "DIGEST-VALUE", KEYS[0])[0].encode())
+    assert client("DEBUG", "DIGEST-VALUE", *KEYS, "missing") == [*[digest] * 3, Simple(b"0" * 40)]
+
+
+def test_config_get_does_not_report_a_nodes_value_as_the_routers(client: Client) -> None:
+    assert client("CONFIG", "GET", "router-*") == []
+
+
 def test_config_set_does_not_pretend_to_configure_the_router(client: Client) -> None:
     words = ("CONFIG", "SET", "maxmemory-samples", "9", "Router-Order", "full")
     assert b"Restart the router" in get_error(client(*words))

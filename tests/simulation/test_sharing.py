@@ -171,6 +171,17 @@ def test_settings_in_a_transaction_reach_all_nodes() -> None:
     play(scenario)
 
 
+@pytest.mark.parametrize("kind", ["user", "directive"])
+@pytest.mark.parametrize("key", [KEY, OTHER_KEY])
+def test_a_transaction_reads_its_own_settings(kind: str, key: bytes) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        change, read, expected = CHANGES[kind]
+        replies = await client.pipeline([("MULTI",), ("INCR", key), change, read, ("EXEC",)])
+        assert expected in repr(replies[-1])
+
+    play(scenario)
+
+
 def test_the_catalog_does_not_undo_a_library_of_a_cluster_client() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster

@@ -177,10 +177,12 @@ def merge_texts(masters: Sequence[str], parts: list[bytes]) -> bytes:
 
 
 def merge_debug(argv: list[bytes], parts: list[bytes]) -> bytes:
-    """Merge DEBUG: XOR the digests of DEBUG DIGEST, and otherwise take the first reply.
+    """Merge DEBUG: combine digests, and otherwise take the first reply.
 
-    As on a single server, the digest of an empty data set is zero.
+    As on a single server, the digest of an empty data set or of a missing key is zero.
     """
+    if argv[1].lower() == b"digest-value":
+        return write_items([max(each) for each in zip(*map(read_items, parts), strict=True)])
     if argv[1].lower() != b"digest":
         return parts[0]
     digest = 0

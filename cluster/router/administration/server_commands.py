@@ -7,25 +7,26 @@ from typing import Final
 
 from sentrio.cluster.router.call import NO_SLOT, Call
 from sentrio.cluster.router.client import Client, Handlers
+from sentrio.cluster.router.encoded import MASTER_ROLE
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.sessions.unsupported import find_refusal
 from sentrio.node.client.address import Address
 from sentrio.node.engine.component import find_component
-from sentrio.node.protocol.resp import NO_REPLY, Encoded, Reply, Verbatim, encode
+from sentrio.node.protocol.resp import NO_REPLY, Encoded, Reply, Verbatim
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.services.diagnostics.info import Information
 
-# The reply to ROLE. A router presents itself as a master without replicas.
-MASTER_ROLE: Final = Encoded(encode([b"master", 0, []], 2))
 # The DEBUG subcommands that are routed by the key in their first argument, and the subcommands that
-# concern all data and go to every master.
+# may concern any key and go to every master.
 DEBUG_BY_KEY: Final = frozenset((b"object", b"sdslen", b"listpack", b"quicklist"))
-DEBUG_AT_MASTERS: Final = frozenset((b"digest", b"loadaof", b"reload", b"set-active-expire"))
+DEBUG_AT_MASTERS: Final = frozenset(
+    (b"digest", b"digest-value", b"loadaof", b"reload", b"set-active-expire")
+)
 
 
 def add_server_handlers(handlers: Handlers, broadcasting: Broadcasting) -> None:
     """Register the handlers for ROLE, DEBUG, INFO and CONFIG SET."""
-    handlers[b"role"] = lambda client, call: MASTER_ROLE
+    handlers[b"role"] = lambda client, call: Encoded(MASTER_ROLE)
     handlers[b"debug"] = partial(_route_debug, broadcasting)
     handlers[b"info"] = partial(_route_info, broadcasting)
     handlers[b"config|set"] = partial(_route_setting, broadcasting)

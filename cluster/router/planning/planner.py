@@ -205,6 +205,10 @@ class Planner:
             to_one = is_setting(command) and self._broadcasts.is_shared(command, argv)
             parts, merge = self._broadcasts.fan_out(command, argv, to_one)
             slots = [slot for slot, _ in parts] or slots
+        elif is_setting(command):
+            # CONFIG GET and ACL GETUSER ask the master that gets the transaction's changes first.
+            parts, _ = self._broadcasts.fan_out(command, argv, to_one=True)
+            slots = [slot for slot, _ in parts] or slots
         is_write = _may_write(command)
         kind = READ
         if is_write:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.call import MULTI_SLOT, NO_SLOT, Call, find_slot
 from sentrio.cluster.router.client import Client, ClientWatch, Handlers
-from sentrio.cluster.router.encoded import NULLS, write_items
+from sentrio.cluster.router.encoded import MASTER_ROLE, NULLS, write_items
 from sentrio.cluster.router.execution.job import time_plan
 from sentrio.cluster.router.planning.modules import may_use_all_shards
 from sentrio.cluster.router.planning.planner import is_script, is_setting, lock_keys
@@ -273,6 +273,8 @@ class _TransactionPlan:
                 finishes.append(partial(self._call_here, command, argv))
             elif command.name in CLUSTER_COMMANDS:
                 finishes.append(reply_with(encode_error(CLUSTER_DISABLED)))
+            elif command.name == b"role":
+                finishes.append(reply_with(MASTER_ROLE))
             elif command.name == b"unwatch":
                 finishes.append(reply_with(OK.wire))
             else:
@@ -326,7 +328,7 @@ def _is_client(command: Command) -> bool:
 
 def _runs_in_router(command: Command) -> bool:
     """Return whether the router answers a queued command itself."""
-    return _is_client(command) or command.name in CLUSTER_COMMANDS
+    return _is_client(command) or command.name in CLUSTER_COMMANDS or command.name == b"role"
 
 
 def _explain_failure(wire: bytes) -> bytes:
