@@ -30,7 +30,7 @@ no sessions. The libraries that need [JSON](json.md) and [search](search.md) als
 killed master. Their tests check fixed results, since the reference servers lack those modules.
 
 Dramatiq and BullMQ compute key names inside their scripts, so the router executes those scripts
-itself, at the cost of one round trip per command. With `namespace="{dramatiq}"` or
+itself, which takes additional round trips. With `namespace="{dramatiq}"` or
 `prefix: "{bull}"`, a node executes them instead, and all their keys live on one shard.
 
 """
