@@ -20,6 +20,7 @@ pytest_plugins = [
     "tests.plugins.durations",
     "tests.plugins.implementations",
     "tests.plugins.hash_seed",
+    "tests.plugins.kubernetes",
     "tests.plugins.pace",
     "tests.plugins.router_workers",
     "tests.plugins.second_run",

@@ -21,6 +21,7 @@ from tests.support.machines.certificates import Certificates
 Object = dict[str, Any]
 
 NAMESPACE: Final = "/api/v1/namespaces/default"
+SERVICE_NETWORK: Final = "10.96.0.0/24"
 # Without the one that would notice that the Kubernetes nodes send no heartbeats.
 CONTROLLERS: Final = (
     *("statefulset", "deployment", "replicaset", "job", "disruption", "endpointslice"),
@@ -36,7 +37,7 @@ def run_program(name: str, *words: str | Path, given: str = "", config: Path | N
         env={**os.environ, "KUBECONFIG": str(config or os.devnull)},
         capture_output=True,
         text=True,
-        timeout=scale_timeout(400),
+        timeout=scale_timeout(600),
         check=False,
     )
     if done.returncode:
@@ -53,7 +54,7 @@ class ControlPlane:
     def __init__(self, folder: Path, node_count: int = 3) -> None:
         self.folder = folder
         self._node_count = node_count
-        self._config = folder / "kubeconfig"
+        self.config = folder / "kubeconfig"
         self._certificates = Certificates(folder / "certificates")
         self._context = ssl.create_default_context(cafile=self._certificates.authority_file)
         self._token = secrets.token_hex()
@@ -65,7 +66,7 @@ class ControlPlane:
         with ExitStack() as on_failure:
             on_failure.push(self)
             self._start_api_server()
-            common = (f"--kubeconfig={self._config}", "--leader-elect=false", "--secure-port=0")
+            common = (f"--kubeconfig={self.config}", "--leader-elect=false", "--secure-port=0")
             self._start("kube-scheduler", *common)
             controllers = f"--controllers={','.join(CONTROLLERS)}"
             self._start(
@@ -108,7 +109,7 @@ class ControlPlane:
             f"--tls-private-key-file={files / 'server.key'}",
             f"--service-account-key-file={files / 'client.crt'}",
             f"--service-account-signing-key-file={files / 'client.key'}",
-            *("--service-account-issuer=test", "--service-cluster-ip-range=10.96.0.0/24"),
+            *("--service-account-issuer=test", f"--service-cluster-ip-range={SERVICE_NETWORK}"),
             "--authorization-mode=RBAC",
             "--disable-admission-plugins=TaintNodesByCondition",
         )
@@ -122,16 +123,19 @@ class ControlPlane:
             "clusters": [{"name": "test", "cluster": server}],
             "users": [{"name": "admin", "user": {"token": self._token}}],
         }
-        self._config.touch(0o600)
-        self._config.write_text(json.dumps(config))
+        self.config.touch(0o600)
+        self.config.write_text(json.dumps(config))
 
-        def has_namespace() -> bool:
+        def is_ready() -> bool:
             try:
-                return bool(self.request("GET", NAMESPACE))
-            except OSError:
+                # kube-controller-manager exits if the server stays unready for ten seconds.
+                return bool(
+                    self.request("GET", NAMESPACE) and self.run("kubectl", "get", "--raw=/readyz")
+                )
+            except (OSError, RuntimeError):
                 return False
 
-        wait_until(has_namespace, "kube-apiserver", 120)
+        wait_until(is_ready, "kube-apiserver", 120, interval=0.5)
 
     def _add_node(self, name: str) -> None:
         room = {"cpu": "64", "memory": "256Gi", "pods": "100"}
@@ -169,7 +173,7 @@ class ControlPlane:
 
     def run(self, name: str, *words: str | Path, given: str = "") -> str:
         """Run helm or kubectl on this cluster. See :func:`run_program`."""
-        return run_program(name, *words, given=given, config=self._config)
+        return run_program(name, *words, given=given, config=self.config)
 
     def provision_volumes(self) -> None:
         """Create a volume for each new claim, as a storage driver would."""

@@ -1,9 +1,9 @@
 """Runs the pods that the scheduler has placed, as processes in network namespaces.
 
-It stands in for the kubelet, the container runtime and the cluster's DNS. A pod runs the image's
-entry point with the arguments, variables, volumes and probes of its spec, and gets another address
-than it had before, often one that another pod has had. Resource limits, security contexts, network
-policies and the virtual addresses of Services are not applied.
+It stands in for the kubelet and the container runtime. A pod runs the image's entry point with the
+arguments, variables, volumes and probes of its spec, and gets another address than it had before,
+often one that another pod has had. Once a server is ready, its CPU request is its scheduling
+weight. Resource limits, security contexts and network policies are not applied.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import http.client
+import math
 import os
 import random
 import re
@@ -22,30 +23,37 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, Self
 
-from sentrio.testing import scale_timeout
-from tests.kubernetes.control_plane import NAMESPACE, ControlPlane, Object
+import sentrio
+from tests.kubernetes.control_plane import NAMESPACE, SERVICE_NETWORK, ControlPlane, Object
+from tests.kubernetes.services import Services
 from tests.support.machines.containers import CONTAINER, Programs
 from tests.support.machines.hosts import Host, Network
 
-ADDRESS_COUNT: Final = 20
+ADDRESS_COUNT: Final = 22
 POLL_SECONDS: Final = 0.5
-ENDPOINT_SLICES: Final = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
-# The file of host names is overwritten in one write of this size, so that it is never incomplete.
-HOSTS_FILE_BYTES: Final = 16384
+WEIGHT_PER_NICE_LEVEL: Final = 1.25
 
 
 class Kubelet:
-    """Runs all pods of a control plane until it is closed. ``client`` is a host beside them."""
+    """Runs all pods of a control plane until it is closed.
 
-    def __init__(self, plane: ControlPlane) -> None:
+    ``npm_packages`` is the folder `node_modules` of their image.
+    """
+
+    def __init__(self, plane: ControlPlane, npm_packages: Path) -> None:
         self.plane = plane
-        self.programs = Programs()
-        self.hosts_file = plane.folder / "hosts"
-        self.hosts_file.touch()
+        self._programs = Programs()
+        self.image_variables = {
+            "PATH": f"{CONTAINER}{os.pathsep}{self._programs.path}",
+            "SENTRIO_SHARE": str(CONTAINER),
+            "PYTHONPATH": str(Path(sentrio.__file__).parents[1]),
+            "NODE_PATH": str(npm_packages),
+        }
         self.pods: dict[str, Pod] = {}  # the latest one of each name
         self._all: dict[str, Pod] = {}  # by UID
         self._network = Network(ADDRESS_COUNT + 1)
-        self.client, *self.free_hosts = self._network.hosts
+        self.gateway, *self.free_hosts = self._network.hosts
+        self.services = Services(plane, self.gateway)
         self._draw = random.Random(1)
         self._closing = threading.Event()
         self._thread = threading.Thread(target=self._run)
@@ -67,11 +75,13 @@ class Kubelet:
     def _run(self) -> None:
         while not self._closing.wait(POLL_SECONDS):
             self.plane.provision_volumes()
-            self._publish_names()
+            self.services.update()
             listed = {each["metadata"]["uid"]: each for each in self.plane.list("pods").values()}
             for uid, pod in self._all.items():
                 if uid not in listed or "deletionTimestamp" in listed[uid]["metadata"]:
                     pod.deleted.set()
+                if uid not in listed:
+                    pod.kill()
             for uid, manifest in listed.items():
                 if uid not in self._all and "nodeName" in manifest["spec"]:
                     self._admit(manifest)
@@ -84,27 +94,6 @@ class Kubelet:
         pod = self.pods[name] = self._all[manifest["metadata"]["uid"]] = Pod(self, manifest, host)
         pod.start()
 
-    def _publish_names(self) -> None:
-        """Make the names of Services and their pods resolve to the endpoints that are ready."""
-        lines = ["127.0.0.1 localhost"]
-        for part in self.plane.request("GET", ENDPOINT_SLICES)["items"]:
-            service = f"{part['metadata']['labels']['kubernetes.io/service-name']}.default.svc"
-            for endpoint in part.get("endpoints") or ():
-                if endpoint["conditions"].get("ready"):
-                    lines.append(f"{endpoint['addresses'][0]} {service}")
-                    if "hostname" in endpoint:
-                        lines.append(f"{endpoint['addresses'][0]} {endpoint['hostname']}.{service}")
-        with self.hosts_file.open("r+b", buffering=0) as file:
-            file.write("\n".join(lines).encode().ljust(HOSTS_FILE_BYTES, b"\n"))
-
-    def list_running(self, component: str) -> list[Pod]:
-        """Return the pods of one of the chart's components that have not been deleted."""
-        return [
-            pod
-            for pod in list(self.pods.values())
-            if pod.labels["app.kubernetes.io/component"] == component and not pod.deleted.is_set()
-        ]
-
 
 class Pod(threading.Thread):
     """A pod with one container. Its output is in the file ``log``."""
@@ -112,7 +101,6 @@ class Pod(threading.Thread):
     def __init__(self, kubelet: Kubelet, manifest: Object, host: Host) -> None:
         super().__init__(name=manifest["metadata"]["name"])
         self.host = host
-        self.labels: dict[str, str] = manifest["metadata"]["labels"]
         self.deleted = threading.Event()
         self.is_ready = False
         self.restarts = 0
@@ -122,12 +110,15 @@ class Pod(threading.Thread):
         self._uid = manifest["metadata"]["uid"]
         self._spec = manifest["spec"]
         (self._container,) = self._spec["containers"]
+        cpu = self._container["resources"].get("requests", {}).get("cpu", "1m")
+        self.millicores = float(cpu.removesuffix("m")) * (1 if cpu.endswith("m") else 1000)
         self._folders: dict[str, str] = {}  # of this machine, by the path of their mount
         self._variables: dict[str, str] = {}
         self._process: subprocess.Popen[bytes] | None = None
 
     def run(self) -> None:
-        self._set_link("up")
+        self._run_ip("link", "set", "eth0", "up")
+        self._run_ip("route", "add", SERVICE_NETWORK, "via", self._kubelet.gateway.ip)
         self._folders = {
             mount["mountPath"]: str(self._prepare_volume(mount["name"]))
             for mount in self._container["volumeMounts"]
@@ -138,7 +129,7 @@ class Pod(threading.Thread):
         while self._spec["restartPolicy"] == "Always" and not self.deleted.wait(POLL_SECONDS):
             self.restarts += 1
             code = self._run_container()
-        self._set_link("down")
+        self._run_ip("link", "set", "eth0", "down")
         self._kubelet.free_hosts.append(self.host)
         self._report("Failed" if code else "Succeeded")
         self.deleted.wait()
@@ -152,34 +143,33 @@ class Pod(threading.Thread):
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self._process.pid, signal.SIGKILL)
 
-    def execute(self, *words: str) -> str:
-        """Run a command as `kubectl exec` would. Assert success, and return its output."""
-        done = subprocess.run(
-            self._wrap(words),
-            env=self._variables,
-            capture_output=True,
-            text=True,
-            timeout=scale_timeout(120),
-            check=False,
-        )
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+    def wrap(self, words: Sequence[str]) -> list[str]:
+        """Return a command that runs this one in the container."""
+        # `ip netns exec` also gives the command a mount namespace of its own.
+        script = 'mount --bind "$0" /etc/hosts && cd "$DATA" && exec "$@"'
+        variables = [f"{name}={value}" for name, value in self._variables.items()]
+        hosts = str(self._kubelet.services.hosts_file)
+        return self.host.wrap(["env", *variables, "sh", "-c", script, hosts, *words])
 
     def _run_container(self) -> int:
         """Run the container until it exits or the pod is deleted, and return its exit code."""
         arguments = map(self._resolve_mount, self._container["args"])
-        command = self._wrap([str(CONTAINER / "sentrio-container"), *arguments])
+        command = self.wrap(["sentrio-container", *arguments])
         with self.log.open("a") as log:
             process = self._process = subprocess.Popen(
-                command, env=self._variables, stdout=log, stderr=log, start_new_session=True
+                command, stdout=log, stderr=log, start_new_session=True
             )
         has_started = False
-        while process.poll() is None and not self.deleted.wait(POLL_SECONDS):
+        period = self._container.get("readinessProbe", {}).get("periodSeconds", POLL_SECONDS)
+        while process.poll() is None and not self.deleted.wait(period):
             has_started = has_started or self._probe("startupProbe")
             self._set_ready(has_started and self._probe("readinessProbe"))
+            if self.is_ready and "startupProbe" in self._container:
+                self._apply_weight(process.pid)
         self._set_ready(False)
         if process.poll() is None and "lifecycle" in self._container:
-            self.execute(*self._container["lifecycle"]["preStop"]["exec"]["command"])
+            hook = self._container["lifecycle"]["preStop"]["exec"]["command"]
+            subprocess.run(self.wrap(hook), check=True)
         process.terminate()
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(self._spec["terminationGracePeriodSeconds"])
@@ -191,13 +181,17 @@ class Pod(threading.Thread):
         mount, _, name = word.rpartition("/")
         return f"{self._folders[mount]}/{name}" if mount in self._folders else word
 
-    def _wrap(self, words: Sequence[str]) -> list[str]:
-        # `ip netns exec` also gives the command a mount namespace of its own.
-        script = 'mount --bind "$0" /etc/hosts && exec "$@"'
-        return self.host.wrap(["sh", "-c", script, str(self._kubelet.hosts_file), *words])
+    def _apply_weight(self, pid: int) -> None:
+        """Lower the container's priority by the ratio of the largest CPU request to its own."""
+        largest = max(pod.millicores for pod in list(self._kubelet.pods.values()))
+        nice = min(19, round(math.log(largest / self.millicores, WEIGHT_PER_NICE_LEVEL)))
+        with contextlib.suppress(OSError):
+            os.setpriority(os.PRIO_PGRP, pid, nice)
+            # Where Linux schedules by session, only the session's priority counts.
+            Path(f"/proc/{pid}/autogroup").write_text(str(nice))
 
-    def _set_link(self, state: str) -> None:
-        subprocess.run(["ip", "-n", self.host.name, "link", "set", "eth0", state], check=True)
+    def _run_ip(self, *words: str) -> None:
+        subprocess.run(["ip", "-n", self.host.name, *words], check=True)
 
     def _probe(self, kind: str) -> bool:
         if kind not in self._container:
@@ -205,7 +199,7 @@ class Pod(threading.Thread):
         target = self._container[kind]["httpGet"]
         ports = {port["name"]: port["containerPort"] for port in self._container["ports"]}
         connection = http.client.HTTPConnection(self.host.ip, ports[target["port"]], 10)
-        with self._kubelet.client.inside(), contextlib.closing(connection):
+        with self._kubelet.gateway.inside(), contextlib.closing(connection):
             try:
                 connection.request("GET", target["path"])
                 return connection.getresponse().status == 200
@@ -221,7 +215,13 @@ class Pod(threading.Thread):
         now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         ready = {"type": "Ready", "status": str(self.is_ready), "lastTransitionTime": now}
         addresses = {"podIP": self.host.ip, "podIPs": [{"ip": self.host.ip}]}
-        status = {"phase": phase, "conditions": [ready], **addresses}
+        container = {"name": self._container["name"], "restartCount": self.restarts}
+        status = {
+            "phase": phase,
+            "conditions": [ready],
+            "containerStatuses": [container],
+            **addresses,
+        }
         with contextlib.suppress(OSError):  # another pod has its name by now
             self._plane.request(
                 "PATCH",
@@ -239,7 +239,7 @@ class Pod(threading.Thread):
             else:
                 value = re.sub(r"\$\((\w+)\)", lambda match: found[match[1]], variable["value"])
             found[variable["name"]] = folders.get(value, value)
-        return self._kubelet.programs.environment(**found)
+        return self._kubelet.image_variables | found
 
     def _look_up(self, source: Object) -> str:
         if "fieldRef" in source:

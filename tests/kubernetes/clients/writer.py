@@ -1,0 +1,27 @@
+"""redis-py with its default settings, and the protocol of tests/production/writer.js."""
+
+import json
+import os
+import sys
+
+from redis import Redis, RedisError
+
+
+def main() -> None:
+    authority = os.environ.get("NODE_EXTRA_CA_CERTS")
+    password = os.environ["PASSWORD"]
+    client = Redis("sentrio", password=password, ssl=bool(authority), ssl_ca_certs=authority)
+    for key in map(str.strip, sys.stdin):
+        transaction = client.pipeline()
+        for half in "ab":
+            transaction.incr(f"{key}:{half}")
+        answer = ""
+        try:
+            transaction.execute()
+        except RedisError as error:
+            answer = repr(error)
+        print(json.dumps(answer), flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,8 @@
+# A cluster for the chart's scenarios. Use a disposable machine: kubelets change kernel settings.
+apiVersion: kind.x-k8s.io/v1alpha4
+kind: Cluster
+nodes:
+  - role: control-plane
+  - role: worker
+  - role: worker
+  - role: worker
