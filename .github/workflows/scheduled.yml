@@ -50,3 +50,20 @@ jobs:
           name: failures-${{ matrix.part }}
           path: build/fuzz/*-*
           if-no-files-found: ignore
+
+  # The chart's scenarios on real kubelets. The runner's image has kind.
+  kind:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: .ci/run --packages-only
+      - run: |
+          docker build -f deploy/Dockerfile -t sentrio .
+          tar c constraints.txt tests | docker build -f tests/kubernetes/Dockerfile -t sentrio:test -
+      - run: |
+          kind create cluster --config tests/kubernetes/kind.yaml --kubeconfig "$RUNNER_TEMP/kind" --wait 5m
+          kind load docker-image sentrio:test
+      - run: ./run test --all --long -n 0 -rP --kubeconfig="$RUNNER_TEMP/kind" tests/integration/test_chart_pods.py
