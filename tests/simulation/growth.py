@@ -2,7 +2,7 @@
 
 Whole nodes and sentinels run in virtual time, with the settings of `sentrio up`, and the network
 counts what they write. The command prints Markdown tables, which `docs/internals/catalog.md`
-quotes. In a *sampled* row, all nodes see the whole cluster, but only some shards run.
+quotes.
 
 Each node has a view of all others, so a run's time and memory grow with the square of the size. Of
 a cluster above ``--max-whole`` shards, only a sample runs. Its nodes see all shards with their

@@ -117,9 +117,8 @@ class Announcer:
         publisher = self._publishers.get(link)
         if publisher is None:
             return  # the first update exceeded cluster-link-sendbuf-limit and closed the link
-        # Grant no lease (permission to skip the messages that this node has not subscribed to) to a
-        # publisher that has stopped acknowledging. If it can send but not receive, every SUBSCRIBE
-        # would wait for it for as long as its lease is renewed.
+        # Grant no lease to a publisher that has stopped acknowledging. If it can send but not
+        # receive, every SUBSCRIBE would wait for it for as long as its lease is renewed.
         if update.lease and not publisher.is_late:
             publisher.leased_until = self._machine.now + LEASE_MS
             self._send(publisher, lease=update.lease)

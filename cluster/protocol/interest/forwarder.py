@@ -76,9 +76,8 @@ class Forwarder:
         # By topic, the number of subscribed clients at each node that has announced the topic.
         self._counts: dict[Topic, dict[_Subscriber, int]] = {}
         self._patterns: dict[Topic, Callable[[bytes], bool]] = {}
-        # Until this time, every link has a lease (permission to skip the messages that its node has
-        # not subscribed to) that needs no renewal. Caching the time keeps the cost of a message
-        # independent of the number of nodes.
+        # Until this time, every link has a lease that needs no renewal. Caching the time keeps the
+        # cost of a message independent of the number of nodes.
         self._all_leased_until = 0
 
     # Links.
