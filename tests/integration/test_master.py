@@ -135,7 +135,7 @@ def test_changes_while_a_snapshot_is_made(
     """Writes between the fork and the end of the snapshot are neither lost nor applied twice."""
     node = start_node(
         *(*DEBUG, *AT_ONCE, "--repl-diskless-sync", diskless),
-        *("--rdb-key-save-delay", "2000", "--repl-backlog-size", "16kb"),
+        *("--rdb-key-save-delay", "30000", "--repl-backlog-size", "16kb"),
     )
     with Client(node) as master:
         fill(master)
