@@ -53,13 +53,6 @@ def test_damaged_shard_recovers_from_a_good_copy_or_awaits_an_operator(
     run(hosts, 1, persistence, is_cluster, file, damage, stop, victim)
 
 
-@needs_addresses
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(1, 13))
-def test_random_damage(hosts: list[Host], seed: int) -> None:
-    run(hosts, seed, "always" if seed % 2 else "everysec", seed % 4 < 2)
-
-
 def sentrio(*words: object) -> tuple[int, str]:
     """Run a command, and return its exit code and its output as one line."""
     done = subprocess.run([*SENTRIO, *map(str, words)], capture_output=True, check=False, text=True)

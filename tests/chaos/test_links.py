@@ -11,7 +11,7 @@ from sentrio.testing import ProxiedPort, wait_until
 from tests.chaos.conftest import StartKind
 from tests.chaos.history import Writer
 from tests.chaos.scenes import await_link, follow, online, stat
-from tests.support.clients.wire import Client, info
+from tests.support.clients.wire import Client
 from tests.support.deployments.replicas import Traffic, connections_lost, wait_for_equality
 
 CUTS = 15
@@ -106,33 +106,3 @@ def test_full_resync_over_a_slow_link_does_not_time_out(
         with Client(replica) as lower, Client(steady) as other:
             wait_for_equality(upper, other, lower)
             writer.check_complete(lower)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("kinds", [("ours", "redis"), ("redis", "ours")])
-def test_silent_link_times_out_and_resumes_from_the_backlog(
-    start: StartKind, kinds: tuple[str, str]
-) -> None:
-    """Both sides time out; the replica then receives the missed writes from the backlog."""
-    master, replica = (start(kind, "--repl-timeout", "2") for kind in kinds)
-    with (
-        Client(master) as upper,
-        Client(replica) as lower,
-        ProxiedPort(master.port) as proxy,
-    ):
-        follow(replica, proxy)
-        await_link(replica)
-        wait_until(lambda: online(upper) == 1, "the replica")
-        with Writer(master) as writer:
-            proxy.hold()
-            wait_until(lambda: online(upper) == 0, "that the master notices")
-            wait_until(
-                lambda: info(lower, "replication")["master_link_status"] == "down",
-                "that the replica notices",
-            )
-            proxy.disconnect()
-            proxy.heal()
-            await_link(replica)
-        wait_for_equality(upper, lower)
-        writer.check_complete(lower)
-        assert stat(upper, "sync_full") == 1

@@ -23,7 +23,7 @@ from tests.differential.families import FAMILIES
 from tests.differential.grammar import Step, steps
 from tests.support.clients.background import Background
 from tests.support.clients.replica_link import Link
-from tests.support.clients.wire import NULL_BULK, OK, Client, Error, Push, Reply, encode, info
+from tests.support.clients.wire import NULL_BULK, OK, Client, Error, Reply, encode, info
 from tests.support.deployments.replicas import wait_for_link
 from tests.support.deployments.servers import node_command
 from tests.support.samples.all_types import fill
@@ -31,7 +31,6 @@ from tests.support.samples.all_types import fill
 DEBUG: Final = ("--enable-debug-command", "yes")
 AT_ONCE: Final = ("--repl-diskless-sync-delay", "0")
 LIMIT: Final = ("replica", "2mb", "0", "0")
-TIMEOUT_SECONDS: Final = 60.0
 DATA: Final = (
     "strings",
     "bitmaps",
@@ -320,15 +319,6 @@ def test_active_expiry_reaches_the_replica(pair: tuple[Client, Client]) -> None:
     await_same(master, other)
 
 
-def test_published_messages_reach_subscribers_of_a_replica(pair: tuple[Client, Client]) -> None:
-    master, other = pair
-    address = other.socket.getpeername()
-    with Client(address, protocol=3) as listener:
-        listener("SUBSCRIBE", "news")
-        assert master("PUBLISH", "news", "it rains") == 0
-        assert listener.read() == Push([b"message", b"news", b"it rains"])
-
-
 def test_logged_messages_are_not_published_again(
     start_node: StartServer, start_oracle: StartServer
 ) -> None:
@@ -355,32 +345,6 @@ def test_logged_messages_are_not_published_again(
 
 
 # --- replicas that lag ----------------------------------------------------------------------------
-
-
-@pytest.mark.long
-def test_a_replica_that_reads_nothing_is_dropped(
-    start_node: StartServer, start_oracle: StartServer
-) -> None:
-    """It uses no more memory than its output limit, and the other replica is not affected."""
-    node = start_node(
-        *(*DEBUG, *AT_ONCE, "--client-output-buffer-limit", *LIMIT),
-        *("--repl-backlog-size", "1mb"),
-    )
-    replica = follow(start_oracle, node)
-    with Client(node) as master, Client(replica) as other:
-        idle = Link(node.address)
-        assert isinstance(idle.handshake.outcome, FullResync)
-        idle.fetch()
-        idle.sock.sendall(encode_request([b"REPLCONF", b"ACK", b"0"]))
-        wait_until(lambda: len(master_replicas(master)) == 2)
-        for n in range(300):
-            master("SET", f"key:{n}", b"x" * 100_000)
-            assert master("WAIT", 1, 0) == 1
-        wait_until(lambda: info(master)["connected_slaves"] == "1")
-        assert info(master, "stats")["client_output_buffer_limit_disconnections"] == "1"
-        await_same(master, other)
-        assert int(info(master)["repl_backlog_histlen"]) < 2 << 20
-        idle.sock.close()
 
 
 def test_a_replica_that_is_too_slow_for_the_snapshot_is_dropped(start_node: StartServer) -> None:

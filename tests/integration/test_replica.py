@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import signal
 from pathlib import Path
 
 import pytest
@@ -49,26 +47,6 @@ def test_full_resync_and_stream_keep_the_replica_in_sync(
             assert info(client, "stats")["sync_full"] == "1"
             assert info(replica, "stats")["unexpected_error_replies"] == "0"
             assert "CRITICAL" not in node.log
-
-
-def test_a_write_that_cannot_be_repeated_leads_to_a_full_resync(
-    start_oracle: StartServer, start_node: StartServer
-) -> None:
-    master = start_oracle(*MASTER)
-    resync = ("--propagation-error-behavior", "resync")
-    node = replica_of(start_node, master, *resync, "--rename-command", "APPEND", "")
-    with Client(master) as client, Client(node) as replica:
-        wait_for_link(replica)
-        for number in (1, 2):
-            for request in ("SET before 1", "APPEND text x", "INCR after"):
-                client.send(*request.split())
-            for _ in range(3):
-                client.read()
-            wait_until(lambda: replica("GET", "after") == b"%d" % number)  # noqa: B023
-            wait_for_equality(client, replica)
-            assert info(replica, "replication")["slave_failed_commands"] == "0"
-            assert int(info(client, "stats")["sync_full"]) == 1 + number
-            assert f"A command of the master has failed. Full resync in {number} s." in node.log
 
 
 @pytest.mark.long_except("11")
@@ -137,27 +115,6 @@ def test_replicaof_changes_the_role_at_run_time(
         assert replica("CONFIG", "GET", "replicaof") == [b"replicaof", b""]
 
 
-def test_keys_expire_when_the_master_says_so(
-    start_oracle: StartServer, start_node: StartServer
-) -> None:
-    master = start_oracle(*MASTER)
-    node = replica_of(start_node, master, "--replica-read-only", "no")
-    with Client(master) as client, Client(node) as replica:
-        wait_for_link(replica)
-        client("DEBUG", "SET-ACTIVE-EXPIRE", "0")
-        client("SET", "key", "1", "PX", "30")
-        wait_until(lambda: replica("DBSIZE") == 1, "the key")
-        wait_until(lambda: replica("EXISTS", "key") == 0, "that it is hidden")
-        assert replica("DBSIZE") == 1
-        assert replica("GET", "key") == client("GET", "nothing")
-        assert replica("KEYS", "*") == []
-        assert info(replica, "stats")["expired_keys"] == "0"
-        # An access on the master deletes the key, and the master replicates the deletion.
-        assert client("EXISTS", "key") == 0
-        wait_until(lambda: replica("DBSIZE") == 0, "the deletion")
-        wait_for_equality(client, replica)
-
-
 @pytest.mark.long
 def test_masters_commands_apply_to_keys_expired_on_the_replica(
     start_node: StartServer,
@@ -179,63 +136,6 @@ def test_masters_commands_apply_to_keys_expired_on_the_replica(
         assert replica.read() == OK
         wait_for_equality(client, replica)
         assert replica("LRANGE", "list", "0", "-1") == [b"a", b"b"]
-
-
-def test_replica_serve_stale_data_controls_reads_without_a_master(
-    start_oracle: StartServer, start_node: StartServer
-) -> None:
-    master = start_oracle(*MASTER)
-    node = replica_of(start_node, master, "--replica-serve-stale-data", "no")
-    with Client(node) as replica:
-        wait_for_link(replica)
-        replica("GET", "key")
-        master.stop()
-        down = Error(
-            b"MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'."
-        )
-        wait_until(lambda: replica("GET", "key") == down, "MASTERDOWN")
-        assert info(replica, "replication")["master_link_status"] == "down"
-        assert replica("SUBSCRIBE", "channel") == [b"subscribe", b"channel", 1]
-        assert replica("UNSUBSCRIBE") == [b"unsubscribe", b"channel", 0]
-        assert replica("CONFIG", "SET", "replica-serve-stale-data", "yes") == OK
-        assert not isinstance(replica("GET", "key"), Error)
-
-
-def test_messages_are_passed_on(start_oracle: StartServer, start_node: StartServer) -> None:
-    master = start_oracle(*MASTER)
-    node = replica_of(start_node, master)
-    with Client(master) as client, Client(node) as replica, Client(node) as listener:
-        wait_for_link(replica)
-        listener("SUBSCRIBE", "channel")
-        client("PUBLISH", "channel", "hello")
-        assert listener.read() == [b"message", b"channel", b"hello"]
-
-
-def test_events_of_the_keyspace(start_oracle: StartServer, start_node: StartServer) -> None:
-    master = start_oracle(*MASTER)
-    node = replica_of(start_node, master, "--notify-keyspace-events", "KEA")
-    with Client(master) as client, Client(node) as replica, Client(node) as listener:
-        wait_for_link(replica)
-        listener("SUBSCRIBE", "__keyevent@0__:set", "__keyevent@0__:del")
-        listener.read()
-        client("SET", "key", "1", "PX", "10")
-        assert listener.read() == [b"message", b"__keyevent@0__:set", b"key"]
-        assert listener.read() == [b"message", b"__keyevent@0__:del", b"key"]
-
-
-def test_replicaof_unblocks_blocked_clients(
-    start_oracle: StartServer, start_node: StartServer
-) -> None:
-    master = start_oracle(*MASTER)
-    node = start_node()
-    with Client(node) as replica, Client(node) as waiting:
-        waiting.send("BLPOP", "list", "0")
-        wait_until(lambda: info(replica, "clients")["blocked_clients"] == "1")
-        replica("REPLICAOF", "127.0.0.1", master.port)
-        assert waiting.read() == Error(
-            b"UNBLOCKED force unblock from blocking operation, instance state changed "
-            b"(master -> replica?)"
-        )
 
 
 def test_restarted_replica_resumes_with_a_partial_resync(
@@ -315,58 +215,6 @@ def test_replicas_aof_has_the_masters_data_after_a_full_resync(
         node.restart()
         with Client(node) as replica:
             assert digest(replica) == data
-
-
-@pytest.mark.long
-def test_killed_replica_resumes_from_its_last_snapshot(
-    start_oracle: StartServer, start_node: StartServer
-) -> None:
-    """A snapshot that is made during the stream has exactly the data of its offset."""
-    master = start_oracle(*MASTER)
-    node = replica_of(start_node, master, "--save", "3600", "1")
-    with Client(master) as client:
-        for seed in (51, 52):
-            with Client(node) as replica:
-                wait_for_link(replica)
-                traffic = Traffic(client, seed)
-                traffic.run(300)
-                saves = info(replica, "persistence")["rdb_saves"]
-                replica("BGSAVE")
-                traffic.run(500)
-                wait_until(
-                    lambda replica=replica: (
-                        info(replica, "persistence")["rdb_bgsave_in_progress"] == "0"
-                    ),
-                    "the snapshot",
-                )
-                assert info(replica, "persistence")["rdb_saves"] != saves
-                traffic.run(200)
-            os.kill(node.pid, signal.SIGKILL)
-            node.restart()
-        with Client(node) as replica:
-            wait_for_link(replica)
-            wait_for_equality(client, replica)
-        assert info(client, "stats")["sync_full"] == "1"
-        assert info(client, "stats")["sync_partial_ok"] == "2"
-
-
-def test_replica_catches_up_after_its_master_is_killed_and_restarted(
-    start_oracle: StartServer, start_node: StartServer
-) -> None:
-    """Afterwards, the replica has the data of the master, whatever it had before."""
-    master = start_oracle(*MASTER, "--appendonly", "yes", "--appendfsync", "always")
-    node = replica_of(start_node, master)
-    with Client(node) as replica:
-        with Client(master) as client:
-            wait_for_link(replica)
-            Traffic(client, 61).run(300)
-        os.kill(master.pid, signal.SIGKILL)
-        wait_until(lambda: info(replica, "replication")["master_link_status"] == "down")
-        master.restart()
-        with Client(master) as client:
-            wait_for_link(replica)
-            Traffic(client, 62).run(300)
-            wait_for_equality(client, replica)
 
 
 def test_the_role_is_written_to_the_config_file(

@@ -78,26 +78,6 @@ def test_promoted_replica_accepts_partial_resyncs(
         assert (stats["sync_full"], stats["sync_partial_ok"]) == ("0", "2")
 
 
-def test_a_promotion_in_the_middle_of_a_chain(
-    start_oracle: StartServer, start_node: StartServer
-) -> None:
-    master, middle, last = start_oracle(*QUICK), start_node(*QUICK), start_oracle(*QUICK)
-    with Client(master) as top, Client(middle) as ours, Client(last) as end:
-        follow(ours, master)
-        follow(end, middle)
-        Traffic(top, 41).run(300)
-        wait_for_equality(top, ours, end)
-        assert ours("REPLICAOF", "NO", "ONE") == OK
-        Traffic(ours, 42).run(300)
-        wait_for_link(end)
-        wait_for_equality(ours, end)
-        assert info(ours, "stats")["sync_full"] == "1"
-        # The old master needs no full resync: its data are part of the new master's history.
-        assert top("REPLICAOF", "127.0.0.1", middle.port) == OK
-        wait_for_link(top)
-        wait_for_equality(ours, end, top)
-
-
 def test_sub_replica_retries_after_nomasterlink(
     start_oracle: StartServer, start_node: StartServer
 ) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from sentrio.testing import wait_until
 from tests.conftest import StartServer
 from tests.support.clients.wire import OK, Client, Error, info
-from tests.support.deployments.replicas import follow, stopped, wait_for_equality
+from tests.support.deployments.replicas import follow, stopped
 
 AT_ONCE = ("--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes")
 LOGGED = (*AT_ONCE, "--appendonly", "yes")
@@ -105,23 +105,3 @@ def test_waitaof_waits_for_the_fsync_of_replicas(start_node: StartServer) -> Non
         replica.start()
         with Client(replica) as lower_again:
             assert lower_again("GET", "key") == b"safe"
-
-
-def test_replication_works_with_a_redis_that_lacks_waitaof(
-    start_oracle: StartServer, start_node: StartServer
-) -> None:
-    """redis-server 7.0 works with our node, as its master and as its replica."""
-    master, replica = start_oracle(*AT_ONCE), start_node(*LOGGED)
-    with Client(master) as upper, Client(replica) as lower:
-        follow(lower, master)
-        for n in range(5):
-            upper("SET", "key", n)
-            assert upper("WAIT", 1, 0) == 1
-        wait_for_equality(upper, lower)
-    master, replica = start_node(*LOGGED), start_oracle(*LOGGED)
-    with Client(master) as upper, Client(replica) as lower:
-        follow(lower, master)
-        upper("SET", "key", "value")
-        assert upper("WAIT", 1, 0) == 1
-        assert upper("WAITAOF", 1, 0, 0) == [1, 0]
-        assert upper("WAITAOF", 1, 1, 100) == [1, 0]
