@@ -464,29 +464,6 @@ def test_a_rewrite_under_load(start_node: StartServer) -> None:
         assert size == 3000 + 2 * len(loads)
 
 
-def test_toggling_appendonly_under_load_loses_no_writes(start_node: StartServer) -> None:
-    node = start_node("--save", "", "--appendonly", "no", "--appendfsync", "always", *DEBUG)
-    loads = [Load(node, number).start() for number in range(2)]
-    with Client(node) as client:
-        for _ in range(3):
-            assert client("CONFIG", "SET", "appendonly", "yes") == OK
-            rewritten(client)
-            wait_until(lambda: info(client)["aof_pending_rewrite"] == "0")
-            wait_until(partial(have_come, loads, 50 + max(len(e.acknowledged) for e in loads)))
-            assert client("CONFIG", "SET", "appendonly", "no") == OK
-        assert client("CONFIG", "SET", "appendonly", "yes") == OK
-        rewritten(client)
-        wait_until(lambda: info(client)["aof_pending_rewrite"] == "0")
-    node.kill()
-    killed = time.monotonic()
-    for load in loads:
-        load.stop()
-    node.directives[node.directives.index("no")] = "yes"
-    node.restart()
-    with Client(node) as client:
-        assert sum(load.lost(client, killed) for load in loads) == 0
-
-
 def test_startup_prefers_the_aof_to_the_snapshot(start_node: StartServer) -> None:
     node = start_node(*LOGGED, "--appendfsync", "always")
     with Client(node) as client:

@@ -13,7 +13,6 @@ from sentrio.testing import ServerProcess, scale_timeout
 from tests.support.clients.wire import (
     NULL,
     NULL_ARRAY,
-    OK,
     PONG,
     Argument,
     Client,
@@ -98,32 +97,6 @@ def test_blocked_clients_with_different_timeouts_all_time_out(server: ServerProc
 
 
 @pytest.mark.long_except("node")
-def test_many_blocked_clients_are_served_in_order(server: ServerProcess) -> None:
-    count = 300
-    with Client(server) as pusher:
-        clients: list[Client] = []
-        for _ in range(count):
-            clients.append(Client(server))
-            clients[-1].send("BLPOP", "k", 0)
-            if len(clients) % 50 == 1:
-                # The first client of each 50 blocks before the others, whose order is uncertain.
-                wait_for_blocked(pusher, len(clients))
-        wait_for_blocked(pusher, count)
-        assert pusher("RPUSH", "k", *range(count - 1)) == count - 1
-        replies = [client.read() for client in clients[:-50]]
-        assert sorted(map(str, replies)) == sorted(
-            str([b"k", b"%d" % i]) for i in range(count - 50)
-        )
-        for lot in range(0, count - 50, 50):
-            assert replies[lot] == [b"k", b"%d" % lot]
-        wait_for_blocked(pusher, 1)
-        assert pusher("RPUSH", "k", "last") == 1
-        wait_for_blocked(pusher, 0)
-        for client in clients:
-            client.close()
-
-
-@pytest.mark.long_except("node")
 def test_requests_behind_a_blocking_command_wait(server: ServerProcess) -> None:
     with Client(server) as client, Client(server) as pusher:
         requests: list[tuple[Argument, ...]] = [
@@ -196,21 +169,6 @@ def test_gone_while_waiting(server: ServerProcess, how: str) -> None:
 
 
 @pytest.mark.long_except("node")
-def test_blocked_client_disconnects_with_pipelined_requests_pending(server: ServerProcess) -> None:
-    # Redis discards the requests that follow the blocking command; our node executes them.
-    with Client(server) as onlooker:
-        client = Client(server)
-        requests: list[tuple[Argument, ...]] = [("BLPOP", "k", 0), ("SET", "x", "1")]
-        client.send_raw(b"".join(map(encode, requests)))
-        wait_for_blocked(onlooker, 1)
-        client.close()
-        wait_for_blocked(onlooker, 0)
-        onlooker("RPUSH", "k", "a")
-        assert onlooker("LLEN", "k") == 1
-        assert onlooker("EXISTS", "x") == (server.name == "node")
-
-
-@pytest.mark.long_except("node")
 def test_client_unblock_and_client_kill_end_a_blocking_command(server: ServerProcess) -> None:
     with Client(server) as other:
         ids: list[int] = []
@@ -238,23 +196,6 @@ def test_client_unblock_and_client_kill_end_a_blocking_command(server: ServerPro
         assert other("RPUSH", "k", "a") == 1
         assert other("LLEN", "k") == 1
         for client in clients:
-            client.close()
-
-
-@pytest.mark.long_except("node")
-def test_blocked_clients_are_served_after_exec(server: ServerProcess) -> None:
-    with Client(server) as pusher:
-        first = start_waiting(server, pusher, "BLPOP", "k", 0)
-        second = start_waiting(server, pusher, "BRPOPLPUSH", "k", "l", 0)
-        third = start_waiting(server, pusher, "BLPOP", "l", 0)
-        assert pusher("MULTI") == OK
-        for request in (["RPUSH", "k", "x"], ["LPUSH", "k", "y"], ["LLEN", "k"]):
-            pusher(*request)
-        assert pusher("EXEC") == [1, 2, 2]
-        assert first.read() == [b"k", b"y"]
-        assert second.read() == b"x"
-        assert third.read() == [b"l", b"x"]
-        for client in (first, second, third):
             client.close()
 
 

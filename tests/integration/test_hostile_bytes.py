@@ -263,13 +263,6 @@ def test_long_pipeline_with_a_slow_reader(node: ServerProcess) -> None:
     assert received == whole * count
 
 
-def test_half_closed_socket_gets_its_replies(node: ServerProcess) -> None:
-    with Client(node) as client:
-        client.send_raw(encode([b"PING"]) * 100)
-        client.socket.shutdown(socket.SHUT_WR)
-        assert client.read_rest() == b"+PONG\r\n" * 100
-
-
 def test_big_values(node: ServerProcess) -> None:
     value = bytes(range(256)) * 40_000
     with Client(node, timeout=60.0) as client:

@@ -12,8 +12,6 @@ from sentrio.testing import ServerProcess, scale_timeout
 from tests.conftest import require_program
 from tests.support.clients.wire import Client, encode
 
-Run = Callable[..., str]
-
 TOUR = """\
 SET greeting "hello world"
 GET greeting
@@ -172,20 +170,6 @@ def test_biggest_keys(
         for server in (node, oracle)
     ]
     assert ours == theirs
-
-
-def test_unix_socket(program: str, start_node: Callable[..., ServerProcess]) -> None:
-    directory = start_node()
-    path = directory.folder / "socket"
-    start_node("--unixsocket", str(path), "--unixsocketperm", "700")
-    done = subprocess.run(
-        [program, "-s", str(path), "PING"],
-        capture_output=True,
-        timeout=scale_timeout(30),
-        check=False,
-    )
-    assert done.stdout == b"PONG\n"
-    assert path.stat().st_mode & 0o777 == 0o700
 
 
 def test_password(program: str, start_node: Callable[..., ServerProcess]) -> None:

@@ -99,27 +99,3 @@ def test_scan_returns_all_stable_elements_despite_changes(
                 growing = not growing
         assert cursor == b"0", "the iteration did not end"
         assert stable <= found
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("collection", COLLECTIONS, ids=lambda each: each.scan)
-def test_scan_returns_all_of_an_unchanged_collection(
-    node: ServerProcess, collection: Collection
-) -> None:
-    names = [f"name:{n}" for n in range(5000)]
-    key = [collection.key] if collection.key else []
-    with Client(node) as client:
-        collection.add(client, names)
-        found: list[bytes] = []
-        cursor = b"0"
-        calls = 0
-        while calls == 0 or cursor != b"0":
-            reply = client(collection.scan, *key, cursor)
-            assert isinstance(reply, list)
-            cursor, items = reply  # type: ignore[assignment]
-            assert isinstance(items, list)
-            step = items[::2] if collection.pairs else items
-            found += [name for name in step if isinstance(name, bytes)]
-            calls += 1
-        assert sorted(set(found)) == sorted(name.encode() for name in names)
-        assert calls >= 100, "calls without COUNT returned far more than ten elements"

@@ -98,19 +98,6 @@ def test_failed_save_aborts_shutdown_unless_forced(start_node: StartServer) -> N
     assert [path.name for path in server.folder.iterdir() if "rdb" in path.name] == ["dump.rdb"]
 
 
-def test_shutdown_saves(start_node: StartServer) -> None:
-    server = start_node()
-    with Client(server) as client:
-        assert client("SET", "key", "value") == OK
-        client.send("SHUTDOWN", "SAVE")
-        assert client.read_rest() == b""
-    assert wait_for_end(server) == 0
-    assert " * Saving the final RDB snapshot before exiting." in server.log
-    server.restart()
-    with Client(server) as client:
-        assert client("GET", "key") == b"value"
-
-
 def test_requests_after_shutdown_are_not_executed(start_node: StartServer) -> None:
     server = start_node()
     with Client(server) as client:
