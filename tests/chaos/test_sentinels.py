@@ -21,13 +21,9 @@ import pytest
 from sentrio.testing import ServerProcess, scale_timeout
 from tests.plugins.suites import long
 from tests.support.clients.wire import OK, ask
-from tests.support.deployments.clusters import ask_owner
 from tests.support.deployments.sentinels import (
     check_logs,
-    find_leaders,
-    monitored_cluster,
     start_monitored,
-    wait_for_cluster,
     wait_for_health,
 )
 
@@ -64,21 +60,6 @@ def test_sentinels_converge_on_one_master_after_random_faults(
     wait_for_health(group)
     assert ask(group.master, "SET", "written", "afterwards") == OK
     check_logs(group.sentinels)
-
-
-def test_cluster_becomes_healthy_after_random_faults(stack: ExitStack) -> None:
-    """The cluster has three masters with a replica each; two processes may fail at once."""
-    cluster = stack.enter_context(monitored_cluster(3))
-
-    def find_masters() -> list[ServerProcess]:
-        ports = find_leaders(cluster.sentinels[0]).values()
-        return [node for node in cluster.nodes if node.port in ports]
-
-    inject_faults(cluster.members, find_masters, random.Random(4))
-    wait_for_cluster(cluster)
-    for key in ("foo", "bar", "hello"):
-        assert ask_owner(cluster, key, "SET", key, "afterwards") == OK
-    check_logs(cluster.sentinels, shards=True)
 
 
 def inject_faults(

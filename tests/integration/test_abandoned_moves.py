@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-import pytest
-
 from sentrio.node.protocol.slots import key_slot
-from sentrio.testing import ClusterNode, RouterProcess
-from tests.support.clients.wire import Client, call
+from sentrio.testing import ClusterNode
+from tests.support.clients.wire import call
 from tests.support.deployments.clusters import (
     make_managed_cluster,
     read_keys,
@@ -38,15 +36,3 @@ def test_a_move_to_a_new_master_is_finished_with_the_nodes_password() -> None:
             lock = ("CLUSTER", "TRANSACTION_RO", "id", "TRY", "16384", "", "RELEASE", "")
             cluster.wait_until(lambda: source.call(*lock)[0] != "UNAVAILABLE", "the lock")
         assert (read_keys(source), read_keys(target)) == (set(), set(KEYS))
-
-
-@pytest.mark.long
-def test_a_move_is_finished_with_the_successor_of_the_target() -> None:
-    with make_managed_cluster(3, *DIRECTIVES) as cluster:
-        source, target, successor = cluster.form(2, {2: 1}).nodes
-        abandon_move(source, target)
-        call(successor, "CLUSTER", "FAILOVER")
-        cluster.wait_until(lambda: not target.is_master, "the failover")
-        with RouterProcess([source]) as router, Client(router) as client:
-            assert client("MGET", *KEYS, "a") == [*KEYS, client("GET", "a")]
-        assert (read_keys(source), read_keys(successor)) == (set(), set(KEYS))

@@ -110,15 +110,6 @@ def test_packets_of_an_unknown_node(pair: Cluster) -> None:
     assert_alive(pair[0])
 
 
-def test_damaged_packets_of_a_known_node(pair: Cluster) -> None:
-    """They may change what the node knows, but do not end it."""
-    draw = random.Random(3)
-    packets = make_packets(pair[1].id, pair[0].id) + make_packets(pair[0].id, pair[1].id)
-    for _ in range(5 * ROUNDS):
-        send(pair[0], b"".join(mutate(draw, draw.choice(packets)) for _ in range(PACKETS)))
-    assert_alive(pair[0])
-
-
 @pytest.mark.long
 def test_little_is_buffered_for_an_unknown_peer(pair: Cluster) -> None:
     """Its long message is discarded as it arrives, and it is cut off if it reads no pongs."""

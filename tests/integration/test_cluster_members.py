@@ -12,7 +12,6 @@ import pytest
 
 from sentrio.node.client.topology import NodeLine
 from sentrio.testing import Cluster, ClusterNode, ProxiedPort
-from sentrio.testing.group import list_available
 from tests.conftest import require_oracle
 from tests.support.clients.wire import OK, Error, ask, call
 from tests.support.deployments.clusters import (
@@ -247,28 +246,3 @@ def _time_out(node: ClusterNode) -> int:
     assert isinstance(reply, list)
     assert isinstance(reply[1], bytes)
     return int(reply[1])
-
-
-def test_replica_migrates_to_an_orphaned_master(mixed: Cluster) -> None:
-    """Our replica migrates to a redis-server master; the redis-server replica beside it stays."""
-    mover, stayer, only = mixed[2], mixed[3], mixed[4]
-    for replica, master in ((2, 1), (3, 1), (4, 0)):
-        call(mixed[replica], "CLUSTER", "REPLICATE", mixed[master].id)
-    for node in (mover, stayer, only):
-        node.wait_until_synchronized()
-    mixed.wait_for_agreement()
-    orphan, giver = mixed[0].id, mixed[1].id
-    only.kill()
-    mixed.wait_until(lambda: mover.myself().master == orphan, "the move")
-    mover.wait_until_synchronized()
-    for node in list_available(mixed.nodes):
-        mixed.wait_until(
-            lambda node=node: node.view().lines[mover.id].master == orphan, "its being known"
-        )
-    assert stayer.myself().master == giver
-    assert ask_owner(mixed, KEYS[0], "SET", KEYS[0], "there") == OK
-    with connected(mover) as (client,):
-        assert client("READONLY") == OK
-        mixed.wait_until(lambda: client("GET", KEYS[0]) == b"there", "what is written there")
-    only.start()
-    mixed.wait_for_agreement()

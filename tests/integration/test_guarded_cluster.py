@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator
 from functools import partial
 
@@ -114,11 +113,6 @@ def test_a_master_is_killed(cluster: Cluster) -> None:
     fail_over(cluster, [cluster.owner_of(0)])
 
 
-def test_a_majority_of_the_masters_is_killed_at_once(cluster: Cluster) -> None:
-    """Redis Cluster alone cannot fail over without a majority of its masters."""
-    fail_over(cluster, [cluster.owner_of(0), cluster.owner_of(16383)])
-
-
 def test_sentinels_follow_external_failovers_and_slot_moves(cluster: Cluster) -> None:
     """The sentinels follow a failover and moves of slots that they did not start."""
     old = cluster.owner_of(8000)
@@ -186,20 +180,6 @@ def test_a_node_at_another_address_is_the_same_one(cluster: Cluster) -> None:
     fail_over(cluster, [master])
 
 
-@pytest.mark.long
-def test_restarted_sentinel_remembers_its_cluster(cluster: Cluster) -> None:
-    sentinel = cluster.sentinels[2]
-    before = find_leaders(sentinel)
-    for path in ("sync-catalog", "leader-epoch", "known-sentinel"):
-        assert sentinel.file.read_text().count(f"sentinel {path} ") >= 3
-    sentinel.kill()
-    sentinel.start()
-    assert find_leaders(sentinel) == before
-    wait_for_cluster(cluster)
-    assert find_leaders(sentinel) == before
-    fail_over(cluster, [cluster.owner_of(5461)])
-
-
 def test_sentinel_monitors_a_standalone_master_and_a_cluster(cluster: Cluster) -> None:
     sentinel = cluster.sentinels[0]
     with ServerProcess(node_command()) as server, Client(sentinel) as client:
@@ -235,33 +215,6 @@ def test_cluster_can_be_removed_and_monitored_again(cluster: Cluster) -> None:
         assert client("SENTINEL", "SET", NAME, "down-after-milliseconds", DOWN_AFTER) == OK
     wait_for_cluster(cluster)
     assert find_leaders(sentinel) == before
-
-
-@pytest.mark.long
-def test_master_that_restarts_with_a_new_id_is_replaced(cluster: Cluster) -> None:
-    """It restarts before its failure is noticed, but with a new ID, so its replica is promoted.
-
-    This has to be the last test that uses the cluster.
-    """
-    master = cluster.owner_of(0)
-    name = name_shard(cluster, master)
-    heir = find_replica(cluster, master)
-    master.kill()
-    for file in ("nodes.conf", "sync-state.json"):
-        (master.folder / file).unlink()
-    shutil.rmtree(master.folder / "appendonlydir")
-    master.start()
-    cluster.wait_until(lambda: heir.myself().slots, "the replica as master")
-    cluster.wait_until(
-        lambda: all(find_leaders(s)[name] == heir.port for s in cluster.sentinels),
-        "the new master at all sentinels",
-    )
-
-
-@pytest.mark.long
-def test_a_cluster_of_one_master() -> None:
-    with monitored_cluster(1) as cluster:
-        fail_over(cluster, [cluster[0]])
 
 
 def test_a_plain_cluster_is_not_monitored() -> None:

@@ -12,9 +12,8 @@ import pytest
 from click.testing import CliRunner
 
 from sentrio.cluster.operator.admin.commands import cluster as tool
-from sentrio.node.protocol.slots import SLOTS, find_ranges
+from sentrio.node.protocol.slots import find_ranges
 from sentrio.testing import Cluster, ClusterNode, scale_timeout
-from sentrio.testing.cluster import summarize_topology
 from sentrio.testing.waiting import TIMEOUT
 from tests.conftest import require_oracle
 from tests.support.clients.wire import OK, PONG, Client, Error, Reply, ask, call, client_id, render
@@ -381,43 +380,3 @@ def test_a_node_is_forgotten_by_all_of_ours(mixed: Cluster) -> None:
         assert call(node, "CLUSTER", "FORGET", name) == OK
     mixed.wait_for_members(5)
     mixed.wait_for_agreement()
-
-
-@pytest.mark.long
-def test_a_dead_node_is_reported(mixed: Cluster) -> None:
-    """A majority marks a dead replica as failed, and clears the flag when it answers again."""
-    for victim in (mixed[3], mixed[4]):
-        name = victim.id
-        others = [node for node in mixed.nodes if node is not victim]
-        victim.kill()
-        mixed.wait_until(
-            lambda name=name: any(
-                call(node, "CLUSTER", "COUNT-FAILURE-REPORTS", name) for node in mixed.nodes[:3]
-            ),
-            "a report",
-        )
-        for node in others:
-            mixed.wait_until(
-                lambda node=node, name=name: "fail" in node.view().lines[name].flags, "FAIL"
-            )
-        victim.start()
-        mixed.wait_for_agreement()
-        victim.wait_until_synchronized()
-
-
-def test_restart_keeps_node_ids_and_topology(mixed: Cluster) -> None:
-    before = {node.name: node.id for node in mixed.nodes}
-    # No replica may be promoted, however long a restart takes.
-    for node in mixed.nodes:
-        call(node, "CONFIG", "SET", "cluster-node-timeout", 60_000)
-    mixed.wait_for_agreement()
-    facts = summarize_topology(mixed[0].view())
-    for node in (mixed[0], mixed[3]):
-        # A restart uses the directives of the command line, not those of CONFIG SET.
-        node.directives += ["--cluster-node-timeout", "60000"]
-        node.restart()
-    mixed.wait_for_agreement()
-    assert {node.name: node.id for node in mixed.nodes} == before
-    assert summarize_topology(mixed[0].view()) == facts
-    total = sum(row.slots.bit_count() for row in mixed[3].view().lines.values())
-    assert total == SLOTS

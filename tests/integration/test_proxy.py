@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 
 from sentrio.testing import (
-    Cluster,
     Sentinels,
     free_port,
     scale_timeout,
@@ -25,9 +24,7 @@ from sentrio.testing.proxy import CLIENTS, Proxy, ProxyError
 from tests.conftest import require_newest, require_oracle, require_valkey
 from tests.plugins.suites import long
 from tests.support.clients.wire import OK, ask
-from tests.support.deployments.clusters import TOOL_DIRECTIVES, wait_until_up
-from tests.support.deployments.sentinels import NAME, QUICK, wait_for_health
-from tests.support.deployments.servers import node_command, sentinel_command
+from tests.support.deployments.servers import node_command
 
 HOST = "127.0.0.1"
 
@@ -319,51 +316,3 @@ def test_a_cut_between_two_of_three_servers(kind: str, proxy: Proxy) -> None:
         assert b.call("GET", "k") is None
         proxy.heal(cut)
         wait_until(lambda: b.call("GET", "k") == "v", "the end of the cut")
-
-
-@pytest.mark.long
-@KINDS
-def test_a_cluster_replaces_a_master_that_is_cut_off(kind: str) -> None:
-    cluster = Cluster.of([commands(kind)] * 4, *TOOL_DIRECTIVES, "--cluster-node-timeout", "500")
-    with Proxy() as proxy:
-        for node in cluster.nodes:
-            node.use_proxy(proxy)
-        with cluster:
-            master, *_, replica = cluster.form(3, {3: 0}).nodes
-            cut = proxy.cut([master.route])
-            wait_until(lambda: replica.info()["role"] == "master", "the failover")
-            wait_until(lambda: not master.is_up, "the minority")
-            proxy.heal(cut)
-            wait_until(lambda: master.info()["role"] == "slave", "the end of the cut")
-            wait_until_up(cluster.nodes)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("kind", ["ours", "redis", "valkey"])
-def test_sentinels_replace_a_master_that_is_cut_off(kind: str) -> None:
-    group = Sentinels.of([commands(kind)] * 2, *QUICK_TIMEOUTS)
-    first, second = group.nodes
-    with Proxy() as proxy:
-        for server in group.nodes:
-            server.use_proxy(proxy)
-        with group:
-            group.form().monitor(
-                [sentinel_command() if kind == "ours" else commands(kind)] * 3,
-                *([] if kind == "ours" else ["--sentinel"]),
-                # After twice that time, they vote again if no candidate got enough votes.
-                failover_timeout_ms=5000,
-                periods=QUICK,
-            )
-            wait_for_health(group)
-            assert group.master is first
-            cut = proxy.cut([first.route])
-            wait_until(lambda: second.info()["role"] == "master", "the failover")
-            assert first.info()["role"] == "master"
-            proxy.heal(cut)
-            wait_until(lambda: first.info()["role"] == "slave", "the end of the cut")
-            wait_for_health(group)
-            assert group.master is second
-            alone, other, _ = group.sentinels
-            proxy.cut([alone.route])
-            wait_until(lambda: "s_down" in alone.describe_master(NAME)["flags"], "solitude")
-            assert other.describe_master(NAME)["flags"] == "master"

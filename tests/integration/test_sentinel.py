@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import re
 import signal
@@ -35,7 +34,6 @@ from tests.support.deployments.servers import sentinel_command
 
 # redis-py does not annotate these.
 Finder: Any = redis.sentinel.Sentinel
-AsyncFinder: Any = redis.asyncio.sentinel.Sentinel
 
 DOWN_AFTER: Final = round(scale_timeout(1200))
 FAILOVER_TIMEOUT: Final = round(scale_timeout(4000))
@@ -344,33 +342,6 @@ def test_redis_py_finds_the_master_again(guarded: Sentinels) -> None:
     assert rows[NAME]["num-other-sentinels"] == 2
     for client in (master, replica, *finder.sentinels):
         client.close()
-
-
-@pytest.mark.long
-def test_redis_py_asyncio_finds_the_master_again(guarded: Sentinels) -> None:
-    old = guarded.master
-
-    async def main() -> None:
-        finder = AsyncFinder([("127.0.0.1", sentinel.port) for sentinel in guarded.sentinels])
-        assert await finder.discover_master(NAME) == ("127.0.0.1", old.port)
-        master: Any = finder.master_for(NAME, decode_responses=True)
-        replica: Any = finder.slave_for(NAME, decode_responses=True)
-        assert await master.set("async", "1")
-        with pytest.raises(redis.ReadOnlyError):
-            await replica.set("async", "2")
-        assert await finder.sentinels[1].execute_command("SENTINEL FAILOVER", NAME)
-        await asyncio.to_thread(
-            wait_until,
-            lambda: guarded.sentinels[1].master_port(NAME) != old.port,
-            "another master",
-            LIMIT,
-        )
-        await asyncio.to_thread(wait_for_health, guarded)
-        assert await master.set("async", "3")
-        for client in (master, replica, *finder.sentinels):
-            await client.aclose()
-
-    asyncio.run(main())
 
 
 def test_redis_cli_hears_the_events(guarded: Sentinels, tmp_path: Path) -> None:

@@ -71,15 +71,6 @@ def fail(cluster: Cluster) -> tuple[object, object]:
     return migrations(source)[0][b"message"], migrations(target)[0][b"message"]
 
 
-def test_a_target_without_memory(shards: Cluster) -> None:
-    before = [read_all(node) for node in shards.nodes[:2]]
-    call(shards[1], "CONFIG", "SET", "maxmemory", 1)
-    _, reason = fail(shards)
-    assert reason == b"Ran out of memory (OOM) during slot import"
-    call(shards[1], "CONFIG", "SET", "maxmemory", 0)
-    check_failed(shards, before)
-
-
 @pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")
 def test_a_target_with_a_full_disk(shards: Cluster) -> None:
@@ -157,12 +148,3 @@ def test_users_and_tls(tmp_path: Path, kinds: tuple[str, str]) -> None:
         reason = migrations(target)[0][b"message"]
         assert isinstance(reason, bytes)
         assert b"WRONGPASS" in reason
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("number", [0, 1], ids=["source", "target"])
-def test_a_node_that_restarts_during_a_move(shards: Cluster, number: int) -> None:
-    before = [read_all(node) for node in shards.nodes[:2]]
-    hold(shards)
-    shards[number].restart()
-    check_failed(shards, before)

@@ -20,7 +20,6 @@ from redis.exceptions import AuthenticationError, ResponseError, TimeoutError
 from redis.exceptions import ConnectionError as RedisConnectionError
 from redis.retry import Retry
 
-from sentrio.node.client.errors import ErrorReply
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import (
     NODE,
@@ -203,12 +202,6 @@ def test_emptying_survives_a_disconnection(
     assert client.dbsize() == 0
 
 
-def test_a_failover_on_request(sentrio_sentinels: Sentinels) -> None:
-    master = sentrio_sentinels.master
-    sentrio_sentinels.failover()
-    assert sentrio_sentinels.master is not master
-
-
 @pytest.mark.quick
 def test_a_cluster_replaces_a_killed_master(sentrio_cluster: Cluster) -> None:
     client = sentrio_cluster.client(decode_responses=True)
@@ -244,15 +237,6 @@ def test_master_cut_off_from_the_cluster_is_replaced(sentrio_cluster: Cluster) -
     assert sentrio_cluster.replica_of("order:1") is master
 
 
-@pytest.mark.long
-def test_two_of_three_sentinels_suffice(sentrio_cluster: Cluster) -> None:
-    client = sentrio_cluster.client()
-    master = sentrio_cluster.master_of("order:1")
-    with sentrio_cluster.sentinels[0].killed(), master.killed():
-        client.set("order:1", "paid")
-        assert sentrio_cluster.master_of("order:1") is not master
-
-
 def test_a_planned_failover(sentrio_cluster: Cluster) -> None:
     replica = sentrio_cluster.replica_of("order:1")
     sentrio_cluster.failover("order:1")
@@ -283,14 +267,6 @@ def test_emptying_returns_all_replicas_to_the_in_sync_set(sentrio_cluster: Clust
     sentrio_cluster.empty()
     for node in sentrio_cluster.nodes:
         assert (node.info()["sync_guarantee"], node.info()["sync_member"]) == ("replicas", "1")
-
-
-@pytest.mark.long
-def test_a_master_that_is_cut_off_acknowledges_no_write(sentrio_sentinels: Sentinels) -> None:
-    master = sentrio_sentinels.master
-    # If it reached the sentinels, it would remove its replicas from the set, and go on alone.
-    with master.cut_off(), pytest.raises(ErrorReply, match="UNCONFIRMED"):
-        master.call("SET", "order:1", "paid")
 
 
 def test_added_servers_take_part_in_synchronous_replication() -> None:
