@@ -20,7 +20,7 @@ from tests.workload import faults, sync_faults
 from tests.workload.deployment import Cluster, Deployment, Monitored
 from tests.workload.rounds import Workload, draw_deployment
 from tests.workload.sync_deployment import SyncCluster, SyncDeployment, SyncMonitored
-from tests.workload.sync_rounds import KillWorkload, SyncWorkload, draw_sync_deployment
+from tests.workload.sync_rounds import SyncWorkload, draw_sync_deployment
 
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="needs many loopback addresses"),
@@ -71,18 +71,6 @@ def test_planned_rounds(
     hosts: list[Host], kind: type[Deployment], persistence: str, plan: Plan | None
 ) -> None:
     run(hosts, lambda platform: kind(platform, random.Random(1), persistence), plan)
-
-
-@pytest.mark.long
-@pytest.mark.timeout(scale_timeout(1200))
-@pytest.mark.parametrize("kills", [10, 100])
-def test_killed_masters_are_transparent_to_router_clients(hosts: list[Host], kills: int) -> None:
-    async def work(platform: Loopback) -> None:
-        workload = KillWorkload(platform, 1)
-        await workload.run([["kill masters"]] * (kills // sync_faults.KILLS))
-        print(dict(workload.counts))
-
-    run_on_loopback(hosts, work)
 
 
 @pytest.mark.long

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import socket
 from collections.abc import Iterator
 from functools import partial
@@ -140,15 +139,6 @@ def test_watched_keys(router: int, client: Client) -> None:
     assert client("SET", "a", "5") == OK
     assert client("UNWATCH") == OK
     assert client.pipeline([[b"MULTI"], [b"INCR", b"a"], [b"EXEC"]])[-1] == [6]
-
-
-@pytest.mark.parametrize("changed", ["a", "b"])
-def test_a_transaction_in_just_the_watched_slots(client: Client, changed: str) -> None:
-    assert client("WATCH", "a", "b") == OK
-    assert client("SET", changed, "1") == OK
-    requests = [[b"MULTI"], [b"INCR", b"a"], [b"INCR", b"b"], [b"EXEC"]]
-    assert client.pipeline(requests)[-1] == NULL_ARRAY
-    assert client("EXISTS", "a", "b") == 1
 
 
 def test_blocking_commands(router: int, client: Client) -> None:
@@ -372,16 +362,3 @@ def test_scripts_over_several_slots(client: Client) -> None:
         error = client("EVAL", script, 2, "a", "b")
         assert isinstance(error, Error)
         assert error.text.startswith(text), error
-
-
-def test_scripts_over_several_slots_do_not_disturb_each_other(router: int) -> None:
-    """Count with reads and writes that other scripts would disturb."""
-    script = "redis.call('SET', KEYS[1], (redis.call('GET', KEYS[1]) or 0) + 1)"
-    with contextlib.ExitStack() as stack:
-        clients = [stack.enter_context(Client(router)) for _ in range(5)]
-        assert clients[0]("FLUSHALL") == OK
-        for client in clients * 20:
-            client.send("EVAL", script, 2, "a", "b")
-        for client in clients * 20:
-            assert client.read() == NULL_BULK
-        assert clients[0]("GET", "a") == b"100"

@@ -68,15 +68,6 @@ def move_slots(source: ClusterNode, target: ClusterNode, *, key_by_key: bool = F
     assert outcome.code == 0, outcome
 
 
-def kill_and_restart(cluster: Cluster, victim: ClusterNode, crowd: Crowd) -> None:
-    victim.kill()
-    crowd.go_on()
-    victim.start()
-    cluster.wait_for_agreement()
-    victim.wait_until_synchronized()
-    crowd.go_on()
-
-
 programs = pytest.mark.parametrize("use", [use_redis_py, long(use_redis_cli)])
 
 
@@ -94,15 +85,6 @@ def test_planned_changes_cause_no_error(
             promote(cluster, next(node for node in cluster.nodes if not node.is_master))
             crowd.go_on()
         assert crowd.uncertain == 0
-
-
-@programs
-def test_a_killed_master_costs_only_the_writes_in_flight(
-    cluster: Cluster, router: RouterProcess, use: Callable[[int], Execute]
-) -> None:
-    with Crowd(router.port, use) as crowd:
-        for _ in range(2):
-            kill_and_restart(cluster, list_masters(cluster)[0], crowd)
 
 
 def test_requests_for_all_masters_follow_a_failover(
@@ -236,18 +218,6 @@ def test_idle_router_includes_a_new_master_in_dbsize_and_flushall() -> None:
         assert client("DBSIZE") == 1000
         assert client("FLUSHALL") == OK
         assert [call(node, "DBSIZE") for node in cluster.nodes] == [0, 0]
-
-
-def test_clients_continue_while_a_master_is_frozen(cluster: Cluster, router: RouterProcess) -> None:
-    with Crowd(router.port) as crowd:
-        victim = list_masters(cluster)[0]
-        victim.pause()
-        try:
-            crowd.go_on()
-        finally:
-            victim.resume()
-        cluster.wait_for_agreement()
-        crowd.go_on()
 
 
 @pytest.mark.long

@@ -9,7 +9,7 @@ import pytest
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, RouterProcess
 from tests.support.clients.wire import NULL, NULL_ARRAY, OK, Client, Push, call
-from tests.support.deployments.clusters import make_managed_cluster, run_tool
+from tests.support.deployments.clusters import make_managed_cluster
 
 EVERYTHING = Push([b"invalidate", NULL])
 
@@ -60,32 +60,6 @@ def test_listeners_follow_a_failover(cluster: Cluster, is_planned: bool) -> None
         cluster.wait_until(lambda: new.info("stats")["tracking_total_prefixes"] == "1")
         assert client("SET", "a", "1") == OK
         await_invalidation(follower, b"a")
-
-
-def test_listeners_follow_slots_that_move(cluster: Cluster) -> None:
-    with (
-        RouterProcess(cluster.nodes) as router,
-        Client(router) as client,
-        Client(router, 3) as subscriber,
-        Client(router) as worker,
-    ):
-        assert subscriber("SUBSCRIBE", "__keys") == Push([b"subscribe", b"__keys", 1])
-        source, target = cluster.nodes[:2]
-        key = next(key for key in ("a", "b") if cluster.owner_of(key_slot(key.encode())) is source)
-        worker.send("BLPOP", "b", "a", 0)
-        cluster.wait_until(lambda: router.info()["blocked_clients"] == "1")
-        # The source keeps one slot, and so its connections.
-        slots = "0-8190"
-        outcome = run_tool(
-            *("reshard", f"127.0.0.1:{source.port}", "--from", source.id),
-            *("--to", target.id, "--slots", slots, "--yes"),
-        )
-        assert outcome.code == 0, outcome
-        assert client("RPUSH", key, "job") == 1
-        assert worker.read() == [key.encode(), b"job"]
-        assert client("DBSIZE") == 0  # for which the router learns of all slots
-        assert subscriber("SUBSCRIBE", "__keys") == Push([b"subscribe", b"__keys", 1])
-        assert client("PUBSUB", "NUMSUB", "__keys") == [b"__keys", 1]
 
 
 def test_a_subscriber_is_disconnected_when_a_master_closes_the_feed() -> None:

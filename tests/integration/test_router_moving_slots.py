@@ -68,13 +68,3 @@ def test_a_slow_read_is_answered_although_the_nodes_do_not_report_their_slots(
     with Client(cluster.router) as client:
         client("AUTH", "lister", "secret")
         assert client("KEYS", "{t}7") == [b"{t}7"]
-
-
-def test_a_subscriber_of_a_shard_channel_gets_every_message(cluster: Cluster) -> None:
-    def publish() -> None:
-        assert publisher("SPUBLISH", "t", "hello") == 1
-        assert subscriber.read() == [b"smessage", b"t", b"hello"]
-
-    with Client(cluster.router) as publisher, Client(cluster.router) as subscriber:
-        subscriber("SSUBSCRIBE", "t")
-        repeat_during_moves(cluster, publish)

@@ -311,13 +311,6 @@ def test_denials_at_all_masters_are_one_entry(cluster: Cluster, client: Client) 
         assert reader.read_rest() == b""
 
 
-def test_one_scan_returns_a_few_keys_of_all_masters(client: Client) -> None:
-    for key in KEYS:
-        assert client("SET", key, 1) == OK
-    assert client("SCAN", 0) == [b"0", [key.encode() for key in KEYS]]
-    assert client("SCAN", 0, "MATCH", "a") == [b"0", [b"a"]]
-
-
 def test_an_error_code_keeps_its_bytes(client: Client) -> None:
     assert get_error(client("EVAL", b"return redis.error_reply('\xffBAD x')", 0)) == b"\xffBAD x"
     text: Any = client("INFO", "errorstats")

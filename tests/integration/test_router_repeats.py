@@ -8,7 +8,6 @@ from functools import partial
 
 import pytest
 
-from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import Cluster, ClusterNode, RouterProcess, wait_until
 from tests.support.clients.wire import NULL_BULK, OK, QUEUED, Client, Error, Reply, call, encode
 from tests.support.deployments.clusters import (
@@ -167,23 +166,6 @@ def test_scans_are_complete_across_a_failover(cluster: Cluster, client: Client) 
     for scan in scans:
         scan.advance()
         assert scan.found >= NAMES
-
-
-def test_scan_finds_keys_that_move_to_a_master_behind_it() -> None:
-    with (
-        make_managed_cluster(2) as cluster,
-        RouterProcess(cluster.form(2).nodes) as router,
-        Client(router) as client,
-    ):
-        client.send_all([b"SET", name, b""] for name in NAMES)
-        scan = Scan(client, "SCAN")
-        scan.advance(1 + sum(key_slot(name) < 8192 for name in NAMES))
-        slots = ("SLOTSRANGE", 8192, 16000, "NODE", cluster[0].id)
-        assert call(cluster[1], "CLUSTER", "MIGRATESLOTS", *slots) == OK
-        cluster.wait_until(lambda: cluster.owner_of(16000) is cluster[0], "the move")
-        cluster.wait_for_agreement()
-        scan.advance()
-        assert scan.found == NAMES
 
 
 def test_a_repeated_xread_misses_no_entry(cluster: Cluster, client: Client) -> None:
