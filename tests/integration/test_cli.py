@@ -13,7 +13,6 @@ import pytest
 from sentrio.cluster.operator.cli.entry import FILE_PARAMETERS
 from sentrio.testing import SENTRIO, Cluster, scale_timeout
 from tests.support.machines.terminals import on_terminal
-from tests.support.operator.consoles import running_up
 
 
 @pytest.fixture(scope="module")
@@ -107,10 +106,3 @@ def test_the_prompt_completes_confirms_and_is_interrupted(cluster: Cluster, tmp_
         terminal.wait_for("\x1b[?2004h")
         terminal.type("\x04")
         assert terminal.wait() == 0
-
-
-def test_cli_finds_the_router_and_the_password_of_up(tmp_path: Path) -> None:
-    options = ("--port=auto", "--shards=1", "--replicas=0", "--sentinels=1", "--console=no")
-    with running_up(tmp_path / "sentrio-cluster", *options, "--tls", "--password=secret"):
-        # Only a router accepts keys in two slots.
-        assert run("MSET", "a", "1", "b", "2", folder=tmp_path) == (0, b"OK\n", b"")

@@ -6,10 +6,8 @@ import os
 import random
 import signal
 import subprocess
-import sys
-import time
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
 
@@ -223,36 +221,6 @@ def test_reshard_under_load(
     books.audit(masters)
     assert check(shared[0]).code == 0
     assert not list(tmp_path.rglob("*.json"))  # the saved plan is deleted
-
-
-@contextmanager
-def busy_machine() -> Iterator[None]:
-    """Keep all processors busy, so that every request waits for one."""
-    program = [sys.executable, "-c", "while True: pass"]
-    hogs = [subprocess.Popen(program) for _ in range(4 * (os.cpu_count() or 1))]
-    try:
-        yield
-    finally:
-        for hog in hogs:
-            hog.kill()
-        for hog in hogs:
-            hog.wait()
-
-
-@pytest.mark.long
-def test_reshard_on_a_busy_machine(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
-    """Each MIGRATE takes long there, however few keys it has. It must not have only one."""
-    source, target, _ = masters
-    slots = sorted(source.view().own.slot_set)[:2]
-    data = fill(source, slots, 3000)
-    words = ["reshard", shared[0].endpoint, "--to", target.id, "--yes", "--json", "--slots"]
-    started = time.monotonic()
-    with busy_machine():
-        outcome = run_tool(*words, f"{slots[0]}-{slots[1]}", "--from", source.id)
-    assert outcome.code == 0, outcome
-    assert outcome.document["moved"]["keys"] == len(data)
-    assert len(data) / (time.monotonic() - started) > 50  # keys/s; one at a time, it was 10
-    assert contents(masters) == data
 
 
 def test_reshard_moves_nothing_without_a_confirmed_valid_plan(

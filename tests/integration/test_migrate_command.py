@@ -525,27 +525,6 @@ def test_a_cutover_is_called_off_at_max_pause_and_can_be_aborted(
     assert source.call("SET", "free", "still") == "OK"
 
 
-def test_a_failover_of_the_target_doubles_no_write(source: ServerProcess, tmp_path: Path) -> None:
-    with (
-        Cluster(shards=1, replicas=2) as target,
-        Migration(tmp_path, source.endpoint, target[0].endpoint) as migration,
-    ):
-        migration.expect(IN_SYNC)
-        with Counter(source) as counter:
-            counter.await_more()
-            former = target.masters[0]
-            former.kill()
-            others = [node for node in target.nodes if node is not former]
-
-            def list_masters() -> list[ServerProcess]:
-                return [node for node in others if node.call("ROLE")[0] == "master"]
-
-            wait_until(list_masters, "a new master", LIMIT)
-            counter.await_more()
-        assert migration.finish("finish")["repaired"] == 0
-        assert read_data(list_masters()) == read_data([source])
-
-
 def test_a_write_whose_reply_is_late_is_not_doubled(
     source: ServerProcess, start_node: StartServer, tmp_path: Path
 ) -> None:

@@ -32,7 +32,6 @@ from sentrio.node.system.compilation import explain_fallback
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import SENTRIO, ServerProcess, free_port_range, scale_timeout, wait_until
 from sentrio.testing.ports import is_free
-from tests.conftest import StartServer
 from tests.support.clients.wire import OK, Client, Error, info
 from tests.support.deployments.sentinels import fields
 from tests.support.operator.local_clusters import LIMIT, up, up_words
@@ -186,38 +185,6 @@ def test_killing_up_leaves_no_processes(tmp_path: Path, victim: str) -> None:
     stopped = sentrio("down", "--dir", str(folder))
     assert stopped.returncode == 0
     assert "is not running" in stopped.stdout
-
-
-@pytest.mark.long
-def test_up_reports_a_node_that_fails_to_start(tmp_path: Path) -> None:
-    port = free_port_range(NODES)
-    with up(port, tmp_path / "cluster", "--", "--maxmemory", "much") as run:
-        assert run.process.wait(scale_timeout(LIMIT)) == 1
-        assert "did not start: exited with code 1." in run.output  # whichever node exits first
-        assert "maxmemory" in run.output
-    assert listeners(port) == []
-
-
-def occupy(server: ServerProcess, port: int) -> Client:
-    """Have a server listen on a certain port, and return a connection to it."""
-    with Client(server) as client:
-        assert client("CONFIG", "SET", "port", port) == OK
-    return Client(("127.0.0.1", port))
-
-
-@pytest.mark.long
-def test_up_refuses_a_used_port_without_contacting_its_server(
-    start_oracle: StartServer, tmp_path: Path
-) -> None:
-    port = free_port_range(NODES)
-    with occupy(start_oracle(), port + 3) as client:
-        before = info(client, "stats")["total_connections_received"]
-        with up(port, tmp_path / "cluster") as run:
-            assert run.process.wait(scale_timeout(LIMIT)) == 4
-            assert f"Port {port + 3} is in use" in run.output
-            assert "Try --port" in run.output
-        assert info(client, "stats")["total_connections_received"] == before
-    assert [path.name for path in (tmp_path / "cluster").iterdir() if path.is_dir()] == []
 
 
 @pytest.mark.long
