@@ -154,10 +154,13 @@ def _import_program(name: str) -> Callable[[Sequence[str]], int]:
     from sentrio import programs
 
     # Import these modules before forking. Otherwise, each fork would import them again.
+    if name == "node":
+        import sentrio.cluster.managed.composition
+        import sentrio.cluster.plain.component
     if name == "sentinel":
         import sentrio.sentinel.composition
     if name == "router":
-        import sentrio.cluster.router.composition  # noqa: F401
+        import sentrio.cluster.router.processes  # noqa: F401
     gc.collect()
     gc.freeze()
     return {
