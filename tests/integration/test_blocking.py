@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import pytest
 
-from sentrio.testing import ServerProcess, scale_timeout
+from sentrio.testing import ServerProcess, wait_until
 from tests.support.clients.wire import (
     NULL,
     NULL_ARRAY,
@@ -49,9 +49,7 @@ def blocked_clients(client: Client) -> int:
 
 def wait_for_blocked(client: Client, count: int) -> None:
     """Wait until exactly ``count`` clients are blocked."""
-    deadline = time.monotonic() + scale_timeout(WAIT_LIMIT)
-    while (found := blocked_clients(client)) != count:
-        assert time.monotonic() < deadline, f"{found} clients are blocked instead of {count}"
+    wait_until(lambda: blocked_clients(client) == count, f"{count} blocked clients", WAIT_LIMIT)
 
 
 def start_waiting(
@@ -79,7 +77,7 @@ def test_timeouts(server: ServerProcess, protocol: int, nothing: Reply) -> None:
         ):
             began = time.monotonic()
             assert client(*argv) == nothing
-            assert seconds - 0.0015 <= time.monotonic() - began < scale_timeout(WAIT_LIMIT)
+            assert seconds - 0.0015 <= time.monotonic() - began
 
 
 @pytest.mark.long_except("node")

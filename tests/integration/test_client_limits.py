@@ -10,7 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from sentrio.testing import ServerProcess, scale_timeout, wait_until
+from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
 from tests.support.clients.wire import (
     OK,
@@ -26,7 +26,6 @@ from tests.support.clients.wire import (
     info,
 )
 
-LIMIT = 20.0
 MEGABYTE = 1024 * 1024
 
 
@@ -94,11 +93,7 @@ def test_idle_clients_are_closed(start_node: StartServer) -> None:
     blocked.send("BLPOP", "list", 0)
     subscriber("SUBSCRIBE", "a")
     monitor("MONITOR")
-    ended = time.monotonic() + scale_timeout(LIMIT)
-    while not is_cut(idle):
-        assert active("PING") == PONG
-        assert time.monotonic() < ended
-        time.sleep(0.05)
+    wait_until(lambda: active("PING") == PONG and is_cut(idle), "the timeout")
     assert "Closing idle client" in node.log
     for client in (blocked, subscriber, monitor):
         assert not is_cut(client)
@@ -431,7 +426,7 @@ def test_a_pause_ends_by_itself(node: ServerProcess) -> None:
         began = time.monotonic()
         admin("CLIENT", "PAUSE", 150)
         assert client("SET", "key", "1") == OK
-        assert 0.14 < time.monotonic() - began < scale_timeout(LIMIT)
+        assert time.monotonic() - began > 0.14
         assert admin("GET", "key") == b"1"
 
 

@@ -32,12 +32,10 @@ class Writer(Background):
         self._nodes = {node.port: node for node in cluster.nodes}
         self._port = cluster.nodes[0].port
         self.acknowledged = 0
-        self.longest = 0.0  # seconds without an acknowledgement
         self.wrong: list[str] = []
 
     def run(self) -> None:
         client: Client | None = None
-        last = time.monotonic()
         unsure = False  # a request without a reply may have been executed
         while not self.stopping.is_set():
             try:
@@ -63,9 +61,6 @@ class Writer(Background):
             if reply != self.acknowledged + 1 and not (unsure and reply > self.acknowledged):
                 self.wrong.append(f"{reply} after {self.acknowledged}")
             unsure = False
-            now = time.monotonic()
-            self.longest = max(self.longest, now - last)
-            last = now
             self.acknowledged = reply
 
 

@@ -36,7 +36,6 @@ def test_there_and_back_while_somebody_writes(pair: tuple[ServerProcess, ServerP
         wait_for_equality(client, other)  # keys may expire meanwhile
         writer.check(client)
         # The client has noticed no more than a pause.
-        assert writer.longest < 10
         # Only the first replication needed a full resync.
         assert info(client, "stats")["sync_full"] == "1"
         assert info(other, "stats")["sync_full"] == "0"

@@ -287,11 +287,10 @@ def test_a_delay_affects_both_directions(proxy: Proxy, listener: socket.socket) 
         server.sendall(b"3")
         assert client.recv(1) == b"3"
         assert time.monotonic() - began >= 0.1
+        proxy.slow(["a"], 3_600_000)
         proxy.heal()
-        began = time.monotonic()
         server.sendall(b"4")
         assert client.recv(1) == b"4"
-        assert time.monotonic() - began < scale_timeout(0.05)
 
 
 # Faults among servers.

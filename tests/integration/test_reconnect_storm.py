@@ -8,6 +8,8 @@ import time
 from contextlib import ExitStack, suppress
 from typing import Final
 
+import pytest
+
 from bench.crowd import SPARE_FILES, allow_files
 from sentrio.testing import scale_timeout
 from tests.support.clients.wire import OK, Client, encode
@@ -76,6 +78,7 @@ class Crowd:
         self._connect()
 
 
+@pytest.mark.long
 def test_sentinels_do_not_take_a_busy_master_for_dead() -> None:
     """They never agree that it is down. One alone may think so if it is itself delayed."""
     allow_files(CROWD + SPARE_FILES)

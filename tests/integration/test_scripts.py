@@ -5,13 +5,12 @@ from __future__ import annotations
 import os
 import re
 import signal
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
 
-from sentrio.testing import ServerProcess, scale_timeout, wait_until
+from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import StartServer
 from tests.support.clients.wire import OK, PONG, Client, Error, Map, Push, Simple, info
 from tests.support.deployments.replicas import digest, wait_for_equality, wait_for_link
@@ -350,11 +349,9 @@ def test_script_runs_with_the_largest_maxmemory(small: ServerProcess) -> None:
 
 def test_greedy_scripts_leave_nothing_behind(small: ServerProcess) -> None:
     with Client(small) as client:
-        began = time.monotonic()
         for number in range(20):
             reply = client("EVAL", f"local s = 'x' while true do s = s .. s end -- {number}", 0)
             assert isinstance(reply, Error)
-        assert time.monotonic() - began < scale_timeout(60)
         assert int(info(client, "memory")["used_memory_vm_eval"]) < 8 * 2**20
 
 

@@ -6,12 +6,11 @@ import os
 import re
 import signal
 import socket
-import time
 
 import pytest
 
 from sentrio.node.system.bug_log import BUG_LOG_VARIABLE
-from sentrio.testing import ServerProcess, scale_timeout, wait_until
+from sentrio.testing import ServerProcess, wait_until
 from sentrio.testing.process import STOP_TIMEOUT
 from tests.conftest import StartServer
 from tests.support.clients.wire import OK, Client, Closed, Error, info
@@ -29,10 +28,7 @@ def wait_for_end(server: ServerProcess) -> int:
 
 def await_line(server: ServerProcess, text: str) -> None:
     """Wait until the log contains a text."""
-    deadline = time.monotonic() + scale_timeout(STOP_TIMEOUT)
-    while text not in server.log:
-        assert time.monotonic() < deadline, server.log
-        time.sleep(0.01)
+    wait_until(lambda: text in server.log, f"the line {text!r}", STOP_TIMEOUT)
 
 
 def is_connectable(server: ServerProcess) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 
 from sentrio.testing import ServerProcess, wait_until
 from tests.support.clients.background import Background
@@ -28,7 +27,6 @@ class Writer(Background):
         self.counts: list[int] = []
         self.uncertain: set[int] = set()
         self.moves = 0
-        self.longest = 0.0  # seconds between two successful writes
         self.unexpected: list[object] = []
 
     def await_more(self) -> None:
@@ -40,7 +38,6 @@ class Writer(Background):
         place = 0
         client: Client | None = None
         number = 0
-        done = time.monotonic()
         while not self.stopping.is_set():
             try:
                 if client is None:
@@ -49,9 +46,6 @@ class Writer(Background):
                 reply = client("SADD", "members", number)
                 if reply == 1:
                     self.written.append(number)
-                    now = time.monotonic()
-                    self.longest = max(self.longest, now - done)
-                    done = now
                     count = client("INCR", "counter")
                     if isinstance(count, int):
                         self.counts.append(count)
