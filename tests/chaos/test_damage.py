@@ -17,6 +17,8 @@ from tests.plugins.suites import long
 from tests.support.clients.wire import OK, Client, info
 from tests.workload.damage import DamageWorkload, OneShard
 
+UP = ("up", "--wait", "--shards", 1, "--replicas", 1, "--console", "no")
+
 pytestmark = pytest.mark.timeout(scale_timeout(600))
 needs_addresses = pytest.mark.skipif(sys.platform != "linux", reason="needs loopback addresses")
 
@@ -63,7 +65,7 @@ def sentrio(*words: object) -> tuple[int, str]:
 @pytest.mark.parametrize("lost", [0, 1], ids=["master", "replica"])
 def test_up_rebuilds_a_node_that_has_lost_its_folder(tmp_path: Path, lost: int) -> None:
     folder, port = tmp_path / "cluster", free_port_range(3)
-    up = ("up", "--wait", "--dir", folder, "--port", port, "--shards", 1, "--replicas", 1)
+    up = (*UP, "--dir", folder, "--port", port)
     try:
         assert sentrio(*up)[0] == 0
         with Client(("127.0.0.1", port)) as client:
@@ -80,7 +82,7 @@ def test_up_rebuilds_a_node_that_has_lost_its_folder(tmp_path: Path, lost: int) 
 
 def test_all_tools_name_the_damaged_file_if_no_copy_is_intact(tmp_path: Path) -> None:
     folder, port = tmp_path / "cluster", free_port_range(3)
-    up = ("up", "--wait", "--dir", folder, "--port", port, "--shards", 1, "--replicas", 1)
+    up = (*UP, "--dir", folder, "--port", port)
     try:
         code, output = sentrio(*up)
         assert code == 0, output
@@ -106,7 +108,7 @@ def test_all_tools_name_the_damaged_file_if_no_copy_is_intact(tmp_path: Path) ->
 
 def test_all_tools_name_the_remedy_if_most_sentinel_files_are_damaged(tmp_path: Path) -> None:
     folder, port = tmp_path / "cluster", free_port_range(3)
-    up = ("up", "--wait", "--dir", folder, "--port", port, "--shards", 1, "--replicas", 1)
+    up = (*UP, "--dir", folder, "--port", port)
     try:
         code, output = sentrio(*up)
         assert code == 0, output

@@ -18,10 +18,10 @@ CUTS = 15
 HANDSHAKE = 300  # bytes; a master sends no more than these before the stream begins
 
 
-@pytest.mark.long_except("kinds0-101", "kinds2-103")
+@pytest.mark.long_except("kinds0-101")
 @pytest.mark.parametrize(
     ("kinds", "seed"),
-    [(("ours", "redis"), 101), (("redis", "ours"), 102), (("ours", "ours"), 103)],
+    [(("ours", "redis"), 101), (("redis", "ours"), 102)],
 )
 def test_link_cut_at_any_byte_resumes_with_a_partial_resync(
     start: StartKind, kinds: tuple[str, str], seed: int

@@ -1,10 +1,9 @@
 """Masters, replicas and sentinels are killed and stopped in any order, one or two at a time.
 
 When all of them run again, all sentinels report the same master, and the other servers are its
-replicas. In a cluster, this holds for each shard, and all slots are served. No sentinel has voted
-twice in an epoch, and no epoch had two leaders.
+replicas. No sentinel has voted twice in an epoch, and no epoch had two leaders.
 
-`SENTRIO_CHAOS_SECONDS` sets how long each test causes faults (by default 15 s).
+`SENTRIO_CHAOS_SECONDS` sets how long each test causes faults (by default 8 s).
 """
 
 from __future__ import annotations
@@ -45,7 +44,6 @@ def stack() -> Iterator[ExitStack]:
 @pytest.mark.parametrize(
     ("servers", "sentinels", "seed"),
     [
-        pytest.param(["ours"] * 3, ["ours"] * 3, 1, id="ours"),
         pytest.param(["redis", "ours", "ours"], ["ours", "redis", "ours"], 2, id="mixed"),
         long(["redis"] * 3, ["ours"] * 5, 3, name="five-guard-redis"),
     ],

@@ -20,7 +20,7 @@ SLOW_STEPS = f"APPLY {'+'.join(['strlen(timefmt(@n))'] * 100)} AS x " * 2
 
 @pytest.fixture(scope="module")
 def shop() -> Iterator[Cluster]:
-    with Cluster(shards=2, replicas=0, directives={"search-timeout": 0}) as cluster:
+    with Cluster(shards=2, replicas=0, sentinels=1, directives={"search-timeout": 0}) as cluster:
         with Client(cluster.router) as client:
             client.send_all(list_setup())
         yield cluster

@@ -39,7 +39,7 @@ def read(server: ServerProcess) -> object:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with Cluster(shards=2, replicas=0) as cluster:
+    with Cluster(shards=2, replicas=0, sentinels=1) as cluster:
         yield cluster
 
 

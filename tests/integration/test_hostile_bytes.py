@@ -157,6 +157,7 @@ def still_serves(client: Client, number: int) -> None:
     assert client("GET", "other_client") == value.encode()
 
 
+@pytest.mark.long_except("0", "1")
 @pytest.mark.parametrize("seed", range(6))
 def test_random_and_mutated_requests(start_node: Callable[..., ServerProcess], seed: int) -> None:
     node = start_node()

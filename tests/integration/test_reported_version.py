@@ -13,6 +13,8 @@ def list_versions(server: ServerProcess) -> list[object]:
 
 
 def test_nodes_and_routers_report_the_configured_version() -> None:
-    with Cluster(shards=1, replicas=0, directives={"redis-version": "7.2.4"}) as cluster:
+    with Cluster(
+        shards=1, replicas=0, sentinels=1, directives={"redis-version": "7.2.4"}
+    ) as cluster:
         for server in (cluster[0], cluster.router):
             assert list_versions(server) == ["7.2.4", "7.2.4", "7.2.4", 0x070204]

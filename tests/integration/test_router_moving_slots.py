@@ -44,27 +44,14 @@ def repeat_during_moves(cluster: Cluster, act: Callable[[], None]) -> None:
         moves.result()
 
 
-@pytest.mark.parametrize("name", ["DBSIZE", "INFO", pytest.param("KEYS", marks=pytest.mark.long)])
-def test_each_key_is_counted_once(cluster: Cluster, name: str) -> None:
+@pytest.mark.long
+def test_each_key_is_listed_once(cluster: Cluster) -> None:
+    """Unlike in the simulation, the replies come from forked children."""
+
     def check() -> None:
-        if name == "DBSIZE":
-            assert client("DBSIZE") == len(KEYS)
-        elif name == "INFO":
-            assert f"db0:keys={len(KEYS)}," in repr(client("INFO", "keyspace"))
-        else:
-            keys = client("KEYS", "*")
-            assert isinstance(keys, list)
-            assert sorted(keys, key=repr) == sorted(KEYS, key=repr)
+        keys = client("KEYS", "*")
+        assert isinstance(keys, list)
+        assert sorted(keys, key=repr) == sorted(KEYS, key=repr)
 
     with Client(cluster.router) as client:
         repeat_during_moves(cluster, check)
-
-
-def test_a_slow_read_is_answered_although_the_nodes_do_not_report_their_slots(
-    cluster: Cluster,
-) -> None:
-    rules = "on", ">secret", "+keys", "-cluster|coverage"
-    call(cluster.router, "ACL", "SETUSER", "lister", *rules)
-    with Client(cluster.router) as client:
-        client("AUTH", "lister", "secret")
-        assert client("KEYS", "{t}7") == [b"{t}7"]

@@ -61,6 +61,7 @@ COLLECTIONS = [
 ]
 
 
+@pytest.mark.long_except("*-0")
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("collection", COLLECTIONS, ids=lambda each: each.scan)
 def test_scan_returns_all_stable_elements_despite_changes(

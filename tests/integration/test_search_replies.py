@@ -45,5 +45,5 @@ def test_a_slow_search_runs_in_a_child(expected: list[Reply]) -> None:
 
 
 def test_sharding_changes_neither_scores_nor_pages(expected: list[Reply]) -> None:
-    with Cluster(shards=2, replicas=0) as cluster, Client(cluster.router) as client:
+    with Cluster(shards=2, replicas=0, sentinels=1) as cluster, Client(cluster.router) as client:
         assert collect_replies(client) == expected

@@ -16,7 +16,8 @@ from tests.conftest import StartServer
 from tests.support.clients.wire import OK, Client, Closed, Error, info
 from tests.support.deployments.replicas import stopped
 
-pytestmark = pytest.mark.usefixtures("without_forks")
+# A fork inherits its signal handlers, and exits without shutting the interpreter down.
+unforked = pytest.mark.usefixtures("without_forks")
 
 LAST_LINE = "Sentrio is now ready to exit, bye bye..."
 
@@ -40,6 +41,7 @@ def is_connectable(server: ServerProcess) -> bool:
     return True
 
 
+@unforked
 def test_restart(start_node: StartServer) -> None:
     """The data survive DEBUG RESTART, but not a crash. The process remains the same."""
     server = start_node("--enable-debug-command", "yes", "--save", "3600 1")
@@ -55,6 +57,7 @@ def test_restart(start_node: StartServer) -> None:
             assert info(client, "server")["process_id"] == str(pid)
 
 
+@unforked
 @pytest.mark.long_except("options0")
 @pytest.mark.parametrize("options", [[], ["NOSAVE"], ["NOW", "FORCE"], ["save", "force"]])
 def test_shutdown(start_node: StartServer, options: list[str]) -> None:
@@ -124,6 +127,7 @@ def test_shutdown_flushes_pending_output_to_other_clients(start_node: StartServe
     assert wait_for_end(server) == 0
 
 
+@unforked
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signals(start_node: StartServer, number: signal.Signals) -> None:
     server = start_node()
@@ -158,6 +162,7 @@ def test_a_signal_while_the_first_log_is_written(start_node: StartServer) -> Non
         assert client("GET", "key") == b"value"
 
 
+@unforked
 @pytest.mark.parametrize("first", [signal.SIGTERM, signal.SIGINT])
 def test_second_signal_exits_immediately(start_node: StartServer, first: signal.Signals) -> None:
     server = start_node("--enable-debug-command", "yes", "--save", "3600 1")
@@ -187,6 +192,7 @@ def test_second_signal_leaves_no_partial_snapshot(start_node: StartServer) -> No
     assert not list(server.folder.glob("*.rdb"))
 
 
+@unforked
 def test_sighup_is_ignored(start_node: StartServer) -> None:
     server = start_node()
     server.send_signal(signal.SIGHUP)
@@ -213,6 +219,7 @@ def without_bug_log(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(BUG_LOG_VARIABLE, "")
 
 
+@unforked
 @pytest.mark.long_except("ASSERT-6")
 @pytest.mark.usefixtures("without_bug_log")
 @pytest.mark.parametrize(
@@ -237,6 +244,7 @@ def test_debug_crash_commands_crash_with_a_report(
     assert re.search(r'Fatal Python error: .*\n(.*\n)+ +File ".*programs.py", line', server.log)
 
 
+@unforked
 @pytest.mark.usefixtures("without_bug_log")
 def test_the_report_of_a_crash_goes_to_the_log_file_unless_it_is_switched_off(
     start_node: StartServer,

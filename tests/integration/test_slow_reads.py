@@ -393,6 +393,16 @@ def test_a_router_joins_the_keys_of_all_masters(cluster: Cluster) -> None:
         assert is_error(client("EVAL", "return {err='DEFERRED 1'}", 1, "{a}"), b"DEFERRED 1")
 
 
+def test_a_slow_read_is_answered_although_the_nodes_do_not_report_their_slots(
+    cluster: Cluster,
+) -> None:
+    with Client(cluster.router) as client:
+        client("CONFIG", "SET", "slow-read-threshold", 0)
+        client("ACL", "SETUSER", "lister", "on", ">secret", "+keys", "-cluster|coverage")
+        assert client("AUTH", "lister", "secret") == OK
+        assert client("KEYS", "{a}few") == [b"{a}few"]
+
+
 def test_a_read_ends_with_the_routers_client(cluster: Cluster) -> None:
     master = cluster.master_of("{a}")
     with Client(cluster.router) as client:

@@ -28,7 +28,7 @@ return replies
 
 @pytest.fixture(scope="module", params=[long(1, name="1 shard"), pytest.param(2, id="2 shards")])
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    with Cluster(shards=request.param, replicas=1) as cluster:
+    with Cluster(shards=request.param, replicas=1, sentinels=1) as cluster:
         yield cluster
 
 

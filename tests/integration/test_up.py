@@ -38,6 +38,8 @@ from tests.support.operator.local_clusters import LIMIT, up, up_words
 
 NODES = 6
 SENTINELS = 3
+# Two nodes and a sentinel, for tests in which the size does not matter.
+SMALL = ("--shards", "1", "--sentinels", "1", "--console", "no")
 
 
 def listeners(port: int) -> list[psutil.Process]:
@@ -171,8 +173,8 @@ def test_killing_up_leaves_no_processes(tmp_path: Path, victim: str) -> None:
         pytest.skip("needs prctl")
     port = free_port_range(NODES)
     folder = tmp_path / "cluster"
-    with up(port, folder) as run:
-        run.wait_for(" started (process", NODES + SENTINELS)
+    with up(port, folder, *SMALL) as run:
+        run.wait_for(" started (process", 3)
         if victim == "the command":
             run.process.kill()
         else:
@@ -255,7 +257,7 @@ def test_one_shard_with_a_password(tmp_path: Path) -> None:
 def test_a_new_password_keeps_the_users_in_the_catalog(tmp_path: Path) -> None:
     port = free_port_range(NODES)
     for password in ("old", "new"):
-        words = ("--json", "--shards", "1", "--password", password)
+        words = ("--json", *SMALL, "--password", password)
         with up(port, tmp_path / "cluster", *words) as run:
             run.wait_for('"connect": {')
             with Client(("127.0.0.1", port)) as client:
@@ -431,14 +433,14 @@ def test_down_stops_a_cluster_in_a_terminal(tmp_path: Path) -> None:
     words = up_words(port, folder)
     with path.open("wb") as output:
         process = subprocess.Popen(
-            [*words, "--json", "--metrics-port", str(metrics)],
+            [*words, *SMALL, "--json", "--metrics-port", str(metrics)],
             stdout=output,
             stderr=subprocess.DEVNULL,
         )
     try:
         wait_until(lambda: path.read_bytes().endswith(b"}\n"), "the document", LIMIT)
         nodes = json.loads(path.read_bytes())["nodes"]
-        assert [node["metrics_port"] for node in nodes] == [metrics + n for n in range(NODES)]
+        assert [node["metrics_port"] for node in nodes] == [metrics, metrics + 1]
         for node in nodes:
             place = f"http://127.0.0.1:{node['metrics_port']}/metrics"
             with urllib.request.urlopen(place) as answer:
@@ -446,7 +448,7 @@ def test_down_stops_a_cluster_in_a_terminal(tmp_path: Path) -> None:
         assert sentrio("down", "--dir", str(folder)).returncode == 0
         assert listeners(port) == []
         assert process.wait(scale_timeout(LIMIT)) == 0
-        assert len(json.loads(path.read_bytes())["nodes"]) == NODES
+        assert len(json.loads(path.read_bytes())["nodes"]) == 2
     finally:
         process.terminate()
         process.wait(scale_timeout(LIMIT))

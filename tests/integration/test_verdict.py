@@ -26,18 +26,17 @@ def run(cluster: Cluster, *words: str, entry: ClusterNode | None = None) -> tupl
 
 def expect(cluster: Cluster, state: str, problem: str = "") -> None:
     """Wait for a verdict, and check that all programs give it."""
+    status_code, check_code = {"Healthy": (0, 0), "Degraded": (1, 0), "No failover": (1, 1)}[state]
 
     def is_reached() -> bool:
-        document = run(cluster, "status")[1]
-        return document["state"] == state and problem in " ".join(document["problems"])
+        code, document = run(cluster, "status")
+        has_problem = problem in " ".join(document["problems"])
+        return has_problem and (code, document["state"]) == (status_code, state)
 
     wait_until(is_reached, f"{state}: {problem}", LIMIT)
-    codes = []
-    for words in (["status"], ["cluster", "check"], ["top"]):
+    for words, expected in ((["cluster", "check"], check_code), (["top"], 0)):
         code, document = run(cluster, *words)
-        assert document["state"] == state, document
-        codes.append(code)
-    assert codes == {"Healthy": [0, 0, 0], "Degraded": [1, 0, 0], "No failover": [1, 1, 0]}[state]
+        assert (code, document["state"]) == (expected, state), document
 
 
 @pytest.fixture
