@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import threading
-
 from sentrio.testing import ServerProcess
 from tests.support.clients.background import Background
 from tests.support.clients.wire import QUEUED, Client, Closed, Error, Reply
@@ -12,6 +10,7 @@ PAUSE = 0.001
 WAIT_MS = 1000
 RETRY_SECONDS = 0.05
 DATABASE = 9  # not used by `Traffic`
+QUERIES = (("LLEN", "log"), ("GET", "count"), ("GET", "last"), ("LRANGE", "log", "-1", "-1"))
 
 
 class Writer(Background):
@@ -25,51 +24,29 @@ class Writer(Background):
     An entry without a reply may or may not have been executed.
     """
 
-    def __init__(self, server: ServerProcess, replicas: int = 0, name: str = "w") -> None:
+    def __init__(self, server: ServerProcess, replicas: int = 0) -> None:
         super().__init__()
-        self.name = name
         self.failures = 0
         self.acknowledged: list[int] = []
         self.safe: list[int] = []
         self._replicas = replicas
         self._next = 0
-        self._reigns = [(0, server)]
-        self._lock = threading.Lock()
+        self._server = server
 
-    def switch(self, server: ServerProcess) -> None:
-        """Write to this server, the new master, from the next entry on."""
-        with self._lock:
-            self._reigns.append((self._next, server))
-
-    def check(self, client: Client) -> None:
-        """Check that all safe entries exist, and that no entry is duplicated or out of order.
-
-        A promotion may lose only the last entries of the old master, and none that are safe. So of
-        each master's entries, all that it acknowledged before the last surviving one must exist.
-        """
+    def check_complete(self, client: Client) -> None:
+        """Check that all acknowledged entries exist, once each and in order."""
         found = self._read(client)
         assert found == sorted(set(found)), "entries are duplicated or out of order"
         assert not found or found[-1] < self._next, "an entry exists that was never written"
-        there = set(found)
-        lost = [n for n in self.safe if n not in there]
-        assert not lost, f"{len(lost)} of {len(self.safe)} safe entries are lost: {lost[:10]}"
-        borders = [start for start, _ in self._reigns[1:]] + [self._next]
-        for (start, _), end in zip(self._reigns, borders, strict=True):
-            last = max((n for n in found if start <= n < end), default=start)
-            gaps = [n for n in self.acknowledged if start <= n < last and n not in there]
-            assert not gaps, f"lost before entry {last}: {gaps[:10]}"
-
-    def check_complete(self, client: Client) -> None:
-        """Check the same, and that no acknowledged entry is lost."""
-        self.check(client)
-        assert not set(self.acknowledged) - set(self._read(client))
+        lost = sorted(set(self.acknowledged) - set(found))
+        assert not lost, f"{len(lost)} acknowledged entries are lost: {lost[:10]}"
 
     def look(self, client: Client) -> int:
         """Return how many entries the server has, and check that none was applied in part."""
         if isinstance(client("SELECT", DATABASE), Error):
             return 0  # the server is loading its data
         client("MULTI")
-        for words in self._queries:
+        for words in QUERIES:
             assert client(*words) == QUEUED
         reply = client("EXEC")
         assert isinstance(reply, list)
@@ -81,18 +58,9 @@ class Writer(Background):
         assert last == [number], reply
         return length
 
-    @property
-    def _queries(self) -> tuple[tuple[str | int, ...], ...]:
-        return (
-            ("LLEN", f"log:{self.name}"),
-            ("GET", f"count:{self.name}"),
-            ("GET", f"last:{self.name}"),
-            ("LRANGE", f"log:{self.name}", -1, -1),
-        )
-
     def _read(self, client: Client) -> list[int]:
         self.look(client)
-        reply = client("LRANGE", f"log:{self.name}", 0, -1)
+        reply = client("LRANGE", "log", 0, -1)
         assert isinstance(reply, list)
         return [_number(each) for each in reply]
 
@@ -100,29 +68,24 @@ class Writer(Background):
 
     def run(self) -> None:
         while not self.stopping.is_set():
-            with self._lock:
-                _, server = self._reigns[-1]
             try:
-                with Client(server) as client:
-                    self._write(client, server)
+                with Client(self._server) as client:
+                    self._write(client)
             except (OSError, Closed):
                 self.failures += 1
                 self.stopping.wait(RETRY_SECONDS)
 
-    def _write(self, client: Client, server: ServerProcess) -> None:
-        """Write to one server, over one connection."""
+    def _write(self, client: Client) -> None:
+        """Write over one connection."""
         client("SELECT", DATABASE)
         while not self.stopping.wait(PAUSE):
-            with self._lock:
-                if self._reigns[-1][1] is not server:
-                    return
-                number = self._next
-                self._next += 1
+            number = self._next
+            self._next += 1
             requests: list[tuple[str | int, ...]] = [
                 ("MULTI",),
-                ("RPUSH", f"log:{self.name}", number),
-                ("INCR", f"count:{self.name}"),
-                ("SET", f"last:{self.name}", number),
+                ("RPUSH", "log", number),
+                ("INCR", "count"),
+                ("SET", "last", number),
                 ("EXEC",),
             ]
             if self._replicas:

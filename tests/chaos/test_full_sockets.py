@@ -21,7 +21,6 @@ SMALL_BACKLOG = ("--repl-backlog-size", "1mb")
 LARGE_BACKLOG = ("--repl-backlog-size", "64mb")
 HARD = ("--client-output-buffer-limit", "replica", "2mb", "0", "0")
 SOFT = ("--client-output-buffer-limit", "replica", "0", "1mb", "1")
-UNREAD = ("normal", "4mb", "0", "0", "pubsub", "4mb", "0", "0")
 
 
 def cuts(server: ServerProcess) -> int:

@@ -1,4 +1,4 @@
-"""Links that are cut at any byte, that are slow, and that fail silently."""
+"""Links that are cut at any byte, and links that are slow."""
 
 from __future__ import annotations
 

@@ -11,13 +11,13 @@ from __future__ import annotations
 import os
 import random
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Final
 
 import pytest
 
-from sentrio.testing import ServerProcess, scale_timeout
+from sentrio.testing import Sentinels, ServerProcess, scale_timeout
 from tests.plugins.suites import long
 from tests.support.clients.wire import OK, ask
 from tests.support.deployments.sentinels import (
@@ -54,23 +54,19 @@ def test_sentinels_converge_on_one_master_after_random_faults(
     group = start_monitored(
         stack, servers, sentinels, down_after_ms=DOWN_AFTER, failover_timeout_ms=FAILOVER_TIMEOUT
     )
-    inject_faults(group.members, lambda: [group.master], random.Random(seed))
+    inject_faults(group, random.Random(seed))
     wait_for_health(group)
     assert ask(group.master, "SET", "written", "afterwards") == OK
     check_logs(group.sentinels)
 
 
-def inject_faults(
-    servers: Sequence[ServerProcess],
-    find_masters: Callable[[], Sequence[ServerProcess]],
-    draw: random.Random,
-) -> None:
+def inject_faults(group: Sentinels, draw: random.Random) -> None:
     """Cause one fault after another for SECONDS, then let all processes run.
 
-    Each fault kills or pauses one or two processes, most often masters. The first fault kills a
-    master for the longest time.
+    Each fault kills or pauses one or two processes, most often the master. The first fault kills
+    the master for the longest time.
     """
-    victims = draw.sample(find_masters(), 1)
+    victims = [group.master]
     until = time.monotonic() + scale_timeout(SECONDS)
     victims[0].kill()
     time.sleep(scale_timeout(FAULTS[-1]))
@@ -80,7 +76,7 @@ def inject_faults(
         time.sleep(scale_timeout(draw.choice(PAUSES)))
         if time.monotonic() > until:
             return
-        victims = _choose_victims(servers, find_masters(), draw)
+        victims = _choose_victims(group, draw)
         for victim in victims:
             if draw.random() < 0.4:
                 victim.pause()
@@ -89,12 +85,8 @@ def inject_faults(
         time.sleep(scale_timeout(draw.choice(FAULTS)))
 
 
-def _choose_victims(
-    servers: Sequence[ServerProcess], masters: Sequence[ServerProcess], draw: random.Random
-) -> list[ServerProcess]:
+def _choose_victims(group: Sentinels, draw: random.Random) -> list[ServerProcess]:
     wanted = draw.choice([1, 2])
-    victims: list[ServerProcess] = []
-    if masters and draw.random() < 0.6:
-        victims = draw.sample(masters, min(wanted, len(masters)))
-    others = [each for each in servers if each not in victims]
+    victims = [group.master] if draw.random() < 0.6 else []
+    others = [each for each in group.members if each not in victims]
     return victims + draw.sample(others, wanted - len(victims))

@@ -68,11 +68,8 @@ def move_slots(source: ClusterNode, target: ClusterNode, *, key_by_key: bool = F
     assert outcome.code == 0, outcome
 
 
-programs = pytest.mark.parametrize("use", [use_redis_py, long(use_redis_cli)])
-
-
 @pytest.mark.quick("use_redis_py")
-@programs
+@pytest.mark.parametrize("use", [use_redis_py, long(use_redis_cli)])
 def test_planned_changes_cause_no_error(
     cluster: Cluster, router: RouterProcess, use: Callable[[int], Execute]
 ) -> None:

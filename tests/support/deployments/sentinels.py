@@ -96,11 +96,8 @@ def fields(reply: Reply) -> dict[str, Any]:
     return parse_pairs(reply)
 
 
-def check_logs(sentinels: Sequence[SentinelProcess], *, shards: bool = False) -> None:
-    """Assert that in each epoch, a sentinel votes for one candidate and one leader is elected.
-
-    If several ``shards`` are monitored, sentinels vote once for each of them in an epoch.
-    """
+def check_logs(sentinels: Sequence[SentinelProcess]) -> None:
+    """Assert that in each epoch, a sentinel votes for one candidate and one leader is elected."""
     leaders: dict[tuple[str, int], set[str]] = defaultdict(set)
     for sentinel in sentinels:
         votes: dict[int, str] = {}
@@ -112,7 +109,7 @@ def check_logs(sentinels: Sequence[SentinelProcess], *, shards: bool = False) ->
             elif found := re.search(r"\+vote-for-leader ([0-9a-f]{40}) (\d+)", line):
                 epoch = int(found[2])
                 vote = votes.setdefault(epoch, found[1])
-                assert vote == found[1] or shards, (sentinel.name, line)
+                assert vote == found[1], (sentinel.name, line)
                 if trying:
                     tried[trying] = epoch
                 trying = ""
