@@ -1,7 +1,7 @@
 # docs/how-to/kubernetes.md explains how to install, scale and upgrade the cluster.
 
 image:
-  # Build it from deploy/Dockerfile, and push it to your registry.
+  # A released chart names its image here. For a checkout, build deploy/Dockerfile and push it.
   repository: sentrio
   # Empty: the chart's appVersion.
   tag: ""
