@@ -260,7 +260,7 @@ class NodePool:
         """Ask a node for its view of the cluster.
 
         ``reply_timeout`` (seconds) replaces the usual timeout. Raises Unreachable, or Refused if
-        the server is not a cluster node.
+        the server is not a cluster node, or runs an incompatible version.
         """
         requests: list[list[Word]] = [
             ["CLUSTER", "NODES"],
@@ -285,6 +285,11 @@ class NodePool:
         except NotClusterNodes as error:
             raise Refused(f"{address}: {error}") from None
         fields = parse_info(about) | parse_info(replication)
+        if fields.get("cluster_catalog_id") and "cluster_kind" not in fields:
+            raise Refused(
+                f"{address} runs a build from before Sentrio 0.1, which allows no rolling upgrade. "
+                "Use that build's tools, or stop and upgrade all servers (docs/how-to/upgrade.md)."
+            )
         return Member(
             NodeAddress(*address, view.own.id),
             view,

@@ -122,7 +122,7 @@ async def _handshake(
     HELLO is always sent, to prove that the node is alive. A proxy such as Docker's accepts
     connections for a dead node, and writes sent there could not be retried safely.
     """
-    requests = [*login, HELLO, IMPERSONATE]
+    requests = [*login, IMPERSONATE, HELLO]
     if upstream.pool.is_recorded and upstream.process is not UNKNOWN:
         *replies, opened = await _exchange(stream, upstream, [*requests, OPEN_STREAM])
         if opened in NULLS:
@@ -141,6 +141,8 @@ def _explain(refusal: bytes) -> bytes:
         # Reword the error, because it is the node that is full, and the client's own connection
         # stays open.
         return encode_error(refusals.NODE_IS_FULL)
+    if refusal.startswith(b"-ERR unknown subcommand"):
+        return encode_error(refusals.MIXED_VERSIONS)
     return NO_ACCESS if refusal.startswith((b"-WRONGPASS", b"-NOAUTH")) else refusal
 
 

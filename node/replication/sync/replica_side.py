@@ -9,7 +9,7 @@ from sentrio.node.persistence.aof import ON
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.replication.stream import StreamError
 from sentrio.node.replication.sync.frames import FSYNC, LEASE, NO_LEASE, RECORD, TAKEOVER
-from sentrio.node.replication.sync.introduction import Introduction
+from sentrio.node.replication.sync.introduction import LOG_VERSION, Introduction
 from sentrio.node.replication.sync.protocol.record import Record
 
 if TYPE_CHECKING:
@@ -65,7 +65,12 @@ class SyncReplicaSide:
             return b""
         return encode(
             Introduction(
-                machine.shard, machine.member, machine.record, machine.is_member, is_handover
+                machine.shard,
+                machine.member,
+                machine.record,
+                machine.is_member,
+                is_handover,
+                LOG_VERSION,
             )
         )
 
