@@ -45,7 +45,8 @@ class Namespace:
     def wrap(self, pod: str, *words: str) -> list[str]:
         """Return a command that runs this one in a pod, with its standard input and output."""
         if self._kubelet is not None:
-            return self._kubelet.pods[pod].wrap(words)
+            # Like a pod, it gets its own share of the cores where Linux schedules by session.
+            return ["setsid", *self._kubelet.pods[pod].wrap(words)]
         options = (f"--kubeconfig={self._config}", f"--namespace={self.name}")
         return [str(locate_program("kubectl")), *options, "exec", "--stdin", pod, "--", *words]
 

@@ -32,7 +32,8 @@ class Writer(Background):
         self.errors: list[str] = []
         self.max_wait_seconds = 0.0
         self._ask = ask
-        assert not ask("warm-up")
+        error = ask("warm-up")
+        assert not error, f"{name}: {error}"
 
     def run(self) -> None:
         while not self.stopping.wait(0.05):

@@ -8,7 +8,7 @@ from redis import Redis, RedisError
 
 
 def main() -> None:
-    authority = os.environ.get("NODE_EXTRA_CA_CERTS")
+    authority = f"{os.environ['TLS']}/ca.crt" if "TLS" in os.environ else None
     password = os.environ["PASSWORD"]
     client = Redis("sentrio", password=password, ssl=bool(authority), ssl_ca_certs=authority)
     for key in map(str.strip, sys.stdin):
@@ -19,7 +19,7 @@ def main() -> None:
         try:
             transaction.execute()
         except RedisError as error:
-            answer = repr(error)
+            answer = f"{type(error).__name__}: {error}"
         print(json.dumps(answer), flush=True)
 
 
