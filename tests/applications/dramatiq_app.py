@@ -6,6 +6,7 @@ import os
 from typing import Any
 
 import dramatiq
+import redis
 from dramatiq.brokers.redis import RedisBroker
 from dramatiq.results import Results
 from dramatiq.results.backends import RedisBackend
@@ -28,7 +29,9 @@ def set_broker(url: str = "") -> RedisBroker:
         maintenance_chance=EVERY_TIME,
     )
     middleware: Any = Results
-    broker.add_middleware(middleware(backend=RedisBackend(url=url), store_results=True))
+    # With its default timeout, redis-py would give up on a result after five seconds.
+    backend = RedisBackend(client=redis.Redis.from_url(url, socket_timeout=None))
+    broker.add_middleware(middleware(backend=backend, store_results=True))
     for function in (tasks.add, tasks.fail_once, tasks.hang_once, tasks.record):
         dramatiq.actor(broker=broker, min_backoff=1, max_backoff=10)(function)
     dramatiq.set_broker(broker)

@@ -15,12 +15,14 @@ import trio
 
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import SENTRIO, ServerProcess, free_port, scale_timeout
 from sentrio.testing.proxy import CLIENTS, Proxy
+from tests.workload.deployment import NotYet
 from tests.workload.platform import CONFIG_FILE, NODE_OPTIONS, Contents, Program
 
 
@@ -76,7 +78,10 @@ class Host(ServerProcess):
         connection = AsyncConnection(SystemNetwork(), address, Credentials(), scale_timeout(10))
         with contextlib.closing(connection):
             requests = [("MULTI",), ("INFO", "replication"), ("DEBUG", "DIGEST"), ("EXEC",)]
-            text, digest = (await connection.pipeline(requests))[-1]
+            reply = (await connection.pipeline(requests))[-1]
+        if isinstance(reply, ErrorReply):
+            raise NotYet(f"{self.name} has refused to describe its data: {reply}")
+        text, digest = reply
         fields = parse_info(text)
         offset = int(fields["master_repl_offset"])
         return Contents(fields["master_replid"], offset, {"digest": digest})

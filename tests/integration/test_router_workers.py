@@ -72,8 +72,10 @@ def test_workers_share_the_clients_and_count_as_one_router(cluster: Cluster) -> 
         return bool(re.search(rf"^redis_connected_clients {count}\b", text, re.MULTILINE))
 
     with router, ExitStack() as stack:
-        await_workers(router)
-        wait_until(lambda: is_counted(0), "the end of the first connection")
+        # A worker that has started slowly gets no clients until it has answered a ping.
+        with connect_to_each(router):
+            pass
+        wait_until(lambda: is_counted(0), "the end of the first connections")
         clients = [stack.enter_context(Client(router)) for _ in range(12)]
         assert list(Counter(client_id(each) >> 32 for each in clients).values()) == [6, 6]
         with Client(router) as extra:
