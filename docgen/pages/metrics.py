@@ -33,6 +33,10 @@ ready while its `sync_state` is `starting`, `deposed` or `stalled`. A restart wo
 those states, so `/healthz` still returns 200. A router must
 [reach its cluster](router.md#readiness).
 
+After its start, a server is first ready when the next one can stop safely. A synchronous replica
+must have joined the in-sync set, and reach most sentinels. A cluster's sentinel must have been
+reached by every live node, and by enough sentinels that a majority remains without one of them.
+
 A scrape runs in half-millisecond slices, with clients served in between. The port accepts up to 32
 connections, and each request must arrive within ten seconds.
 

@@ -78,7 +78,7 @@ MASTERS: Final[list[Directive]] = [
         10,
         0,
         INT_MAX,
-        "Seconds that a shutdown waits for replicas to catch up.",
+        "Seconds that a shutdown waits for replicas to catch up, or for one to take over.",
     ),
     Bool(
         "repl-diskless-sync",

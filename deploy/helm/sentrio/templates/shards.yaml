@@ -22,7 +22,7 @@ spec:
   # No pod is ready before all of them have formed a cluster.
   podManagementPolicy: Parallel
   updateStrategy: {type: RollingUpdate}
-  minReadySeconds: {{ $.Values.nodes.minReadySeconds }}
+  minReadySeconds: {{ max $.Values.nodes.minReadySeconds (ternary 30 0 $.Values.tls.enabled) }}
   selector:
     matchLabels:
       {{- $labels | nindent 6 }}
@@ -67,6 +67,7 @@ spec:
                 --protected-mode no
                 --appendonly yes
                 --shutdown-on-sigterm failover
+                --shutdown-timeout {{ div (mul 3 $.Values.nodes.terminationGracePeriodSeconds) 4 }}
                 --cluster-enabled yes
                 --cluster-allow-replica-migration no
                 --sync-sentinels
