@@ -1,7 +1,8 @@
 """Decides what makes the pods of the Helm chart one cluster. No I/O: shards.py runs the steps.
 
-A pod's host name says which shard it belongs to. Everything else comes from the pods' replies to
-CLUSTER NODES, so there is no state to lose, and any step can be repeated.
+A pod's host name says which shard it belongs to, and the planner of `sentrio cluster form` assigns
+the roles within each shard. Everything else comes from the pods' replies to CLUSTER NODES, so there
+is no state to lose, and any step can be repeated.
 
 No step moves a slot, promotes a replica, forgets a node that has slots, or takes a replica away
 from a master that does not answer. Where only such a step would help, the plan has a warning.
@@ -15,6 +16,7 @@ from itertools import combinations
 from typing import NamedTuple
 
 from sentrio.cluster.operator.admin.layout import split_slots
+from sentrio.cluster.operator.admin.placement import PlacedNode, choose_masters, plan_attachments
 from sentrio.node.client.topology import NodeLine, View
 
 Views = Mapping[str, View]
@@ -132,24 +134,21 @@ def _forget(views: Views, silent: list[str]) -> Iterator[Step]:
 
 def _replicate(hosts: list[str], views: Views) -> Iterator[Step]:
     """Make the pods of a shard replicas of its master."""
-    pods = {host: views[host].own for host in hosts if host in views}
-    answering = {view.own.id for view in views.values()}
-    if any(pod.master and pod.master not in answering for pod in pods.values()):
+    pods = {views[host].own.id: views[host].own for host in hosts if host in views}
+    followed = {pod.master for pod in pods.values() if pod.master}
+    if followed - {view.own.id for view in views.values()}:
         return  # a failover is due, and this replica may have the last copy
-    masters = [pod for pod in pods.values() if pod.slots]
-    if not masters and len(pods) == len(hosts):
-        followed = {pod.master for pod in pods.values()}
-        empty = [pod for pod in pods.values() if pod.is_master]
-        masters = sorted(empty, key=lambda pod: pod.id not in followed)[:1]
-        if not masters and not followed & {pod.id for pod in pods.values()}:
-            yield Step(hosts[0], ("RESET", "SOFT"), "take it back from another shard")
-    if len(masters) != 1:
+    nodes = [PlacedNode(p.id, p.hostname, p.master, p.slots.bit_count()) for p in pods.values()]
+    owners = sum(bool(node.slots) for node in nodes)
+    if owners > 1 or (not owners and len(pods) < len(hosts)):
         return
-    own_ids = {pod.id for pod in pods.values()}
-    for host, pod in pods.items():
-        is_in_place = pod is masters[0] or pod.master in own_ids
-        if not is_in_place and masters[0].id in views[host].members():
-            yield Step(host, ("REPLICATE", masters[0].id), f"follow {masters[0].hostname}")
+    if masters := choose_masters(nodes, 1):
+        for node, master in plan_attachments(nodes, masters, len(hosts) - 1):
+            host = pods[node].hostname
+            if pods[node].master not in pods and master in views[host].members():
+                yield Step(host, ("REPLICATE", master), f"follow {pods[master].hostname}")
+    elif followed.isdisjoint(pods):
+        yield Step(hosts[0], ("RESET", "SOFT"), "take it back from another shard")
 
 
 def _find_lost_owners(views: Views) -> list[str]:

@@ -1,11 +1,14 @@
-"""Looks after the shards of the Helm chart: `shards.py manager|drain|rebalance`.
+"""Looks after the shards of the Helm chart: `shards.py manager|drain|rebalance|restore`.
 
 - `manager` runs for as long as the release exists. It forms the cluster, adds new pods and those
   that have lost their volumes, tells nodes of changed addresses, and removes pods that are gone.
 - `drain` runs before an upgrade. It leaves no slots on the pods that the upgrade will remove.
-- `rebalance` runs after an upgrade. It gives each shard an equal share of the slots.
+- `rebalance` runs after an upgrade. It gives new shards their share of the slots.
+- `restore` runs after the first installation. It fills the cluster from an archive.
 
-The manager never moves a slot, and the other two never change the members. So they can run at the
+The chart's hooks.yaml explains the variables that begin with APPLIED_ and COMPLETED_.
+
+The manager never moves a slot, and the others never change the members. So they can run at the
 same time, although `drain` already has the new $SHARDS and $REPLICAS, and the manager the old ones.
 """
 
@@ -15,7 +18,7 @@ import contextlib
 import os
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from form import (
@@ -33,13 +36,10 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.blocking import BlockingConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.topology import NodeLine, View, parse_view
-from sentrio.node.protocol.slots import SLOTS
 
 PORT: Final = 6379
 INTERVAL_SECONDS: Final = 2.0
 REPLY_TIMEOUT_SECONDS: Final = 5.0
-MAX_IMBALANCE: Final = 0.02
-"""The part of its share by which a shard may be off, as in `sentrio cluster rebalance`."""
 
 
 class Survey:
@@ -90,9 +90,13 @@ def manage(layout: Layout) -> None:
                     survey.connections[host].call("CLUSTER", *words)
                 except (ErrorReply, OSError) as error:
                     say(f"{host}: {error}")
-        situation = [*warnings, *survey.refusals]
+        situation = [*warnings, *survey.refusals, *_find_silent_sentinels()]
         if not steps and not situation:
-            situation = [f"all {len(survey.views)} pods are in their shards"]
+            situation = [
+                f"all {len(survey.views)} pods are in their shards, and all sentinels answer"
+            ]
+        if os.environ.get("SINGLE_HOST"):
+            situation.append("with singleHost, the loss of a host is not covered")
         for line in situation:
             if line not in reported:
                 say(line)
@@ -100,13 +104,33 @@ def manage(layout: Layout) -> None:
         time.sleep(INTERVAL_SECONDS)
 
 
+def _find_silent_sentinels() -> Iterator[str]:
+    for address in os.environ["SENTINELS"].split():
+        try:
+            ContainerNode(address).ask("PING")
+        except OSError as error:
+            yield (
+                f"waiting for {address}: {error}. If its pod stays Pending, add Kubernetes nodes, "
+                "or set singleHost for a trial."
+            )
+
+
+def _read_number(variable: str, default: int) -> int:
+    return int(os.environ.get(variable) or default)
+
+
 def drain(layout: Layout) -> str:
     """Take one step to free the pods that go. Return what is left to do, or "" when done."""
-    with survey_pods(layout) as survey:
+    had_more_shards = _read_number("APPLIED_SHARDS", 0) > layout.shards
+    is_shrinking = had_more_shards or _read_number("APPLIED_REPLICAS", 0) > layout.replicas
+    views: Views = {}
+    # Before the first installation, there may be no certificates either.
+    with contextlib.suppress(FileNotFoundError), survey_pods(layout) as survey:
         views = survey.views
     owners = list_owners(views)
     if not owners:
-        return "no pod reports a cluster. If it has no data yet, upgrade with --no-hooks"
+        problem = "no pod reports a cluster. If it has no data yet, upgrade with --no-hooks"
+        return problem if is_shrinking else ""
     staying = layout.list_hosts()
     leaving = {line.id: line for line in owners if line.hostname not in staying}
     shards = {line.id: layout.find_shard(line.hostname) for line in leaving.values()}
@@ -134,23 +158,38 @@ def _find_successor(layout: Layout, shard: int, views: Views) -> NodeLine:
 
 
 def rebalance(layout: Layout) -> str:
-    """Take one step to even out the slots. Return what is left to do, or "" when done."""
+    """Give slots to new shards. Return what that has to wait for, or "" when done.
+
+    Uneven shares alone move nothing, since routers and operators place slots on purpose.
+    """
     with survey_pods(layout) as survey:
-        views = survey.views
-        counts = [view.own.slots.bit_count() for view in views.values() if view.own.slots]
-        share = SLOTS / layout.shards
-        is_balanced = all(abs(count - share) <= MAX_IMBALANCE * share + 1 for count in counts)
-        if is_balanced and len(counts) == layout.shards:
-            return ""
-        steps, warnings = make_plan(layout, views, survey.shard_ids)
-        masters = [host for host, view in views.items() if view.own.is_master]
-        if steps or warnings or len(masters) != layout.shards:
-            return next(iter(warnings), "the manager to put all pods into their shards")
-    run_tool("rebalance", _find_entry(views), "--use-empty-masters", "--threshold=0.1")
+        served = {layout.find_shard(line.hostname) for line in list_owners(survey.views)}
+    has_grown = layout.shards > _read_number("COMPLETED_SHARDS", layout.shards)
+    if not has_grown and served.issuperset(range(layout.shards)):
+        return ""
+    return _run_if_formed(layout, survey, "rebalance", "--use-empty-masters", "--threshold=0.1")
+
+
+def restore(layout: Layout, words: Sequence[str]) -> str:
+    """Restore an archive, but only once. Return what that has to wait for, or "" when done."""
+    if os.environ.get("COMPLETED_SHARDS"):
+        say("this release is already installed, so nothing is restored")
+        return ""
+    with survey_pods(layout) as survey:
+        return _run_if_formed(layout, survey, "restore", *words)
+
+
+def _run_if_formed(layout: Layout, survey: Survey, command: str, *words: str) -> str:
+    """Run `sentrio cluster COMMAND` and return "", or return what the cluster still lacks."""
+    views = survey.views
+    steps, warnings = make_plan(layout, views, survey.shard_ids)
+    if steps or warnings or sum(view.own.is_master for view in views.values()) != layout.shards:
+        return next(iter(warnings), "the manager to put all pods into their shards")
+    run_tool(command, _find_entry(views), *words)
     return ""
 
 
-def main(command: str) -> int:
+def main(command: str, *words: str) -> int:
     """Run a command and return the exit code."""
     environment = os.environ
     layout = Layout(
@@ -162,8 +201,10 @@ def main(command: str) -> int:
             manage(layout)
         elif command == "drain":
             wait_for(lambda: drain(layout), "the pods that go to have no slots", nodes)
+        elif command == "restore":
+            wait_for(lambda: restore(layout, words), "the new cluster", nodes)
         else:
-            wait_for(lambda: rebalance(layout), "equal shares of the slots", nodes)
+            wait_for(lambda: rebalance(layout), "all shards to have slots", nodes)
     except (FormationError, ErrorReply, OSError) as error:
         say(f"error: {error}")
         return 1
@@ -171,4 +212,4 @@ def main(command: str) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1]))
+    sys.exit(main(*sys.argv[1:]))

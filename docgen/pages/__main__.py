@@ -1,4 +1,4 @@
-"""Writes all generated pages to `docs/`."""
+"""Writes all generated pages to `docs/`, and the Helm chart's list of directives."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from docgen.pages import (
 argparse.ArgumentParser(description=__doc__).parse_args()
 pages = (command_line, commands, compatibility, configuration, metrics, python_api)
 files = {page.NAME: page.write() for page in pages}
+files["../deploy/helm/sentrio/directives.txt"] = configuration.write_names()
 for name, text in (files | performance.write_files(Run.load(PUBLISHED_RUN))).items():
     target = Path(__file__).resolve().parents[2] / "docs" / name
     target.parent.mkdir(exist_ok=True)

@@ -6,7 +6,7 @@ from typing import Final
 
 from docgen.pages.markdown import format_table
 from sentrio.node.composition import BUNDLED_MODULES
-from sentrio.node.config import directives, ignored
+from sentrio.node.config import directives, ignored, make_config
 from sentrio.node.config.directive import Directive, Memory
 from sentrio.node.config.syntax import format_memory
 
@@ -109,3 +109,9 @@ def write() -> str:
     parts.append(_IGNORED)
     parts += [_table(title, section) for title, section in ignored.SECTIONS]
     return "".join(parts).rstrip("\n") + "\n"
+
+
+def write_names() -> str:
+    """Return the names that the Helm chart accepts as directives, one on each line."""
+    names = (name for each in make_config().directives() for name in (each.name, *each.aliases))
+    return "".join(f"{name}\n" for name in sorted(names))

@@ -6,19 +6,24 @@ import json
 import os
 from collections import Counter
 from collections.abc import Iterator
+from pathlib import Path
+from subprocess import CompletedProcess
 from typing import Any, Final
 
 import pytest
 import yaml
 
+from docgen.pages.configuration import write_names
 from sentrio.node.config import Config, make_config
 from sentrio.node.system.version import SENTRIO_VERSION
 from sentrio.testing import wait_until
 from tests.kubernetes.control_plane import ControlPlane, Object, run_program
 from tests.support.checkout.installation import ROOT
-from tests.support.machines.containers import record
+from tests.support.machines.containers import Programs, record
 
 CHART: Final = ROOT / "deploy" / "helm" / "sentrio"
+REQUIRED: Final = "requiredDuringSchedulingIgnoredDuringExecution"
+AWAY_FROM_BATCH: Final = {"topologyKey": "rack", "labelSelector": {"matchLabels": {"app": "batch"}}}
 EVERYTHING: Final = {
     "shards": 4,
     "replicas": 2,
@@ -27,7 +32,7 @@ EVERYTHING: Final = {
     "sentinels": {"count": 5},
     "routers": {"count": 1, "service": {"type": "LoadBalancer", "annotations": {"a": "b"}}},
     "tls": {"enabled": True},
-    "archive": {"url": "s3://backups/shop", "existingSecret": "store"},
+    "archive": {"url": "s3://backups/shop", "existingSecret": "store", "restoreFrom": "s3://old"},
     "modules": {"shop": 'module = Module("shop")\n'},
     "outside": {"enabled": True},
     "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
@@ -35,6 +40,12 @@ EVERYTHING: Final = {
     "tolerations": [{"key": "database", "operator": "Exists"}],
     "priorityClassName": "system-cluster-critical",
     "podAnnotations": {"team": "shop"},
+    "podLabels": {"tier": "data", "app.kubernetes.io/name": "ignored"},
+    "commonLabels": {"owner": "ada"},
+    "commonAnnotations": {"ticket": "7"},
+    "affinity": {"podAntiAffinity": {REQUIRED: [AWAY_FROM_BATCH]}},
+    "serviceAccount": {"annotations": {"role": "archiver"}},
+    "auth": {"usersSecret": "users"},
 }
 CUSTOM_KINDS: Final = ("Issuer", "Certificate", "ServiceMonitor")
 
@@ -102,11 +113,108 @@ def test_directives_reach_the_servers() -> None:
         ({"shard": 4}, "shard"),
         ({"sentinels": {"count": 2}}, "count"),
         ({"nodes": {"config": {"requirepass": "x"}}}, "sets the directive requirepass itself"),
+        ({"nodes": {"config": {"maxmemroy": "1gb"}}}, "nodes.config .* directive maxmemroy"),
+        ({"routers": {"config": {"timout": 1}}}, "routers.config .* directive timout"),
+        ({"nodes": {"config": {"maxmemory": "3GB"}}}, "maxmemory .* is not below"),
+        ({"nodes": {"config": {"maxmemory": 4 << 30}}}, "maxmemory .* is not below"),
+        ({"nodes": {"resources": {"limits": {"memory": "1.05G"}}}}, "maxmemory .* is not below"),
+        ({"archive": {"url": "s3://a", "restoreFrom": "s3://a/"}}, "a new archive.url"),
     ],
 )
 def test_wrong_values_are_refused(values: Object, complaint: str) -> None:
     with pytest.raises(RuntimeError, match=f"(?s)Error: .*{complaint}"):
         render(**values)
+
+
+def test_right_values_are_accepted() -> None:
+    assert (CHART / "directives.txt").read_text() == write_names(), "run python -m docgen.pages"
+    render(nodes={"resources": {"limits": {"memory": "1.05Gi"}}})
+    render(nodes={"resources": {"limits": None}, "config": {"maxmemory": "64gb"}})
+
+
+def run_job(job: Object, folder: Path, **variables: str) -> CompletedProcess[str]:
+    """Run a job's command while no pod exists. ``folder`` takes the place of all its volumes."""
+    (container,) = job["spec"]["template"]["spec"]["containers"]
+    given = {each["name"]: each["value"] for each in container["env"] if "value" in each}
+    given |= {"DATA": str(folder), "FORM_LIMIT": "0", "POD_HOSTS": "127.9.{shard}.{pod}"}
+    words = [str(folder / Path(w).name) if w.startswith("/") else w for w in container["args"]]
+    return Programs().run(*words, **given, **variables)
+
+
+@pytest.mark.parametrize(
+    ("values", "complaint"),
+    [
+        ({"modules": {"limiter": "#"}, "auth": {"usersSecret": "users"}}, ""),
+        ({"auth": {"usersSecret": "users"}}, "ACL errors"),
+        ({"nodes": {"config": {"maxmemory-policy": "allkeys-lur"}}}, "The nodes would not start"),
+        ({"routers": {"config": {"maxmemory": "1gb"}}}, "The routers would not start"),
+    ],
+)
+def test_an_upgrade_first_tries_its_values(values: Object, complaint: str, tmp_path: Path) -> None:
+    (tmp_path / "limiter.py").symlink_to(ROOT / "examples/modules/limiter.py")
+    (tmp_path / "users.acl").write_text("user shop on >sesame +limiter.allow\n")
+    done = run_job(render(**values)["Job/shop-sentrio-check"], tmp_path, APPLIED_SHARDS="3")
+    assert done.returncode == bool(complaint), done.stderr
+    assert complaint in done.stderr
+
+
+def test_the_hooks_pass_before_the_first_installation(tmp_path: Path) -> None:
+    """That is when Argo CD runs them, while none of the release's other objects exist."""
+    objects = render(**EVERYTHING)
+    hooks = {
+        name: item
+        for name, item in objects.items()
+        if "pre-" in item["metadata"]["annotations"].get("helm.sh/hook", "")
+    }
+    for job in (item for item in hooks.values() if item["kind"] == "Job"):
+        pod = job["spec"]["template"]["spec"]
+        assert "serviceAccountName" not in pod
+        variables = [each.get("valueFrom", {}) for each in pod["containers"][0]["env"]]
+        for source in (*pod["volumes"], *variables):
+            for kind in source.keys() - {"name", "emptyDir", "fieldRef"}:
+                assert source[kind].get("optional") or f"ConfigMap/{source[kind]['name']}" in hooks
+        done = run_job(job, tmp_path)
+        assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(("shards", "replicas", "code"), [(3, 1, 0), (4, 1, 1), (3, 2, 1)])
+def test_a_cluster_that_is_down_can_be_upgraded_but_not_shrunk(
+    shards: int, replicas: int, code: int, tmp_path: Path
+) -> None:
+    job = render()["Job/shop-sentrio-drain"]
+    done = run_job(job, tmp_path, APPLIED_SHARDS=str(shards), APPLIED_REPLICAS=str(replicas))
+    assert (done.returncode, done.stderr) == (code, "")
+
+
+def test_rendering_again_cannot_replace_the_passwords() -> None:
+    first, second = render(), render()
+    assert [name for name in first if first[name] != second[name]] == ["Secret/shop-sentrio"]
+    assert first["Secret/shop-sentrio"]["immutable"]
+
+
+def test_labels_annotations_and_affinity_add_to_those_of_the_chart() -> None:
+    objects = render(**EVERYTHING)
+    assert objects["ServiceAccount/shop-sentrio"]["metadata"]["annotations"]["role"] == "archiver"
+    for item in objects.values():
+        assert item["metadata"]["labels"]["owner"] == "ada"
+        assert item["metadata"]["annotations"]["ticket"] == "7"
+        if pod := item.get("spec", {}).get("template"):
+            labels = {"owner": "ada", "tier": "data", "app.kubernetes.io/name": "sentrio"}
+            assert labels.items() <= pod["metadata"]["labels"].items()
+            *own, added = pod["spec"]["affinity"]["podAntiAffinity"][REQUIRED]
+            assert (len(own), added) == (item["kind"] == "StatefulSet", AWAY_FROM_BATCH)
+    for item in render(serviceAccount={"existingName": "mine"}).values():
+        assert item["kind"] != "ServiceAccount"
+        if pod := item.get("spec", {}).get("template"):
+            assert pod["spec"]["serviceAccountName"] == "mine"
+
+
+def test_pods_fit_on_a_single_host() -> None:
+    for item in render(singleHost=True).values():
+        if pod := item.get("spec", {}).get("template"):
+            assert "affinity" not in pod["spec"]
+            requests = pod["spec"]["containers"][0]["resources"]["requests"]
+            assert requests == {"cpu": "50m", "memory": "64Mi"}
 
 
 def test_one_value_starts_the_archiver() -> None:
@@ -182,7 +290,7 @@ def test_custom_resources_refer_to_what_exists() -> None:
     assert objects["Issuer/shop-sentrio"]["spec"]["ca"]["secretName"] == authority
     volumes = objects["StatefulSet/shop-sentrio-shard-0"]["spec"]["template"]["spec"]["volumes"]
     issued = objects["Certificate/shop-sentrio"]["spec"]["secretName"]
-    assert volumes[-1]["secret"]["secretName"] == issued
+    assert [each["secret"]["secretName"] for each in volumes if each["name"] == "tls"] == [issued]
     monitor, service = (
         objects["ServiceMonitor/shop-sentrio"],
         objects["Service/shop-sentrio-metrics"],
@@ -215,6 +323,7 @@ def test_pods_spread_across_nodes_and_the_secret_survives_upgrades(plane: Contro
     plane.run("helm", "install", "sentrio", CHART, "--set=shards=2")
     secret = plane.list("secrets")["sentrio"]["data"]
     assert secret["password"] != secret["cluster-secret"]
+    assert "immutable" not in plane.list("secrets")["sentrio"]
     plane.run("helm", "upgrade", "sentrio", CHART, "--set=shards=2,replicas=3", "--no-hooks")
     assert plane.list("secrets")["sentrio"]["data"] == secret
 

@@ -21,7 +21,7 @@ import threading
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Final, Self
 
 import sentrio
 from tests.kubernetes.control_plane import NAMESPACE, SERVICE_NETWORK, ControlPlane, Object
@@ -233,6 +233,8 @@ class Pod(threading.Thread):
         """Return the container's environment, with folders of this machine for its mounts."""
         folders = self._folders
         found = {"HOSTNAME": self.name, "DATA": folders["/data"], "HOME": folders["/data"]}
+        for source in self._container.get("envFrom", ()):
+            found |= self._read_data("secret", source["secretRef"])
         for variable in self._container["env"]:
             if "valueFrom" in variable:
                 value = self._look_up(variable["valueFrom"])
@@ -245,15 +247,20 @@ class Pod(threading.Thread):
         if "fieldRef" in source:
             fields = {"metadata.name": self.name, "status.podIP": self.host.ip}
             return fields[source["fieldRef"]["fieldPath"]]
-        reference = source["secretKeyRef"]
-        secret = self._read_secret(reference["name"])
-        if reference.get("optional") and reference["key"] not in secret:
-            return ""
-        return secret[reference["key"]].decode()
+        ((kind, reference),) = source.items()
+        data = self._read_data(kind.removesuffix("KeyRef"), reference)
+        key = reference["key"]
+        return data.get(key, "") if reference.get("optional") else data[key]
 
-    def _read_secret(self, name: str) -> dict[str, bytes]:
-        data: dict[str, Any] = self._plane.request("GET", f"{NAMESPACE}/secrets/{name}")["data"]
-        return {key: base64.b64decode(value) for key, value in data.items()}
+    def _read_data(self, kind: str, reference: Object) -> dict[str, str]:
+        """Return the data of a `secret` or `configMap`. Only an optional one may be missing."""
+        name = reference.get("secretName") or reference["name"]
+        found = self._plane.request("GET", f"{NAMESPACE}/{kind.lower()}s/{name}")
+        assert found or reference.get("optional"), f"{self.name} needs the {kind} {name}"
+        data: dict[str, str] = found.get("data", {})
+        if kind == "secret":
+            return {key: base64.b64decode(value).decode() for key, value in data.items()}
+        return data
 
     def _prepare_volume(self, name: str) -> Path:
         (volume,) = (each for each in self._spec["volumes"] if each["name"] == name)
@@ -262,11 +269,7 @@ class Pod(threading.Thread):
             path = f"{NAMESPACE}/persistentvolumeclaims/{claim['claimName']}"
             folder = self._plane.folder / self._plane.request("GET", path)["spec"]["volumeName"]
         folder.mkdir(exist_ok=True)
-        if secret := volume.get("secret"):
-            for key, content in self._read_secret(secret["secretName"]).items():
-                (folder / key).write_bytes(content)
-        if source := volume.get("configMap"):
-            data = self._plane.request("GET", f"{NAMESPACE}/configmaps/{source['name']}")["data"]
-            for key, text in data.items():
+        for kind in volume.keys() & {"secret", "configMap"}:
+            for key, text in self._read_data(kind, volume[kind]).items():
                 (folder / key).write_text(text)
         return folder

@@ -120,6 +120,8 @@ def assess(survey: Survey) -> Health:
         summary += " Any master can fail without losing an acknowledged write."
     elif ASYNCHRONOUS in guarantees and len(survey.nodes) > len(survey.masters):
         summary += " Replication is asynchronous, so a failover may lose the latest writes."
+    if zone := survey.sole_zone:
+        summary += f" All nodes are in the zone {zone}, whose loss is not covered."
     return Health(HEALTHY, Severity.GOOD, summary, [])
 
 

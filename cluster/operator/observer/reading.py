@@ -90,6 +90,7 @@ def read_node(
         hits=get_integer(info, "keyspace_hits"),
         misses=get_integer(info, "keyspace_misses"),
         round_trip_ms=round(1000 * probe.round_trip, 3),
+        zone=info.get("availability_zone", ""),
         archive_age=int(info["archive_age_seconds"]) if "archive_age_seconds" in info else None,
     )
 

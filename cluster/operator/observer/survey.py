@@ -53,6 +53,7 @@ class NodeStatus:
     - ``round_trip_ms`` is how long the node took to answer the last poll.
     - ``archive_age`` is the node's `archive_age_seconds`, or None if no archiver has reported to
       it.
+    - ``zone`` is the node's `availability-zone`, if it has one.
 
     The field names are the keys of `sentrio top --json`.
     """
@@ -81,6 +82,7 @@ class NodeStatus:
     misses: int = 0
     round_trip_ms: float = 0.0
     archive_age: int | None = None
+    zone: str = ""
 
     @property
     def is_reachable(self) -> bool:
@@ -189,6 +191,12 @@ class Survey:
         ages = [n.archive_age for n in self.nodes if n.is_reachable and n.archive_age is not None]
         # Take the lowest age, since a node that the archiver could not reach has a stale report.
         return min(ages, key=lambda age: (age < 0, age), default=None)
+
+    @property
+    def sole_zone(self) -> str:
+        """The `availability-zone` that all nodes have in common, or ""."""
+        zones = {node.zone for node in self.nodes}
+        return zones.pop() if len(zones) == 1 else ""
 
     def replicas_of(self, address: Address) -> list[NodeStatus]:
         """Return the replicas of a master."""

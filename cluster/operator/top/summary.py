@@ -41,6 +41,9 @@ def format_summary(survey: Survey, width: int, folder_option: str = "") -> list[
         "sentinels": _draw_count(survey.sentinels),
         "routers": _draw_count(survey.routers),
         "failovers": Text("" if survey.obstacles else _describe_guarantee(survey.masters)),
+        "zone": Text(
+            survey.sole_zone and f"all nodes are in {survey.sole_zone}, whose loss is not covered"
+        ),
         "the last": draw_failover(survey.failovers[0], "") if survey.failovers else Text(),
         "archive": _draw_archive(survey.archive_age),
     }

@@ -13,13 +13,18 @@ image:
 shards: 3
 # The replicas of each master. No two pods of a shard share a Kubernetes node.
 replicas: 1
-# Even out the slots after each upgrade. Turn this off if you place slots yourself.
+# Give new shards their share of the slots. Turn this off if you place slots yourself.
 rebalance: true
+# For a trial on kind or minikube. Pods may share a Kubernetes node, and request only 50m and 64Mi
+# each. The loss of a host is then not covered.
+singleHost: false
 
 auth:
   # A Secret with the key `password`, and optionally `cluster-secret`. Empty: the chart generates
-  # both once, and keeps them on upgrades.
+  # both once, and keeps them even after `helm uninstall`. Argo CD needs an existing Secret.
   existingSecret: ""
+  # A Secret whose key `users.acl` is an ACL file with further users.
+  usersSecret: ""
 
 # The source of each module for the nodes and routers, by name: --set-file modules.shop=shop.py
 modules: {}
@@ -88,13 +93,17 @@ archive:
   # s3://BUCKET/PREFIX. Empty: no archive.
   url: ""
   retention: 7d
+  # Another cluster's archive, which fills this one when it is first installed.
+  restoreFrom: ""
+  # The time to restore, such as "2030-01-31T12:00:00Z".
+  restoreTime: latest
   # A Secret with the variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL and AWS_REGION.
   existingSecret: ""
   resources:
     requests: {cpu: 50m, memory: 128Mi}
     limits: {memory: 256Mi}
 
-# The pod that forms the cluster and repairs its membership, and the jobs that move slots.
+# The pod that forms the cluster and repairs its membership, and the jobs around an upgrade.
 manager:
   resources:
     requests: {cpu: 50m, memory: 64Mi}
@@ -137,8 +146,21 @@ serviceMonitor:
   interval: 15s
   labels: {}
 
+# The pods' account. It needs no rights, and its token is not mounted.
+serviceAccount:
+  # Empty: the chart creates one, with these annotations.
+  existingName: ""
+  annotations: {}
+
+# For all objects of the chart. The labels are also given to the pods.
+commonLabels: {}
+commonAnnotations: {}
+
 # For all pods.
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podAnnotations: {}
+podLabels: {}
+# Added to the rules that keep a shard's pods apart, and the sentinels.
+affinity: {}

@@ -30,12 +30,6 @@ app.kubernetes.io/name: sentrio
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{- define "sentrio.labels" -}}
-{{ include "sentrio.releaseLabels" . }}
-app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
-{{- end }}
-
 {{/* The labels of one kind of pod. Takes (list $ COMPONENT), or (list $ "node" SHARD). */}}
 {{- define "sentrio.podLabels" -}}
 {{ include "sentrio.releaseLabels" (first .) }}
@@ -45,38 +39,82 @@ sentrio/shard: {{ last . | quote }}
 {{- end }}
 {{- end }}
 
-{{/* The metadata of an object. Takes (list $ SUFFIX). */}}
+{{/*
+The metadata of an object. Takes (list $ SUFFIX), or (list $ SUFFIX EXTRA), where EXTRA is a mapping
+with further `labels` or `annotations`.
+*/}}
 {{- define "sentrio.metadata" -}}
-name: {{ include "sentrio.name" (first .) }}{{ last . }}
-namespace: {{ (first .).Release.Namespace | quote }}
+{{- $root := first . -}}
+{{- $labels := include "sentrio.releaseLabels" $root | fromYaml -}}
+{{- $_ := set $labels "app.kubernetes.io/managed-by" $root.Release.Service -}}
+{{- /* Flux appends +REVISION to the version, and a label cannot have a plus sign. */ -}}
+{{- $_ := set $labels "helm.sh/chart" (printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace "+" "_") -}}
+{{- $extra := eq (len .) 3 | ternary (last .) dict -}}
+name: {{ include "sentrio.name" $root }}{{ index . 1 }}
+namespace: {{ $root.Release.Namespace | quote }}
 labels:
-  {{- include "sentrio.labels" (first .) | nindent 2 }}
-{{- end }}
-
-{{/* The annotations of a server's pod. */}}
-{{- define "sentrio.serverAnnotations" -}}
-{{- $scrape := dict "prometheus.io/scrape" (not .Values.serviceMonitor.enabled | toString) "prometheus.io/port" "9121" -}}
-{{ merge (dict) .Values.podAnnotations $scrape | toYaml }}
-{{- end }}
-
-{{/* The annotation that restarts nodes and routers when a module changes. */}}
-{{- define "sentrio.moduleAnnotation" -}}
-{{- with .Values.modules }}
-sentrio/modules: {{ toJson . | sha256sum | trunc 16 | quote }}
+  {{- merge $labels ($extra.labels | default dict) $root.Values.commonLabels | toYaml | nindent 2 }}
+{{- with merge (dict) ($extra.annotations | default dict) $root.Values.commonAnnotations }}
+annotations:
+  {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
 
-{{/* The arguments that load the modules. */}}
-{{- define "sentrio.loadModules" -}}
-{{- range $name, $source := .Values.modules }}
-- --loadmodule
-- /modules/{{ $name }}.py
+{{/* The metadata of a pod. Takes the same as sentrio.podLabels. */}}
+{{- define "sentrio.podMetadata" -}}
+{{- $values := (first .).Values -}}
+{{- $own := dict -}}
+{{- if has (index . 1) (list "node" "sentinel" "router") -}}
+{{- $own = dict "prometheus.io/scrape" (not $values.serviceMonitor.enabled | toString) "prometheus.io/port" "9121" -}}
+{{- end -}}
+{{- if and $values.modules (has (index . 1) (list "node" "router")) -}}
+{{- /* This restarts the pod when a module changes. */ -}}
+{{- $_ := set $own "sentrio/modules" (toJson $values.modules | sha256sum | trunc 16) -}}
+{{- end -}}
+labels:
+  {{- merge (include "sentrio.podLabels" . | fromYaml) $values.podLabels $values.commonLabels | toYaml | nindent 2 }}
+annotations: {{ merge (dict) $values.podAnnotations $own | toJson }}
+{{- end }}
+
+{{/*
+Not empty for the jobs that run before the release's objects are created or updated. They must start
+without those objects, since Argo CD also runs them before the first installation. Takes COMPONENT.
+*/}}
+{{- define "sentrio.runsFirst" -}}
+{{- if has . (list "check" "drain") }}true{{ end -}}
+{{- end }}
+
+{{/* The sources of a pod's read-only volumes, each mounted at /NAME. Takes (list $ COMPONENT). */}}
+{{- define "sentrio.sources" -}}
+{{- $root := first . -}}
+{{- $component := index . 1 -}}
+{{- $isOptional := include "sentrio.runsFirst" $component | empty | not -}}
+{{- if $root.Values.tls.enabled }}
+tls:
+  secret: {secretName: {{ include "sentrio.tlsSecretName" $root | quote }}, defaultMode: 0440, optional: {{ $isOptional }}}
+{{- end }}
+{{- if and $root.Values.auth.usersSecret (has $component (list "node" "check")) }}
+users:
+  secret: {secretName: {{ quote $root.Values.auth.usersSecret }}, defaultMode: 0440, optional: {{ $isOptional }}}
+{{- end }}
+{{- if and $root.Values.modules (has $component (list "node" "router" "check" "restore")) }}
+modules:
+  configMap: {name: {{ include "sentrio.name" $root }}-{{ eq $component "check" | ternary "check" "modules" }}}
 {{- end }}
 {{- end }}
 
-{{/* What the specs of all pods share. Takes (list $ HAS_CLAIM): whether /data is persistent. */}}
+{{/* The modules, as the data of a ConfigMap. */}}
+{{- define "sentrio.moduleFiles" -}}
+data:
+  {{- range $name, $source := .Values.modules }}
+  {{ $name }}.py: {{ toJson $source }}
+  {{- end }}
+{{- end }}
+
+{{/* What the specs of all pods share. Takes the same as sentrio.podLabels. */}}
 {{- define "sentrio.pod" -}}
 {{- $root := first . -}}
+{{- $hasClaim := has (index . 1) (list "node" "sentinel") -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
@@ -97,24 +135,45 @@ imagePullSecrets:
 {{ $field }}: {{ toJson . }}
 {{- end }}
 {{- end }}
+{{- if $root.Values.serviceAccount.existingName }}
+serviceAccountName: {{ quote $root.Values.serviceAccount.existingName }}
+{{- else if not (include "sentrio.runsFirst" (index . 1)) }}
+serviceAccountName: {{ include "sentrio.name" $root }}
+{{- end }}
+{{- $affinity := deepCopy $root.Values.affinity }}
+{{- if and $hasClaim (not $root.Values.singleHost) }}
+{{- $rules := $affinity.podAntiAffinity | default dict }}
+{{- range $kind, $terms := include "sentrio.antiAffinity" (include "sentrio.podLabels" .) | fromYaml }}
+{{- $_ := set $rules $kind (concat $terms (get $rules $kind | default list)) }}
+{{- end }}
+{{- $_ := set $affinity "podAntiAffinity" $rules }}
+{{- end }}
+{{- with $affinity }}
+affinity: {{ toJson . }}
+{{- end }}
 volumes:
   - {name: tmp, emptyDir: {}}
-  {{- if not (last .) }}
+  {{- if not $hasClaim }}
   - {name: data, emptyDir: {}}
   {{- end }}
-  {{- if $root.Values.tls.enabled }}
-  - name: tls
-    secret: {secretName: {{ include "sentrio.tlsSecretName" $root | quote }}, defaultMode: 0440}
-  {{- end }}
-  {{- if $root.Values.modules }}
-  - {name: modules, configMap: {name: {{ include "sentrio.name" $root }}-modules}}
+  {{- range $name, $source := include "sentrio.sources" . | fromYaml }}
+  - {{ set $source "name" $name | toJson }}
   {{- end }}
 {{- end }}
 
-{{/* What all containers share. It ends with `env`, so that the caller can add variables. */}}
+{{/*
+What all containers share. Takes (list $ COMPONENT RESOURCES). It ends with `env`, so that the caller
+can add variables.
+*/}}
 {{- define "sentrio.container" -}}
-image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- $root := first . -}}
+{{- $resources := deepCopy (last .) -}}
+{{- if $root.Values.singleHost -}}
+{{- $_ := set $resources "requests" (dict "cpu" "50m" "memory" "64Mi") -}}
+{{- end -}}
+resources: {{ toJson $resources }}
+image: "{{ $root.Values.image.repository }}:{{ $root.Values.image.tag | default $root.Chart.AppVersion }}"
+imagePullPolicy: {{ $root.Values.image.pullPolicy }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
@@ -122,30 +181,35 @@ securityContext:
 volumeMounts:
   - {name: data, mountPath: /data}
   - {name: tmp, mountPath: /tmp}
-  {{- if .Values.tls.enabled }}
-  - {name: tls, mountPath: /tls, readOnly: true}
-  {{- end }}
-  {{- if .Values.modules }}
-  - {name: modules, mountPath: /modules, readOnly: true}
+  {{- range $name, $_ := include "sentrio.sources" . | fromYaml }}
+  - {name: {{ $name }}, mountPath: /{{ $name }}, readOnly: true}
   {{- end }}
 env:
   - name: POD_NAME
     valueFrom: {fieldRef: {fieldPath: metadata.name}}
   {{- /* The variables ending in _AUTH are for `kubectl exec ... sentrio cluster`, which prefers SENTRIO_AUTH. */}}
+  {{- $isOptional := include "sentrio.runsFirst" (index . 1) | empty | not }}
   {{- range list "PASSWORD" "REDISCLI_AUTH" }}
   - name: {{ . }}
     valueFrom:
-      secretKeyRef: {name: {{ include "sentrio.secretName" $ | quote }}, key: password}
+      secretKeyRef: {name: {{ include "sentrio.secretName" $root | quote }}, key: password, optional: {{ $isOptional }}}
   {{- end }}
   {{- range $variable, $key := dict "CLUSTER_SECRET" "cluster-secret" "SENTRIO_AUTH" "cluster-secret" "PREVIOUS_CLUSTER_SECRET" "previous-cluster-secret" }}
   - name: {{ $variable }}
     valueFrom:
-      secretKeyRef: {name: {{ include "sentrio.secretName" $ | quote }}, key: {{ $key }}, optional: true}
+      secretKeyRef: {name: {{ include "sentrio.secretName" $root | quote }}, key: {{ $key }}, optional: true}
   {{- end }}
   - {name: PROTECTED_CONTROL, value: "yes"}
-  {{- if .Values.tls.enabled }}
+  {{- $url := "redis://%s:6379" }}
+  {{- if $root.Values.tls.enabled }}
+  {{- $url = "rediss://%s:6379?ssl_ca_certs=$(TLS)/ca.crt&ssl_certfile=$(TLS)/tls.crt&ssl_keyfile=$(TLS)/tls.key" }}
   - {name: TLS, value: /tls}
   {{- end }}
+  {{- /* The tools fall back on the nodes, ready or not, when no router answers. */}}
+  - name: SENTRIO_URL
+    value: >-
+      {{ printf $url (printf "%s.%s.svc" (include "sentrio.name" $root) $root.Release.Namespace) }}
+      {{ printf $url (include "sentrio.nodeDomain" $root) }}
 {{- end }}
 
 {{/* /healthz also answers while a server loads its data, so a long start is never killed. */}}
@@ -168,20 +232,14 @@ readinessProbe:
 
 {{/* Keeps the pods with these labels on different Kubernetes nodes, and if possible zones. */}}
 {{- define "sentrio.antiAffinity" -}}
-affinity:
-  podAntiAffinity:
-    requiredDuringSchedulingIgnoredDuringExecution:
-      - topologyKey: kubernetes.io/hostname
-        labelSelector:
-          matchLabels:
-            {{- . | nindent 12 }}
-    preferredDuringSchedulingIgnoredDuringExecution:
-      - weight: 100
-        podAffinityTerm:
-          topologyKey: topology.kubernetes.io/zone
-          labelSelector:
-            matchLabels:
-              {{- . | nindent 14 }}
+requiredDuringSchedulingIgnoredDuringExecution:
+  - topologyKey: kubernetes.io/hostname
+    labelSelector: {matchLabels: {{ fromYaml . | toJson }}}
+preferredDuringSchedulingIgnoredDuringExecution:
+  - weight: 100
+    podAffinityTerm:
+      topologyKey: topology.kubernetes.io/zone
+      labelSelector: {matchLabels: {{ fromYaml . | toJson }}}
 {{- end }}
 
 {{/* Lets one of the pods with these labels be evicted at a time. Takes (list $ SUFFIX LABELS). */}}
@@ -210,41 +268,10 @@ volumeClaimTemplates:
         requests: {storage: {{ quote .size }}}
 {{- end }}
 
-{{/* A mapping of directives as arguments. YAML has made booleans of yes and no, and floats of numbers. */}}
-{{- define "sentrio.directives" -}}
-{{- $own := "^(bind|port|dir|requirepass|masterauth|protected-control|appendonly|replicaof|metrics-.*|tls-(port|cluster|replication|(ca-)?cert-file|key-file)|sync-(replication|sentinels|sentinel-pass)|cluster(-enabled|-port|-secret|-previous-secret|-allow-replica-migration|-announce-(ip|hostname))?)$" -}}
-{{- range $name, $value := . }}
-{{- if regexMatch $own $name }}
-{{- fail (printf "The chart sets the directive %s itself. Remove it from `config`." $name) }}
-{{- end }}
-- --{{ $name }}
-{{- if kindIs "bool" $value }}
-- {{ ternary "yes" "no" $value | quote }}
-{{- else if kindIs "float64" $value }}
-- {{ int64 $value | quote }}
-{{- else }}
-- {{ quote $value }}
-{{- end }}
-{{- end }}
-{{- end }}
-
-{{/* The pod of the manager or of a job, which runs a command of shards.py. Takes (list $ COMMAND). */}}
-{{- define "sentrio.managerPod" -}}
-{{- $root := first . -}}
-metadata:
-  labels:
-    {{- include "sentrio.podLabels" . | nindent 4 }}
-  annotations: {{ toJson $root.Values.podAnnotations }}
-spec:
-  restartPolicy: {{ eq (last .) "manager" | ternary "Always" "Never" }}
-  {{- include "sentrio.pod" (list $root false) | nindent 2 }}
-  containers:
-    - name: {{ last . }}
-      args: [{{ last . }}]
-      resources: {{ toJson $root.Values.manager.resources }}
-      {{- include "sentrio.container" $root | nindent 6 }}
-        - {name: SHARDS, value: {{ quote $root.Values.shards }}}
-        - {name: REPLICAS, value: {{ quote $root.Values.replicas }}}
-        - name: POD_HOSTS
-          value: {{ include "sentrio.name" $root }}-shard-{shard}-{pod}.{{ include "sentrio.nodeDomain" $root }}
+{{/* The variables with which shards.py finds the pods. */}}
+{{- define "sentrio.layout" -}}
+- {name: SHARDS, value: {{ quote .Values.shards }}}
+- {name: REPLICAS, value: {{ quote .Values.replicas }}}
+- name: POD_HOSTS
+  value: {{ include "sentrio.name" . }}-shard-{shard}-{pod}.{{ include "sentrio.nodeDomain" . }}
 {{- end }}

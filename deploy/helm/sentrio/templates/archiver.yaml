@@ -13,20 +13,17 @@ spec:
       {{- $labels | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- $labels | nindent 8 }}
-      annotations: {{ toJson .Values.podAnnotations }}
+      {{- include "sentrio.podMetadata" (list . "archiver") | nindent 6 }}
     spec:
-      {{- include "sentrio.pod" (list . false) | nindent 6 }}
+      {{- include "sentrio.pod" (list . "archiver") | nindent 6 }}
       containers:
         - name: archiver
           args: [archiver]
-          resources: {{ toJson .Values.archive.resources }}
           {{- with .Values.archive.existingSecret }}
           envFrom:
             - secretRef: {name: {{ quote . }}}
           {{- end }}
-          {{- include "sentrio.container" . | nindent 10 }}
+          {{- include "sentrio.container" (list . "archiver" .Values.archive.resources) | nindent 10 }}
             - {name: ARCHIVE, value: {{ quote .Values.archive.url }}}
             - {name: SENTRIO_ARCHIVE_RETENTION, value: {{ quote .Values.archive.retention }}}
             - name: NODES

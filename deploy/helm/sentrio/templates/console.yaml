@@ -12,11 +12,9 @@ spec:
       {{- $labels | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- $labels | nindent 8 }}
-      annotations: {{ toJson .Values.podAnnotations }}
+      {{- include "sentrio.podMetadata" (list . "console") | nindent 6 }}
     spec:
-      {{- include "sentrio.pod" (list . false) | nindent 6 }}
+      {{- include "sentrio.pod" (list . "console") | nindent 6 }}
       containers:
         - name: console
           args:
@@ -29,12 +27,11 @@ spec:
             {{- end }}
           ports:
             - {name: http, containerPort: 8379}
-          resources: {{ toJson .Values.console.resources }}
           # It listens once it has reached the cluster.
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 5
-          {{- include "sentrio.container" . | nindent 10 }}
+          {{- include "sentrio.container" (list . "console" .Values.console.resources) | nindent 10 }}
             # Any pod that is ready, whatever the cluster's size and addresses.
             - name: NODES
               value: {{ include "sentrio.name" . }}-cluster.{{ .Release.Namespace }}.svc:6379

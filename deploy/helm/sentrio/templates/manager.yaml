@@ -1,7 +1,4 @@
-{{- /*
-The manager looks after the cluster's members, and the hooks move slots: see deploy/container/shards.py.
-None of them has access to the Kubernetes API, and clients do not depend on them.
-*/}}
+{{- /* The manager looks after the cluster's members: see deploy/container/shards.py. */}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -14,23 +11,20 @@ spec:
     matchLabels:
       {{- include "sentrio.podLabels" (list . "manager") | nindent 6 }}
   template:
-    {{- include "sentrio.managerPod" (list . "manager") | nindent 4 }}
-{{- $hooks := dict "drain" "pre-upgrade,pre-rollback" }}
-{{- if .Values.rebalance }}
-{{- $_ := set $hooks "rebalance" "post-upgrade,post-rollback" }}
-{{- end }}
-{{- range $command, $events := $hooks }}
----
-apiVersion: batch/v1
-kind: Job
-metadata:
-  {{- include "sentrio.metadata" (list $ (printf "-%s" $command)) | nindent 2 }}
-  annotations:
-    helm.sh/hook: {{ $events }}
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-spec:
-  # A second attempt continues where the first one has stopped.
-  backoffLimit: 2
-  template:
-    {{- include "sentrio.managerPod" (list $ $command) | nindent 4 }}
-{{- end }}
+    metadata:
+      {{- include "sentrio.podMetadata" (list . "manager") | nindent 6 }}
+    spec:
+      {{- include "sentrio.pod" (list . "manager") | nindent 6 }}
+      containers:
+        - name: manager
+          args: [manager]
+          {{- include "sentrio.container" (list . "manager" .Values.manager.resources) | nindent 10 }}
+            {{- include "sentrio.layout" . | nindent 12 }}
+            - name: SENTINELS
+              value: >-
+                {{- range until (int .Values.sentinels.count) }}
+                {{ include "sentrio.name" $ }}-sentinel-{{ . }}.{{ include "sentrio.sentinelDomain" $ }}:26379
+                {{- end }}
+            {{- if .Values.singleHost }}
+            - {name: SINGLE_HOST, value: "yes"}
+            {{- end }}

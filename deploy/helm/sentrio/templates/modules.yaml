@@ -1,10 +1,7 @@
-{{- with .Values.modules }}
+{{- if .Values.modules }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  {{- include "sentrio.metadata" (list $ "-modules") | nindent 2 }}
-data:
-  {{- range $name, $source := . }}
-  {{ $name }}.py: {{ toJson $source }}
-  {{- end }}
+  {{- include "sentrio.metadata" (list . "-modules") | nindent 2 }}
+{{ include "sentrio.moduleFiles" . }}
 {{- end }}

@@ -1,6 +1,5 @@
 {{- $name := include "sentrio.name" . }}
 {{- $labels := include "sentrio.podLabels" (list . "router") }}
-{{- $databases := dict "databases" (get .Values.nodes.config "cluster-databases" | default 1) }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -14,13 +13,9 @@ spec:
       {{- $labels | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- $labels | nindent 8 }}
-      annotations:
-        {{- include "sentrio.serverAnnotations" . | nindent 8 }}
-        {{- include "sentrio.moduleAnnotation" . | indent 8 }}
+      {{- include "sentrio.podMetadata" (list . "router") | nindent 6 }}
     spec:
-      {{- include "sentrio.pod" (list . false) | nindent 6 }}
+      {{- include "sentrio.pod" (list . "router") | nindent 6 }}
       {{- /* The preStop hook, the drain, and some time to exit. */}}
       terminationGracePeriodSeconds: {{ add 15 (div (get .Values.routers.config "router-drain-timeout" | default 15000) 1000) }}
       topologySpreadConstraints:
@@ -36,17 +31,15 @@ spec:
         - name: router
           args:
             - router
-            {{- include "sentrio.directives" (merge (dict) .Values.routers.config $databases) | indent 12 }}
-            {{- include "sentrio.loadModules" . | indent 12 }}
+            {{- include "sentrio.routerArguments" . | indent 12 }}
           ports:
             - {name: router, containerPort: 6379}
             - {name: metrics, containerPort: 9121}
           # The Service needs a moment to stop sending new clients to a pod that is going away.
           lifecycle:
             preStop: {exec: {command: [sleep, "5"]}}
-          resources: {{ toJson .Values.routers.resources }}
           {{- include "sentrio.probes" . | nindent 10 }}
-          {{- include "sentrio.container" . | nindent 10 }}
+          {{- include "sentrio.container" (list . "router" .Values.routers.resources) | nindent 10 }}
             # The first pod, and any pod that is ready. Neither name changes with the cluster's size.
             - name: NODES
               value: >-

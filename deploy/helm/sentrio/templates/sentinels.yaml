@@ -16,23 +16,18 @@ spec:
       {{- $labels | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- $labels | nindent 8 }}
-      annotations:
-        {{- include "sentrio.serverAnnotations" . | nindent 8 }}
+      {{- include "sentrio.podMetadata" (list . "sentinel") | nindent 6 }}
     spec:
       terminationGracePeriodSeconds: 20
-      {{- include "sentrio.pod" (list . true) | nindent 6 }}
-      {{- include "sentrio.antiAffinity" $labels | nindent 6 }}
+      {{- include "sentrio.pod" (list . "sentinel") | nindent 6 }}
       containers:
         - name: sentinel
           args: [sentinel]
           ports:
             - {name: sentinel, containerPort: 26379}
             - {name: metrics, containerPort: 9121}
-          resources: {{ toJson .Values.sentinels.resources }}
           {{- include "sentrio.probes" . | nindent 10 }}
-          {{- include "sentrio.container" . | nindent 10 }}
+          {{- include "sentrio.container" (list . "sentinel" .Values.sentinels.resources) | nindent 10 }}
             - {name: MONITORED, value: cluster}
             # Known by its name, a sentinel that has lost its volume replaces its former self.
             - name: SENTINEL

@@ -3,8 +3,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "sentrio.metadata" (list . "-metrics") | nindent 2 }}
-    app.kubernetes.io/component: metrics
+  {{- include "sentrio.metadata" (list . "-metrics" (dict "labels" (dict "app.kubernetes.io/component" "metrics"))) | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -16,10 +15,7 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  {{- include "sentrio.metadata" (list . "") | nindent 2 }}
-    {{- with .Values.serviceMonitor.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- include "sentrio.metadata" (list . "" .Values.serviceMonitor) | nindent 2 }}
 spec:
   selector:
     matchLabels:

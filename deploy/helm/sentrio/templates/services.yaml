@@ -3,8 +3,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "sentrio.metadata" (list . "") | nindent 2 }}
-  annotations: {{ toJson .Values.routers.service.annotations }}
+  {{- include "sentrio.metadata" (list . "" .Values.routers.service) | nindent 2 }}
 spec:
   type: {{ .Values.routers.service.type }}
   selector:

@@ -3,11 +3,6 @@ A StatefulSet for each shard, so that the scheduler and the disruption budgets k
 the same data. No pod's template depends on the number of shards or replicas: scaling restarts nothing.
 */}}
 {{- $name := include "sentrio.name" . }}
-{{- $config := deepCopy .Values.nodes.config }}
-{{- if and .Values.tls.enabled (not .Values.outside.enabled) }}
-{{- /* The certificate has the pods' names, and not their addresses. */}}
-{{- $config = merge $config (dict "cluster-preferred-endpoint-type" "hostname") }}
-{{- end }}
 {{- range $shard := until (int .Values.shards) }}
 {{- $suffix := printf "-shard-%d" $shard }}
 {{- $labels := include "sentrio.podLabels" (list $ "node" $shard) }}
@@ -28,15 +23,10 @@ spec:
       {{- $labels | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- $labels | nindent 8 }}
-      annotations:
-        {{- include "sentrio.serverAnnotations" $ | nindent 8 }}
-        {{- include "sentrio.moduleAnnotation" $ | indent 8 }}
+      {{- include "sentrio.podMetadata" (list $ "node" $shard) | nindent 6 }}
     spec:
       terminationGracePeriodSeconds: {{ $.Values.nodes.terminationGracePeriodSeconds }}
-      {{- include "sentrio.pod" (list $ true) | nindent 6 }}
-      {{- include "sentrio.antiAffinity" $labels | nindent 6 }}
+      {{- include "sentrio.pod" (list $ "node" $shard) | nindent 6 }}
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
@@ -48,15 +38,15 @@ spec:
         - name: node
           args:
             - node
-            {{- include "sentrio.directives" $config | indent 12 }}
-            {{- include "sentrio.loadModules" $ | indent 12 }}
+            {{- include "sentrio.nodeArguments" $ | indent 12 }}
           ports:
             - {name: client, containerPort: 6379}
             - {name: bus, containerPort: 16379}
             - {name: metrics, containerPort: 9121}
-          resources: {{ toJson $.Values.nodes.resources }}
           {{- include "sentrio.probes" $ | nindent 10 }}
-          {{- include "sentrio.container" $ | nindent 10 }}
+          {{- include "sentrio.container" (list $ "node" $.Values.nodes.resources) | nindent 10 }}
+            # What CONFIG REWRITE has saved would outlive its removal from the values.
+            - {name: KEEP_CONFIG, value: "no"}
             - name: NODE_NAME
               value: $(POD_NAME).{{ include "sentrio.nodeDomain" $ }}
             - name: ANNOUNCE_IP

@@ -25,6 +25,16 @@ def test_a_replica_that_is_not_in_sync_yet_is_a_problem() -> None:
     assert assess(change(survey, 7003, is_in_sync=True)).word == HEALTHY
 
 
+def test_a_zone_with_all_nodes_is_named() -> None:
+    survey = make_cluster()
+    for node in survey.nodes:
+        assert "not covered" not in assess(survey).summary
+        survey = change(survey, node.address.port, zone="single-host")
+    warning = "single-host, whose loss is not covered"
+    assert warning in assess(survey).summary
+    assert any(warning in line.plain for line in format_summary(survey, 100))
+
+
 def test_archive_age_comes_from_the_newest_report() -> None:
     def find_line(survey: Survey) -> str:
         lines = [line.plain for line in format_summary(survey, 100)]

@@ -1,0 +1,74 @@
+{{/* The directives of a node, as arguments. */}}
+{{- define "sentrio.nodeArguments" -}}
+{{- $config := deepCopy .Values.nodes.config }}
+{{- if and .Values.tls.enabled (not .Values.outside.enabled) }}
+{{- /* The certificate has the pods' names, and not their addresses. */}}
+{{- $config = merge $config (dict "cluster-preferred-endpoint-type" "hostname") }}
+{{- end }}
+{{- if .Values.singleHost }}
+{{- /* Each pod has its own address, so only this tells `sentrio status` that they fail together. */}}
+{{- $config = merge $config (dict "availability-zone" "single-host") }}
+{{- end }}
+{{- $limit := dig "limits" "memory" 0 .Values.nodes.resources }}
+{{- $limitBytes := include "sentrio.bytes" $limit | int64 }}
+{{- if and $limitBytes (ge (include "sentrio.bytes" $config.maxmemory | int64) $limitBytes) }}
+{{- fail (printf "nodes.config.maxmemory (%v) is not below nodes.resources.limits.memory (%v), so a full node would be killed. Lower it, or raise the limit." $config.maxmemory $limit) }}
+{{- end }}
+{{- include "sentrio.directives" (list . "nodes" $config) }}
+{{- include "sentrio.loadModules" . }}
+{{- if .Values.auth.usersSecret }}
+- --aclfile
+- /users/users.acl
+{{- end }}
+{{- end }}
+
+{{/* The directives of a router, as arguments. */}}
+{{- define "sentrio.routerArguments" -}}
+{{- $databases := dict "databases" (get .Values.nodes.config "cluster-databases" | default 1) }}
+{{- include "sentrio.directives" (list . "routers" (merge (dict) .Values.routers.config $databases)) }}
+{{- include "sentrio.loadModules" . }}
+{{- end }}
+
+{{/* The arguments that load the modules. */}}
+{{- define "sentrio.loadModules" -}}
+{{- range $name, $source := .Values.modules }}
+- --loadmodule
+- /modules/{{ $name }}.py
+{{- end }}
+{{- end }}
+
+{{/*
+A mapping of directives as arguments. Takes (list $ SECTION MAPPING). YAML has made booleans of yes
+and no, and floats of numbers. `python -m docgen.pages` writes directives.txt.
+*/}}
+{{- define "sentrio.directives" -}}
+{{- $section := index . 1 -}}
+{{- $known := (first .).Files.Lines "directives.txt" -}}
+{{- $own := "^(aclfile|bind|port|dir|requirepass|masterauth|protected-control|appendonly|replicaof|metrics-.*|tls-(port|cluster|replication|(ca-)?cert-file|key-file)|sync-(replication|sentinels|sentinel-pass)|cluster(-enabled|-port|-secret|-previous-secret|-allow-replica-migration|-announce-(ip|hostname))?)$" -}}
+{{- range $name, $value := last . }}
+{{- if regexMatch $own $name }}
+{{- fail (printf "The chart sets the directive %s itself. Remove it from %s.config." $name $section) }}
+{{- else if not (has $name $known) }}
+{{- fail (printf "%s.config has the unknown directive %s. Look up its name in docs/reference/configuration.md." $section $name) }}
+{{- end }}
+- --{{ $name }}
+{{- if kindIs "bool" $value }}
+- {{ ternary "yes" "no" $value | quote }}
+{{- else if kindIs "float64" $value }}
+- {{ int64 $value | quote }}
+{{- else }}
+- {{ quote $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The bytes in a size of Kubernetes or Redis. In both, 1G is decimal, and 1Gi or 1gb is binary. */}}
+{{- define "sentrio.bytes" -}}
+{{- $text := toString . | lower -}}
+{{- $unit := regexFind "[a-z]*$" $text -}}
+{{- $bytes := trimSuffix $unit $text | float64 -}}
+{{- range until (get (dict "k" 1 "m" 2 "g" 3 "t" 4) (trunc 1 $unit) | int) -}}
+{{- $bytes = mulf $bytes (eq (len $unit) 2 | ternary 1024 1000) -}}
+{{- end -}}
+{{- int64 $bytes -}}
+{{- end }}
