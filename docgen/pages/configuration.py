@@ -12,6 +12,7 @@ from sentrio.node.config.syntax import format_memory
 
 NAME: Final = "reference/configuration.md"
 
+_BUNDLED: Final = [each for module in BUNDLED_MODULES for each in module._declared.directives]
 _INTRODUCTION: Final = """\
 # Configuration
 
@@ -104,8 +105,7 @@ def write() -> str:
     """Return the whole page."""
     parts = [_INTRODUCTION, "## Directives\n\n"]
     parts += [_table(title, section) for title, section in directives.SECTIONS]
-    bundled = [each for module in BUNDLED_MODULES for each in module._declared.directives]
-    parts.append(_table("Bundled modules", bundled))
+    parts.append(_table("Bundled modules", _BUNDLED))
     parts.append(_IGNORED)
     parts += [_table(title, section) for title, section in ignored.SECTIONS]
     return "".join(parts).rstrip("\n") + "\n"
@@ -113,5 +113,6 @@ def write() -> str:
 
 def write_names() -> str:
     """Return the names that the Helm chart accepts as directives, one on each line."""
-    names = (name for each in make_config().directives() for name in (each.name, *each.aliases))
+    declared = (*make_config().directives(), *_BUNDLED)
+    names = (name for each in declared for name in (each.name, *each.aliases))
     return "".join(f"{name}\n" for name in sorted(names))
