@@ -184,6 +184,7 @@ class ControlPlane:
                 spec = {
                     "capacity": claim["spec"]["resources"]["requests"],
                     "accessModes": claim["spec"]["accessModes"],
+                    "storageClassName": claim["spec"].get("storageClassName", ""),
                     "claimRef": {"namespace": "default", "name": name, "uid": uid},
                     "hostPath": {"path": str(self.folder / uid)},
                 }

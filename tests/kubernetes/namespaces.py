@@ -25,7 +25,7 @@ class Namespace:
         self.name = name
         self.image = image
         self._config = config
-        self._kubelet = kubelet
+        self.kubelet = kubelet
 
     def run(self, program: str, *words: str | Path, given: str = "") -> str:
         """Run helm or kubectl, and return its output. Raises RuntimeError."""
@@ -44,9 +44,9 @@ class Namespace:
 
     def wrap(self, pod: str, *words: str) -> list[str]:
         """Return a command that runs this one in a pod, with its standard input and output."""
-        if self._kubelet is not None:
+        if self.kubelet is not None:
             # Like a pod, it gets its own share of the cores where Linux schedules by session.
-            return ["setsid", *self._kubelet.pods[pod].wrap(words)]
+            return ["setsid", *self.kubelet.pods[pod].wrap(words)]
         options = (f"--kubeconfig={self._config}", f"--namespace={self.name}")
         return [str(locate_program("kubectl")), *options, "exec", "--stdin", pod, "--", *words]
 

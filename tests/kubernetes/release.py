@@ -74,7 +74,12 @@ class Release:
         self.values["tls"] = {"enabled": True, "existingSecret": "certificate"}
 
     def follow(self, heading: str, **values: Any) -> None:
-        """Change values, run the commands of a section of the page, and wait for good health."""
+        """Call :meth:`run_section`, and wait for good health."""
+        self.run_section(heading, **values)
+        self.wait_until_healthy()
+
+    def run_section(self, heading: str, **values: Any) -> None:
+        """Change values, and run the commands of a section of the page."""
         self.values |= values
         self._file.write_text(json.dumps(self.values))
         paths = {"values.yaml": self._file, "deploy/helm/sentrio": ROOT / "deploy/helm/sentrio"}
@@ -82,11 +87,12 @@ class Release:
         assert lines
         for line in lines:
             program, *words = shlex.split(line.text)
+            if words[0] == "install" and "--values" not in words:
+                words += ["--values", "values.yaml"]
             if words[0] == "exec":
                 self.execute(words[1], *words[3:])
             else:
                 self.namespace.run(program, *(paths.get(word, word) for word in words))
-        self.wait_until_healthy()
 
     def execute(self, pod: str, *words: str) -> str:
         """Run a command in a pod. Assert success, and return its output."""

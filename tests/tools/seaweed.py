@@ -28,7 +28,7 @@ def fetch_program() -> Path:
 
 
 @contextmanager
-def running_store(folder: Path) -> Iterator[int]:
+def running_store(folder: Path, ip: str = "127.0.0.1") -> Iterator[int]:
     """Run a store that has BUCKET, and yield its port."""
     keys = [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]
     identity = {"name": "test", "credentials": keys, "actions": ["Admin"]}
@@ -36,9 +36,9 @@ def running_store(folder: Path) -> Iterator[int]:
     services = ("master", "volume", "filer", "s3")
     ports = {f"{name}.port{kind}": free_port() for name in services for kind in ("", ".grpc")}
     words = [f"-{option}={port}" for option, port in ports.items()]
-    words += ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", f"-dir={folder}", "-s3", "-s3.config=s3.json"]
+    words += [f"-ip={ip}", f"-ip.bind={ip}", f"-dir={folder}", "-s3", "-s3.config=s3.json"]
     words += ["-s3.port.iceberg=0", "-master.volumeSizeLimitMB=256", "-volume.max=40"]
-    master = f"-master=127.0.0.1:{ports['master.port']}.{ports['master.port.grpc']}"
+    master = f"-master={ip}:{ports['master.port']}.{ports['master.port.grpc']}"
 
     def create_bucket() -> bool:
         commands = f"s3.bucket.create -name {BUCKET}\ns3.bucket.list\n"
