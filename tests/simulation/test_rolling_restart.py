@@ -131,8 +131,8 @@ def test_a_node_notices_that_two_names_lead_to_one_sentinel(stale: Names) -> Non
 def test_a_master_serves_until_its_handover_succeeds(cut_off: int) -> None:
     async def scenario(cluster: TwoShards) -> None:
         master, replica = cluster.first
-        patience = ("down-after-milliseconds", 60_000)
-        await cluster.call(cluster.sentinel, "SENTINEL", "SET", SERVICE, *patience)
+        down_after = ("down-after-milliseconds", 60_000)
+        await cluster.call(cluster.sentinel, "SENTINEL", "SET", SERVICE, *down_after)
         cluster.platform.cut([cluster.first[cut_off].host], [cluster.sentinel.host])
         await shut_down(cluster, master, "FAILOVER")
         await keep_writing(cluster, master, 12, max_wait=1.5)
