@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -138,6 +139,7 @@ def test_all_types_arrive_whole(
         client("SET", "long", "x" * 3_000_000)
         client("SADD", "wide", *range(40_000))
         before = digest(client)
+        began = time.monotonic()
         deadline = client("PEXPIRETIME", "deadline")
         for number in (0, 5):
             client("SELECT", number)
@@ -150,7 +152,7 @@ def test_all_types_arrive_whole(
         assert isinstance(deadline, int)
         arrived = other("PEXPIRETIME", "deadline")
         assert isinstance(arrived, int)
-        assert abs(arrived - deadline) < 10_000
+        assert abs(arrived - deadline) <= 1000 * (time.monotonic() - began)
         # The target counts the remaining time to live from the arrival of the key.
         for end in (client, other):
             end("SELECT", 0)
