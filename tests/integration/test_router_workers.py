@@ -67,14 +67,20 @@ def test_workers_share_the_clients_and_count_as_one_router(cluster: Cluster) -> 
         cluster.nodes, *WORKERS, "--maxclients", "12", "--metrics-port", str(port)
     )
 
+    workers: set[int] = set()
+
+    def have_both_served() -> bool:
+        with Client(router) as client:
+            workers.add(client_id(client) >> 32)
+        return len(workers) == 2
+
     def is_counted(count: int) -> bool:
         text = httpx.get(f"http://127.0.0.1:{port}/metrics", timeout=scale_timeout(20)).text
         return bool(re.search(rf"^redis_connected_clients {count}\b", text, re.MULTILINE))
 
     with router, ExitStack() as stack:
         # A worker that has started slowly gets no clients until it has answered a ping.
-        with connect_to_each(router):
-            pass
+        wait_until(have_both_served, "a client of each worker", 60)
         wait_until(lambda: is_counted(0), "the end of the first connections")
         clients = [stack.enter_context(Client(router)) for _ in range(12)]
         assert list(Counter(client_id(each) >> 32 for each in clients).values()) == [6, 6]
