@@ -84,6 +84,16 @@ def test_routers_are_replicated_and_spread_across_hosts() -> None:
     assert budget == {"maxUnavailable": 1, "selector": {"matchLabels": labels}}
 
 
+def test_handovers_get_the_grace_period_and_sentinels_the_weight_of_a_node() -> None:
+    objects = render()
+    shard, sentinels = (objects[f"StatefulSet/shop-sentrio-{n}"] for n in ("shard-0", "sentinel"))
+    assert read_config(shard).integer("shutdown-timeout") == 90
+    node, sentinel = (
+        each["spec"]["template"]["spec"]["containers"][0] for each in (shard, sentinels)
+    )
+    assert sentinel["resources"]["requests"]["cpu"] == node["resources"]["requests"]["cpu"]
+
+
 def test_the_chart_has_the_version_of_the_program() -> None:
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     assert chart["version"] == chart["appVersion"] == SENTRIO_VERSION

@@ -85,7 +85,10 @@ class ControlPlane:
     def _start(self, name: str, *words: str) -> None:
         program = require_fetched(locate_program(name))
         with (self.folder / f"{name}.log").open("w") as log:
-            process = subprocess.Popen([program, *words], stdout=log, stderr=log)
+            # Where Linux schedules by session, the pods would starve a shared one.
+            process = subprocess.Popen(
+                [program, *words], stdout=log, stderr=log, start_new_session=True
+            )
         self._processes.callback(process.wait)
         self._processes.callback(process.kill)
 

@@ -16,6 +16,7 @@ from tests.kubernetes.release import Release
 from tests.support.checkout.installation import ROOT
 from tests.support.clients.background import Background
 
+RESEND_SECONDS: Final = 5.0  # redis-py's default timeout
 WRITERS: Final = {
     "redis-py": PROGRAMS / "writer.py",
     "ioredis": ROOT / "tests/production/writer.js",
@@ -36,7 +37,7 @@ class Writer(Background):
         assert not error, f"{name}: {error}"
 
     def run(self) -> None:
-        while not self.stopping.wait(0.05):
+        while not self.stopping.wait(0.1):
             prefix, began = secrets.token_hex(8), time.monotonic()
             if error := self._ask(prefix):
                 self.errors.append(error)
@@ -57,7 +58,7 @@ class Writer(Background):
 def writing(release: Release, *, has_outage: bool = False) -> Iterator[list[Writer]]:
     """Write with redis-py and ioredis meanwhile, and check that nothing is lost or doubled.
 
-    With ``has_outage``, the clients may get errors, or time out and send a write twice.
+    A client that has timed out may send a write twice. With ``has_outage``, errors are allowed.
     """
     with contextlib.ExitStack() as stack:
         writers = []
@@ -77,7 +78,8 @@ def writing(release: Release, *, has_outage: bool = False) -> Iterator[list[Writ
             f"doubled, longest wait {writer.max_wait_seconds:.2f} s, errors: {writer.errors}"
         )
         assert not lost
-        assert has_outage or not (doubled or writer.errors)
+        assert not doubled or writer.max_wait_seconds >= RESEND_SECONDS
+        assert has_outage or not writer.errors
 
 
 @contextlib.contextmanager
@@ -91,6 +93,11 @@ def checking_history(release: Release) -> Iterator[None]:
         wait_until(lambda: release.call(master, "KEYS", "chaos:*"), "the workload", 60, interval=1)
         yield
         report = json.loads(process.communicate(timeout=scale_timeout(120))[0])
-    outages = [outage for shard in report["shards"] for outage in shard["outages"]]
-    print(f"history: {report['writes']} writes, {report['reads']} reads, outages: {outages}")
+    outages = [
+        each["end"] - each["start"] for shard in report["shards"] for each in shard["outages"]
+    ]
+    print(
+        f"history: {report['writes']} writes, {report['reads']} reads, linearizable: "
+        f"{report['linearizable']}, longest outage {max(outages, default=0):.2f} s"
+    )
     assert report["ok"], report

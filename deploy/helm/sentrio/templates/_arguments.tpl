@@ -44,7 +44,7 @@ and no, and floats of numbers. `python -m docgen.pages` writes directives.txt.
 {{- define "sentrio.directives" -}}
 {{- $section := index . 1 -}}
 {{- $known := (first .).Files.Lines "directives.txt" -}}
-{{- $own := "^(aclfile|bind|port|dir|requirepass|masterauth|protected-control|appendonly|replicaof|metrics-.*|tls-(port|cluster|replication|(ca-)?cert-file|key-file)|sync-(replication|sentinels|sentinel-pass)|cluster(-enabled|-port|-secret|-previous-secret|-allow-replica-migration|-announce-(ip|hostname))?)$" -}}
+{{- $own := "^(aclfile|bind|port|dir|requirepass|masterauth|protected-control|appendonly|replicaof|shutdown-timeout|metrics-.*|tls-(port|cluster|replication|(ca-)?cert-file|key-file)|sync-(replication|sentinels|sentinel-pass)|cluster(-enabled|-port|-secret|-previous-secret|-allow-replica-migration|-announce-(ip|hostname))?)$" -}}
 {{- range $name, $value := last . }}
 {{- if regexMatch $own $name }}
 {{- fail (printf "The chart sets the directive %s itself. Remove it from %s.config." $name $section) }}
