@@ -17,6 +17,7 @@ from sentrio.cluster.operator.deployment.renewal import RenewingConnection, rene
 from sentrio.cluster.operator.deployment.retries import TRANSIENT, classify
 from sentrio.cluster.operator.deployment.slot_jobs import DIALECTS, REDIS, Dialect, SlotJob
 from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.cluster.operator.deployment.versions import check_version
 from sentrio.node.client.address import Address, NodeAddress, get_node_id
 from sentrio.node.client.codec import Reply, Request, Word, finish_call
 from sentrio.node.client.connection import AsyncConnection
@@ -285,11 +286,7 @@ class NodePool:
         except NotClusterNodes as error:
             raise Refused(f"{address}: {error}") from None
         fields = parse_info(about) | parse_info(replication)
-        if fields.get("cluster_catalog_id") and "cluster_kind" not in fields:
-            raise Refused(
-                f"{address} runs a build from before Sentrio 0.1, which allows no rolling upgrade. "
-                "Use that build's tools, or stop and upgrade all servers (docs/how-to/upgrade.md)."
-            )
+        check_version(str(address), fields)
         return Member(
             NodeAddress(*address, view.own.id),
             view,
