@@ -47,6 +47,7 @@ class Kubelet:
             "PATH": f"{CONTAINER}{os.pathsep}{self._programs.path}",
             "SENTRIO_SHARE": str(CONTAINER),
             "PYTHONPATH": str(Path(sentrio.__file__).parents[1]),
+            "SENTRIO_CHECK_INVARIANTS": "",  # as in the image, since scenarios measure waits
             "NODE_PATH": str(npm_packages),
         }
         self.pods: dict[str, Pod] = {}  # the latest one of each name
