@@ -6,8 +6,9 @@ import json
 import os
 from collections import Counter
 from collections.abc import Iterator
+from itertools import takewhile
 from pathlib import Path
-from subprocess import CompletedProcess
+from subprocess import PIPE, CompletedProcess, Popen
 from typing import Any, Final
 
 import pytest
@@ -19,7 +20,7 @@ from sentrio.node.system.version import SENTRIO_VERSION
 from sentrio.testing import wait_until
 from tests.kubernetes.control_plane import ControlPlane, Object, run_program
 from tests.support.checkout.installation import ROOT
-from tests.support.machines.containers import Programs, record
+from tests.support.machines.containers import CONTAINER, Programs, record
 
 CHART: Final = ROOT / "deploy" / "helm" / "sentrio"
 REQUIRED: Final = "requiredDuringSchedulingIgnoredDuringExecution"
@@ -225,6 +226,27 @@ def test_pods_fit_on_a_single_host() -> None:
             assert "affinity" not in pod["spec"]
             requests = pod["spec"]["containers"][0]["resources"]["requests"]
             assert requests == {"cpu": "50m", "memory": "64Mi"}
+
+
+def test_the_manager_reports_missing_sentinels() -> None:
+    programs = Programs()
+    layout = {"SHARDS": "1", "REPLICAS": "0", "POD_HOSTS": "127.9.{shard}.{pod}"}
+    variables = programs.environment(**layout, SENTINELS="127.9.0.1:1", SINGLE_HOST="yes")
+    with Popen([CONTAINER / "sentrio-container", "manager"], env=variables, stdout=PIPE) as manager:
+        try:
+            lines = list(takewhile(lambda line: b"not covered" not in line, manager.stdout or ()))
+        finally:
+            manager.kill()
+    assert lines[-1].startswith(b"waiting for 127.9.0.1:1")
+
+
+def test_a_node_forgets_what_config_rewrite_has_saved(tmp_path: Path) -> None:
+    """A saved user would keep it from starting once the values name an ACL file."""
+    pod = render()["StatefulSet/shop-sentrio-shard-0"]["spec"]["template"]["spec"]
+    assert {"name": "KEEP_CONFIG", "value": "no"} in pod["containers"][0]["env"]
+    (tmp_path / "sentrio.conf").write_text("user shop on\n")
+    Programs(recorded=True).run("node", DATA=str(tmp_path), KEEP_CONFIG="no")
+    assert "user shop" not in (tmp_path / "sentrio.conf").read_text()
 
 
 def test_one_value_starts_the_archiver() -> None:
