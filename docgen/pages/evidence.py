@@ -58,10 +58,11 @@ def find_servers(
     wanted = frozenset(names)
     for path in sorted((folder / "differential").glob("**/*.py")):
         text = path.read_text(encoding="utf-8")
-        if path.parent.name == "families":
-            servers = {"Redis 8.8" if path.stem in newer_families else OLDEST}
-        else:
-            servers = {name for call, name in SERVERS.items() if call in text} or {OLDEST}
+        # A family with a test file of its own is sent to the servers of that file.
+        test = folder / "differential" / f"test_{path.name}"
+        sender = test.read_text(encoding="utf-8") if test.exists() else text
+        default = "Redis 8.8" if path.stem in newer_families else OLDEST
+        servers = {name for call, name in SERVERS.items() if call in sender} or {default}
         for name in find_calls(text, wanted):
             found[name] |= servers
     return {name: sorted(found[name]) for name in names}
