@@ -19,7 +19,7 @@ from tests.simulation.two_shards import (
     is_recorded,
     run_scenario,
 )
-from tests.workload.deployment import SERVICE, NotYet
+from tests.workload.deployment import SERVICE, NotYet, extend_config
 from tests.workload.platform import Process
 
 Names = dict[tuple[str, str], str]
@@ -65,6 +65,7 @@ async def add_two_sentinels(cluster: TwoShards) -> list[Process]:
     addresses = " ".join(f"{each.host}:{cluster.platform.port}" for each in sentinels)
     for node in cluster.nodes:
         await cluster.call(node, "CONFIG", "SET", "sync-sentinels", addresses)
+        extend_config(node, [f"sync-sentinels {addresses}"])
     await cluster.wait_until(lambda: all(map(is_ready, sentinels)))
     return sentinels
 
@@ -110,6 +111,18 @@ def test_a_sentinel_is_first_ready_when_all_others_reach_it(stale: Names) -> Non
         peer.crash(power=False)
         await trio.sleep(2)
         assert is_ready(sentinel)
+
+    run_scenario(scenario)
+
+
+@pytest.mark.long
+def test_a_cluster_that_restarts_as_a_whole_becomes_ready() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        servers = [*await add_two_sentinels(cluster), *cluster.nodes]
+        async with trio.open_nursery() as nursery:
+            for server in servers:
+                nursery.start_soon(restart, cluster, server)
+        await cluster.wait_until(lambda: all(map(is_ready, servers)))
 
     run_scenario(scenario)
 
