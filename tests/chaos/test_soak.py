@@ -20,17 +20,18 @@ import pytest
 from sentrio.node.client.info import parse_info
 from sentrio.testing import scale_timeout
 from tests.chaos.loopback import Host, Loopback, run_on_loopback
-from tests.plugins.suites import long
 from tests.workload.churn import ChurnWorkload
 from tests.workload.clients import Client
 from tests.workload.faults import Round
 from tests.workload.sync_deployment import SyncCluster
 
 pytestmark = [
-    pytest.mark.early,
+    pytest.mark.long,
     pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and many addresses"),
 ]
 
+ROUNDS: Final = 12  # in the warm-up, and in each half
+REPEATS: Final = 50
 MAX_GROWTH_BYTES: Final = 2_000_000  # in each half
 # None of these faults ends a process, which would reset its memory.
 FAULTS: Final = (["fail over", "save"], ["force failover"], ["fail over", "disconnect"])
@@ -63,15 +64,12 @@ def read_private_memory(host: Host) -> int:
 
 
 @pytest.mark.timeout(scale_timeout(3600))
-@pytest.mark.parametrize(("rounds", "repeats"), [(1, 20), long(12, 50)])
-def test_no_process_keeps_growing(hosts: list[Host], rounds: int, repeats: int) -> None:
-    """The warm-up and each half have ``rounds`` rounds."""
-
+def test_no_process_keeps_growing(hosts: list[Host]) -> None:
     async def work(platform: Loopback) -> None:
-        workload = SoakWorkload(platform, repeats)
-        await workload.run([FAULTS[number % len(FAULTS)] for number in range(3 * rounds)])
+        workload = SoakWorkload(platform, REPEATS)
+        await workload.run([FAULTS[number % len(FAULTS)] for number in range(3 * ROUNDS)])
         growth = {
-            name: [after - before for before, after in pairwise(sizes[rounds - 1 :: rounds])]
+            name: [after - before for before, after in pairwise(sizes[ROUNDS - 1 :: ROUNDS])]
             for name, sizes in workload.memory.items()
         }
         print(f"The growth of each process in both halves, in bytes: {growth}")

@@ -92,7 +92,11 @@ def simulate(world: str, seeds: int) -> list[str]:
 
 @pytest.mark.quick("replication")
 @pytest.mark.timeout(scale_timeout(900))
-@pytest.mark.parametrize("world", WORLDS)
+@pytest.mark.parametrize(
+    "world",
+    # These three vary the faults or the data of a workload that other worlds run too.
+    [long(each) if each in ("failovers", "power-cuts", "series") else each for each in WORLDS],
+)
 def test_each_world_keeps_its_invariants(world: str) -> None:
     simulate(world, SEEDS.get(world, 1))
 

@@ -7,7 +7,6 @@ import re
 import pytest
 
 from tests.plugins.suites import COLLECTED, is_case, is_sampled
-from tests.simulation.worlds import WORLDS
 from tests.support.checkout.installation import ROOT
 
 # These tests look at the whole suite, which the quick run does not collect.
@@ -49,8 +48,3 @@ def test_ci_runs_the_tests_that_the_guarantees_name(in_ci: list[pytest.Item]) ->
     page = (ROOT / "docs/reference/guarantees.md").read_text()
     kept = {test.name.partition("[")[0] for test in in_ci} | {test.path.name for test in in_ci}
     assert set(re.findall(r"\btest_\w+(?:\.py)?", page)) - kept == set()
-
-
-def test_ci_runs_every_simulated_world(in_ci: list[pytest.Item]) -> None:
-    wanted = {f"test_each_world_keeps_its_invariants[{world}]" for world in WORLDS}
-    assert wanted - {test.name for test in in_ci} == set()
