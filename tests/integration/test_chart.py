@@ -126,6 +126,10 @@ def test_directives_reach_the_servers() -> None:
         ({"nodes": {"config": {"requirepass": "x"}}}, "sets the directive requirepass itself"),
         ({"nodes": {"config": {"maxmemroy": "1gb"}}}, "nodes.config .* directive maxmemroy"),
         ({"routers": {"config": {"timout": 1}}}, "routers.config .* directive timout"),
+        ({"nodes": {"config": {"carts.prefix": "a"}}}, "unknown directive carts.prefix"),
+        ({"nodes": {"config": {"shutdown-on-sigterm": "now"}}}, "shutdown-on-sigterm itself"),
+        ({"nodes": {"config": {"maxmemory": "1Gi"}}}, "maxmemory .* is not a size"),
+        ({"nodes": {"config": {"maxmemory": "1.5gb"}}}, "maxmemory .* is not a size"),
         ({"nodes": {"config": {"maxmemory": "3GB"}}}, "maxmemory .* is not below"),
         ({"nodes": {"config": {"maxmemory": 4 << 30}}}, "maxmemory .* is not below"),
         ({"nodes": {"resources": {"limits": {"memory": "1.05G"}}}}, "maxmemory .* is not below"),
@@ -157,12 +161,19 @@ def run_job(job: Object, folder: Path, **variables: str) -> CompletedProcess[str
     [
         ({"modules": {"limiter": "#"}, "auth": {"usersSecret": "users"}}, ""),
         ({"auth": {"usersSecret": "users"}}, "ACL errors"),
+        ({"modules": {"carts": "#"}, "nodes": {"config": {"carts.prefix": "a"}}}, ""),
+        ({"modules": {"carts": "#"}, "nodes": {"config": {"carts.prefx": "a"}}}, "carts.prefx"),
         ({"nodes": {"config": {"maxmemory-policy": "allkeys-lur"}}}, "The nodes would not start"),
         ({"routers": {"config": {"maxmemory": "1gb"}}}, "The routers would not start"),
     ],
 )
 def test_an_upgrade_first_tries_its_values(values: Object, complaint: str, tmp_path: Path) -> None:
     (tmp_path / "limiter.py").symlink_to(ROOT / "examples/modules/limiter.py")
+    (tmp_path / "carts.py").write_text(
+        "from sentrio.modules import Module\n"
+        "module = Module('carts')\n"
+        "module.directive('carts.prefix', 'cart:', 'The prefix of the keys.')\n"
+    )
     (tmp_path / "users.acl").write_text("user shop on >sesame +limiter.allow\n")
     done = run_job(render(**values)["Job/shop-sentrio-check"], tmp_path, APPLIED_SHARDS="3")
     assert done.returncode == bool(complaint), done.stderr

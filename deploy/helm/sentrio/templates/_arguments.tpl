@@ -9,6 +9,9 @@
 {{- /* Each pod has its own address, so only this tells `sentrio status` that they fail together. */}}
 {{- $config = merge $config (dict "availability-zone" "single-host") }}
 {{- end }}
+{{- if and (kindIs "string" $config.maxmemory) (not (regexMatch "^(?i)[0-9]+[kmg]?b?$" (toString $config.maxmemory))) }}
+{{- fail (printf "nodes.config.maxmemory (%s) is not a size as Redis writes it. Use a whole number with kb, mb or gb." $config.maxmemory) }}
+{{- end }}
 {{- $limit := dig "limits" "memory" 0 .Values.nodes.resources }}
 {{- $limitBytes := include "sentrio.bytes" $limit | int64 }}
 {{- if and $limitBytes (ge (include "sentrio.bytes" $config.maxmemory | int64) $limitBytes) }}
@@ -39,16 +42,18 @@
 
 {{/*
 A mapping of directives as arguments. Takes (list $ SECTION MAPPING). YAML has made booleans of yes
-and no, and floats of numbers. `python -m docgen.pages` writes directives.txt.
+and no, and floats of numbers. `python -m docgen.pages` writes directives.txt. A module's
+directives have a dot, and are left to the job `check`.
 */}}
 {{- define "sentrio.directives" -}}
 {{- $section := index . 1 -}}
+{{- $modules := (first .).Values.modules -}}
 {{- $known := (first .).Files.Lines "directives.txt" -}}
-{{- $own := "^(aclfile|bind|port|dir|requirepass|masterauth|protected-control|appendonly|replicaof|shutdown-timeout|metrics-.*|tls-(port|cluster|replication|(ca-)?cert-file|key-file)|sync-(replication|sentinels|sentinel-pass)|cluster(-enabled|-port|-secret|-previous-secret|-allow-replica-migration|-announce-(ip|hostname))?)$" -}}
+{{- $own := "^(aclfile|bind|port|dir|requirepass|masterauth|protected-(control|mode)|appendonly|replicaof|slaveof|shutdown-timeout|metrics-.*|tls-(port|cluster|replication|(ca-)?cert-file|key-file)|sync-(replication|sentinels|sentinel-pass)|cluster(-enabled|-port|-secret|-previous-secret|-allow-replica-migration|-announce-(ip|hostname))?)$" -}}
 {{- range $name, $value := last . }}
-{{- if regexMatch $own $name }}
+{{- if or (regexMatch $own $name) (and (eq $section "nodes") (eq $name "shutdown-on-sigterm")) }}
 {{- fail (printf "The chart sets the directive %s itself. Remove it from %s.config." $name $section) }}
-{{- else if not (has $name $known) }}
+{{- else if not (or (has $name $known) (and $modules (contains "." $name))) }}
 {{- fail (printf "%s.config has the unknown directive %s. Look up its name in docs/reference/configuration.md." $section $name) }}
 {{- end }}
 - --{{ $name }}
