@@ -71,6 +71,8 @@ jobs:
           path: dist
           merge-multiple: true
       - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates python3-venv
+        env:
+          DEBIAN_FRONTEND: noninteractive # or tzdata asks for a time zone
       - run: deploy/release/build check
 
   image:
