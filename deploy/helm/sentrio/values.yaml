@@ -48,7 +48,8 @@ nodes:
     # Empty: the default class.
     className: ""
   # Time for clients to notice a restarted pod, before the next one of its shard stops. With TLS, it is
-  # at least 30, since cluster clients then depend on DNS.
+  # at least 30, since cluster clients then depend on DNS. Older versions of Kubernetes ignore it:
+  # https://github.com/kubernetes/kubernetes/issues/119234
   minReadySeconds: 10
   # A master tries to hand over for three quarters of this time. The rest is for syncing its files.
   terminationGracePeriodSeconds: 120
