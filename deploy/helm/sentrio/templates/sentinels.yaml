@@ -9,7 +9,7 @@ spec:
   serviceName: {{ $name }}-sentinel
   replicas: {{ .Values.sentinels.count }}
   podManagementPolicy: Parallel
-  updateStrategy: {type: RollingUpdate}
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   minReadySeconds: {{ .Values.nodes.minReadySeconds }}
   selector:
     matchLabels:

@@ -16,7 +16,7 @@ spec:
   replicas: {{ add1 $.Values.replicas }}
   # No pod is ready before all of them have formed a cluster.
   podManagementPolicy: Parallel
-  updateStrategy: {type: RollingUpdate}
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   minReadySeconds: {{ max $.Values.nodes.minReadySeconds (ternary 30 0 $.Values.tls.enabled) }}
   selector:
     matchLabels:
