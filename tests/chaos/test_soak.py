@@ -26,7 +26,7 @@ from tests.workload.faults import Round
 from tests.workload.sync_deployment import SyncCluster
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.exclusive,
     pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and many addresses"),
 ]
 

@@ -23,7 +23,7 @@ from tests.kubernetes.workload import checking_history, writing
 from tests.support.checkout.installation import ROOT
 from tests.tools import seaweed
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(0)]
+pytestmark = [pytest.mark.exclusive, pytest.mark.timeout(0)]
 
 SERVERS: Final = ("node", "sentinel", "router")
 LIBRARY: Final = "#!lua name=shop\nredis.register_function('greet', function() return 'hi' end)"

@@ -219,7 +219,7 @@ def test_the_services_keep_all_data_while_masters_are_killed(stack: Stack) -> No
     check_at_router()
 
 
-@pytest.mark.long
+@pytest.mark.exclusive
 def test_an_image_compiled_from_source_keeps_its_data_at_new_addresses(stack: Stack) -> None:
     start(stack)
     before = {f"node-{n}": stack.address(f"node-{n}") for n in range(1, 7)}

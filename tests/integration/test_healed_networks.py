@@ -43,7 +43,7 @@ def resumes_soon() -> bool:
             return False
 
 
-@pytest.mark.long
+@pytest.mark.exclusive
 def test_cluster_converges_soon_after_a_partition_heals(network: Network) -> None:
     """During the cut, one master is replaced, and the replica of another one misses a write."""
     with make_hosted_cluster(network.hosts) as cluster:

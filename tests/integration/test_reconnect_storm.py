@@ -78,7 +78,7 @@ class Crowd:
         self._connect()
 
 
-@pytest.mark.long
+@pytest.mark.exclusive
 def test_sentinels_do_not_take_a_busy_master_for_dead() -> None:
     """They never agree that it is down. One alone may think so if it is itself delayed."""
     allow_files(CROWD + SPARE_FILES)

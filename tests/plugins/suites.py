@@ -101,7 +101,7 @@ def is_sampled(test: str, seed: str) -> bool:
 def is_wanted(item: pytest.Item) -> bool:
     config = item.config
     if item.get_closest_marker("long"):
-        seed = config.getoption("long_sample")
+        seed = None if item.get_closest_marker("exclusive") else config.getoption("long_sample")
         return config.getoption("long") or (seed is not None and is_sampled(item.nodeid, seed))
     if is_quick_run(config):
         return is_quick(item)
@@ -117,6 +117,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     left_out: list[pytest.Item] = []
     for item in items:
         if (mark := item.get_closest_marker("long_except")) and not is_case(item, *mark.args):
+            item.add_marker(pytest.mark.long)
+        if item.get_closest_marker("exclusive"):
             item.add_marker(pytest.mark.long)
         if item.get_closest_marker("long") and not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(long_timeout))

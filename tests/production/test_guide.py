@@ -36,7 +36,7 @@ from tests.production.site import (
 from tests.production.wheels import write_wheels
 from tests.support.samples.modules import EXAMPLES
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.exclusive, pytest.mark.timeout(3600)]
 
 BULK_WRITES: Final = 10_000
 
