@@ -1,5 +1,5 @@
-/* The extension `sockets`: fast versions of the system calls that the event loop (server/event_loop.py)
-   makes for every request. */
+/* The extension `sockets`: fast versions of the system calls that the event loop
+   (server/event_loop.py) makes for every request. */
 
 #include "base/platform.h"
 

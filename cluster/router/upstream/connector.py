@@ -122,7 +122,7 @@ async def _handshake(
     HELLO is always sent, to prove that the node is alive. A proxy such as Docker's accepts
     connections for a dead node, and writes sent there could not be retried safely.
     """
-    requests = [*login, IMPERSONATE, HELLO]
+    requests = [*login, HELLO, IMPERSONATE]
     if upstream.pool.is_recorded and upstream.process is not UNKNOWN:
         *replies, opened = await _exchange(stream, upstream, [*requests, OPEN_STREAM])
         if opened in NULLS:

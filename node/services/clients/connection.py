@@ -348,10 +348,6 @@ class Connections(Component):
             self.authenticate(ctx, *credentials, argv[0])
         if not ctx.authenticated and not self._users.default.is_open:
             raise ReplyError(HELLO_FIRST)
-        if is_proxy and name == ROUTER_NAME and not ctx.is_routed and ctx.impersonation is None:
-            # A router from before 0.1 has not sent CLUSTER IMPERSONATE. It would misread replies,
-            # and tear transactions.
-            raise ReplyError(refusals.MIXED_VERSIONS)
         if name is not None:
             set_client_name(self._loop, ctx, name)
         if is_proxy:

@@ -1,4 +1,4 @@
-"""Tries a configuration before pods restart with it: `check.py NODE_OPTIONS -- ROUTER_OPTIONS`.
+"""Tries a configuration before pods restart with it: `preflight.py NODE_OPTIONS -- ROUTER_OPTIONS`.
 
 It builds a node and a router without running them, so it finds what would stop them from starting:
 a wrong value, a directive of the other program, or an error in a module or in the ACL file.
