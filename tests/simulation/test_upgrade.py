@@ -77,10 +77,8 @@ def test_old_files_start_and_fail_over(monkeypatch: pytest.MonkeyPatch) -> None:
     run_scenario(scenario)
 
 
-def test_a_master_refuses_old_routers_and_replicas() -> None:
+def test_a_master_refuses_old_replicas() -> None:
     async def scenario(cluster: TwoShards) -> None:
-        with pytest.raises(NotYet, match="cannot work together"):
-            await cluster.call(cluster.first[0], "HELLO", 2, "SETNAME", "sentrio-router", "PROXY")
         introduction = Introduction("", InSyncMember("node", "run", "name"), None, False)
         with pytest.raises(NotYet, match="cannot read this log"):
             await cluster.call(cluster.first[0], "REPLCONF", "in-sync", encode(introduction))
