@@ -108,7 +108,7 @@ def measure_loss(site: Site) -> Measurement:
     ),
     SizeOption("--new", "HEAD", "", "The build to upgrade to.", metavar="BUILD"),
     count_option("--clients", 4, 1, "Clients of each library."),
-    needs=["node", "npm"],
+    needs=["node", "npm", "sshd"],
 )
 def run(servers: Servers, old: str, new: str, clients: int) -> Iterator[Table]:
     """An upgrade of all hosts, the loss of the address's host, and the way back (needs root).

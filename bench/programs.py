@@ -25,6 +25,7 @@ PACKAGES: Final = {
     "redis-cli": "redis-tools",
     "sidekiq": "ruby-sidekiq",
     "ss": "iproute2",
+    "sshd": "openssh-server",
 }
 
 Commands = tuple[list[str], list[str]]

@@ -32,6 +32,8 @@ jobs:
       # Debian's packages would start Redis on the ports that docker-compose.yml publishes.
       - run: sudo systemctl mask redis-server redis-sentinel
       - run: .ci/run --packages-only
+      - if: matrix.part == 'exclusive'
+        run: sudo apt-get install -y --no-install-recommends openssh-server nutcracker
       - if: matrix.part == 'coverage'
         name: Put the runner's Python 3.14 on the path
         run: sudo ln -s "$RUNNER_TOOL_CACHE"/Python/3.14.*/x64/bin/python3.14 /usr/local/bin/

@@ -19,7 +19,6 @@ from bench.slow_network import NOT_PERMITTED
 from docgen.pages import performance
 from sentrio.testing import scale_timeout
 from tests.conftest import require_newest, require_valkey
-from tests.plugins.suites import long
 
 
 @pytest.fixture(autouse=True)
@@ -99,12 +98,10 @@ def test_a_quick_run_is_not_published() -> None:
     assert "A quick run is not published." in outcome.output
 
 
-@pytest.mark.long
+@pytest.mark.exclusive
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("name", ["sync-replication", long("publish")])
+@pytest.mark.parametrize("name", ["sync-replication", "publish"])
 def test_results_are_rendered_as_a_page_with_charts(tmp_path: Path, name: str) -> None:
-    if name == "vectors":
-        pytest.importorskip("onnxruntime", reason="only `./run bench vectors` installs the model")
     run_quickly(tmp_path / "run.json", name)
     run = Run.load(tmp_path / "run.json")
     files = performance.write_files(run)
@@ -116,8 +113,8 @@ def test_results_are_rendered_as_a_page_with_charts(tmp_path: Path, name: str) -
         ET.fromstring(text)
 
 
-@pytest.mark.long
-@pytest.mark.timeout(600)
+@pytest.mark.exclusive
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", [name for name in MODULES if name not in PUBLISHED])
 def test_an_unpublished_benchmark_works(tmp_path: Path, name: str) -> None:
     if name == "vectors":

@@ -130,6 +130,8 @@ def test_directives_reach_the_servers() -> None:
         ({"nodes": {"config": {"shutdown-on-sigterm": "now"}}}, "shutdown-on-sigterm itself"),
         ({"nodes": {"config": {"maxmemory": "1Gi"}}}, "maxmemory .* is not a size"),
         ({"nodes": {"config": {"maxmemory": "1.5gb"}}}, "maxmemory .* is not a size"),
+        ({"nodes": {"config": {"maxmemory": 0}}}, "maxmemory is unlimited"),
+        ({"nodes": {"config": {"maxmemory": None}}}, "maxmemory is unlimited"),
         ({"nodes": {"config": {"maxmemory": "3GB"}}}, "maxmemory .* is not below"),
         ({"nodes": {"config": {"maxmemory": 4 << 30}}}, "maxmemory .* is not below"),
         ({"nodes": {"resources": {"limits": {"memory": "1.05G"}}}}, "maxmemory .* is not below"),

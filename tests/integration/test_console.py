@@ -62,7 +62,10 @@ def page_through(visitor: Visitor, url: str, pattern: str) -> list[str]:
     found = []
     while url:
         response = visitor.get(url)
-        found += re.findall(pattern, extract_text(response))
+        text = extract_text(response)
+        if "answer within" in text:
+            raise TimeoutError(text)
+        found += re.findall(pattern, text)
         url = find_link(response, "Next page|Keep searching")
     return found
 

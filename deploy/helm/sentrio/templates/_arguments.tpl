@@ -14,7 +14,11 @@
 {{- end }}
 {{- $limit := dig "limits" "memory" 0 .Values.nodes.resources }}
 {{- $limitBytes := include "sentrio.bytes" $limit | int64 }}
-{{- if and $limitBytes (ge (include "sentrio.bytes" $config.maxmemory | int64) $limitBytes) }}
+{{- $maxBytes := include "sentrio.bytes" $config.maxmemory | int64 }}
+{{- if and $limitBytes (not $maxBytes) }}
+{{- fail (printf "nodes.config.maxmemory is unlimited, so a node would be killed at nodes.resources.limits.memory (%v). Set a lower maxmemory, or remove the limit." $limit) }}
+{{- end }}
+{{- if and $limitBytes (ge $maxBytes $limitBytes) }}
 {{- fail (printf "nodes.config.maxmemory (%v) is not below nodes.resources.limits.memory (%v), so a full node would be killed. Lower it, or raise the limit." $config.maxmemory $limit) }}
 {{- end }}
 {{- include "sentrio.directives" (list . "nodes" $config) }}

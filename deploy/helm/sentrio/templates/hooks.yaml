@@ -121,5 +121,7 @@ spec:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  {{- include "sentrio.hook" (list . "completed" "post-install,post-upgrade,post-rollback" 2) | nindent 2 }}
+  {{- /* A rollback restores nothing, so it must not record a failed restore as completed. */}}
+  {{- $events := print "post-install,post-upgrade" (empty .Values.archive.restoreFrom | ternary ",post-rollback" "") }}
+  {{- include "sentrio.hook" (list . "completed" $events 2) | nindent 2 }}
 data: {shards: {{ quote .Values.shards }}}
