@@ -24,7 +24,7 @@ from tests.applications.backlog.queues import QUEUES, JobQueue
 from tests.applications.programs import Programs
 
 TEST_SECONDS: Final = 10_000
-pytestmark = [pytest.mark.long, pytest.mark.timeout(TEST_SECONDS)]
+pytestmark = [pytest.mark.exclusive, pytest.mark.timeout(TEST_SECONDS)]
 
 JOBS: Final = int(os.environ.get("SENTRIO_BACKLOG", "200000"))
 WORK_SECONDS: Final = float(os.environ.get("SENTRIO_BACKLOG_SECONDS", math.inf))

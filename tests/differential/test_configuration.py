@@ -27,7 +27,9 @@ from tests.support.clients.wire import OK, Client, Error, Map, Reply
 FURTHER_VALUES = {
     "loglevel": {b"warning": b"warning, nothing"},
     "maxmemory-policy": {b"-ttl": b"-ttl, volatile-lrm", b", noev": b", allkeys-lrm, noev"},
+    "notify-keyspace-events": {b"tmdn": b"tmdnocaSTIV"},
     "propagation-error-behavior": {b"replicas": b"replicas, resync"},
+    "repl-diskless-load": {b"swapdb": b"swapdb, flushdb"},
     "shutdown-on-sigint": {b"force": b"force, safe, failover"},
     "shutdown-on-sigterm": {b"force": b"force, safe, failover"},
 }

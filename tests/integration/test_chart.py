@@ -210,6 +210,15 @@ def test_a_cluster_that_is_down_can_be_upgraded_but_not_shrunk(
     assert (done.returncode, done.stderr) == (code, "")
 
 
+def test_only_what_runs_the_restore_records_it_as_completed() -> None:
+    objects = render(**EVERYTHING)
+    restoring, recording = (
+        objects[name]["metadata"]["annotations"]["helm.sh/hook"]
+        for name in ("Job/shop-sentrio-restore", "ConfigMap/shop-sentrio-completed")
+    )
+    assert recording == restoring
+
+
 def test_rendering_again_cannot_replace_the_passwords() -> None:
     first, second = render(), render()
     assert [name for name in first if first[name] != second[name]] == ["Secret/shop-sentrio"]

@@ -8,6 +8,7 @@ import signal
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -379,6 +380,16 @@ def test_killed_under_load(
     had = len(target.view().own.slot_set)
     words = ["reshard", shared[0].endpoint, "--from", source.id, "--to", target.id]
     words += ["--slots", "1200", "--pipeline", "3", "--yes"]
+
+    def is_stopped_in_move(process: subprocess.Popen[bytes], share: int) -> bool:
+        # The tool runs only between two looks, or it could finish unseen on a busy machine.
+        process.send_signal(signal.SIGSTOP)
+        assert process.poll() is None, "the tool has ended"
+        if len(target.view().own.slot_set) >= had + share and source.view().own.migrating:
+            return True
+        process.send_signal(signal.SIGCONT)
+        return False
+
     with Books(masters, keys=300) as books:
         wait_until(lambda: books.requests > 1500, "traffic", 60)
         for share in (0, 200, 600):
@@ -387,16 +398,11 @@ def test_killed_under_load(
                 stdout=subprocess.DEVNULL,
                 env={**os.environ, "XDG_STATE_HOME": str(tmp_path)},
             )
-            wait_until(
-                lambda share=share: (
-                    len(target.view().own.slot_set) >= had + share
-                    and bool(source.view().own.migrating)
-                ),
-                "the move",
-                60,
-            )
-            process.kill()
-            process.wait()
+            try:
+                wait_until(partial(is_stopped_in_move, process, share), "the move", 60)
+            finally:
+                process.kill()
+                process.wait()
         outcome = run_tool(*words, state=tmp_path)
         assert outcome.code == 0, outcome
         assert "Continuing the reshard of" in outcome.stdout

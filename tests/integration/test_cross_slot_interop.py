@@ -11,6 +11,7 @@ from sentrio.cluster.transactions.protocol import messages
 from sentrio.cluster.transactions.shard.transfers import WHOLE
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.protocol.resp import encode_request
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import ServerProcess, wait_until
 from tests.conftest import require_newest, require_oracle, require_valkey
 from tests.support.clients.coordinator import make_prepare
@@ -130,6 +131,7 @@ def test_a_real_server_has_what_is_committed_and_nothing_that_is_prepared(
         assert int(master.info("cluster")["cluster_transactions_prepared"]) == 1
         assert read_data(replica) == DATA
 
-        master.call(*messages.make_request(b"t", messages.MORE, {}, messages.COMMIT, [], True))
+        slots = [key_slot(b"{b}")]
+        master.call(*messages.make_request(b"t", messages.MORE, {}, messages.COMMIT, slots, True))
         committed = DATA | {b"{b}one": b"prepared", b"{b}new": [b"staged"]}
         wait_until(lambda: read_data(replica) == committed, "the commit")

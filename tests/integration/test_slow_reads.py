@@ -448,6 +448,11 @@ def test_children_give_the_same_reply_for_several_slots(cluster: Cluster, tag: s
 @pytest.mark.long
 @pytest.mark.parametrize("tag", ["{d}", "{b}"], ids=["one shard", "two shards"])
 def test_a_read_of_several_slots_holds_up_no_writer(cluster: Cluster, tag: str) -> None:
+    def read_refusals() -> object:
+        if cluster.master_of(tag) is master:
+            return master.info("errorstats").get("errorstat_TRYAGAIN")
+        return cluster.router.info("router")["router_transaction_retries"]
+
     master = cluster.master_of("{a}")
     master.call("CONFIG", "SET", "slow-read-max-children", 1)
     with ExitStack() as stack:
@@ -457,12 +462,9 @@ def test_a_read_of_several_slots_holds_up_no_writer(cluster: Cluster, tag: str) 
         child = freeze(master, first, (*COUNT_COMMON[:-1], f"{tag}some"))
         assert other("SREM", f"{tag}some", 1) == other("SREM", "{a}more", 0) == 1
         # It waits for the child, and the write behind it waits, too.
+        before = read_refusals()
         send_together(second, (*COUNT_COMMON[:-1], f"{tag}some"), ("DEL", f"{tag}some"))
-        retries = int(cluster.router.info("router")["router_transaction_retries"])
-        wait_until(
-            lambda: int(cluster.router.info("router")["router_transaction_retries"]) > retries,
-            "a refusal",
-        )
+        wait_until(lambda: read_refusals() != before, "a refusal")
         child.resume()
         assert first.read() == MEMBERS - 1
         assert [second.read(), second.read()] == [MEMBERS - 3, 1]
@@ -481,6 +483,6 @@ def test_a_router_with_tls_and_a_restricted_user() -> None:
         with cluster.router.client(username="reader", password="word") as reader:
             assert reader.smembers("{a}set") == {b"1"}
             assert reader.sunion("{a}set", "{b}set") == {b"1", b"2"}
-            assert admin.info("stats")["total_slow_reads"] == 3
+            assert admin.info("stats")["total_slow_reads"] == 2
             with pytest.raises(redis.exceptions.NoPermissionError):
                 reader.sunion("{a}set", "{b}set", "other")

@@ -126,7 +126,8 @@ def test_programs_for_clusters(tmp_path: Path) -> None:
         assert client("AUTH", "admin" if port in nodes else "operator", PASSWORD) == OK
         return client
 
-    run("up", *words, "--user", "operator", "--aclfile", str(users))
+    # A router would need all rights, and these would hide a gap in the sentinels' rights.
+    run("up", *words, "--router", "no", "--user", "operator", "--aclfile", str(users))
     try:
         for sentinel in sentinels:
             with connect(sentinel) as client:

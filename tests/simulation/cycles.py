@@ -28,9 +28,12 @@ from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.lua.portable import PortableMachine
 from sentrio.node.lua.sandbox import Sandbox
 from sentrio.node.modules.json.scanner import compact
+from sentrio.node.rdb.reader import RdbReader
 from sentrio.sentinel.config_file import ConfigReader
 from tests.simulation.everything import Simulation, run_workload
 from tests.support.engine.inprocess import LocalServer
+from tests.support.engine.keyspaces import CODECS
+from tests.unit.node.persistence.drawn import LIMITS
 from tests.workload.churn import ChurnWorkload
 from tests.workload.sync_rounds import draw_sync_deployment
 
@@ -50,6 +53,7 @@ REQUESTS: Final = """
     XGROUP CREATE stream g 0; XREADGROUP GROUP g c STREAMS stream >; XINFO STREAM stream
     JSON.SET doc $ {"a":[1]}; JSON.ARRAPPEND doc $..a 2; JSON.GET doc INDENT x $..a
 """
+ONE_KEY_RDB: Final = b"REDIS0009\x00\x03key\x05value\xff" + bytes(8)
 PLAN: Final = (["fail over", "move whole", "long script"], ["kill", "disconnect"])
 
 
@@ -157,6 +161,7 @@ def main(seeds: list[int]) -> int:
         for request in re.split("[;\n]", REQUESTS.strip()):
             client(*request.split())
     compact(b"[]")  # only the compiled core calls the JSON scanner
+    RdbReader(CODECS, LIMITS).feed(ONE_KEY_RDB)
     for seed in seeds:
 
         def make(platform: Simulation, seed: int = seed) -> ChurnWorkload:

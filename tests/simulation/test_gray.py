@@ -42,6 +42,7 @@ def test_a_successors_last_acknowledgement_does_not_remove_it() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("fault", "part", "name", "complaint"),
     [

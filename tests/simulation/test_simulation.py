@@ -169,6 +169,7 @@ def run_until_broken(world: str) -> None:
         WORLDS[world](seed, None)
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("world", "part", "method", "lie"),
     [
