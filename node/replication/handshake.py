@@ -264,7 +264,7 @@ class ReplicaHandshake:
         if info.address:
             requests.append(encode_request([b"REPLCONF", b"ip-address", info.address]))
             self._outstanding.append("REPLCONF ip-address")
-        own = [b"capa", b"scrub2"] if info.compares else []
+        own = [b"capa", b"scrub3"] if info.compares else []
         requests.append(encode_request([b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", *own]))
         self._outstanding.append("REPLCONF capa")
         requests.append(encode_request([b"REPLCONF", b"version", info.version]))

@@ -305,7 +305,7 @@ class MasterSide(Component):
                 replica.capa_eof = True
             elif capability == b"psync2":
                 replica.capa_psync2 = True
-            elif capability == b"scrub2":
+            elif capability == b"scrub3":
                 replica.capa_scrub = True
         elif option == b"rdb-only":
             self._replica_of(ctx).snapshot_only = bounded_integer(value, 0, 1) == 1

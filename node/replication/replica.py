@@ -105,7 +105,7 @@ class Replica:
         self.node_id = b""  # the replica's node ID, in a cluster
         self.capa_eof = False  # capa eof: accepts a snapshot that ends with a mark
         self.capa_psync2 = False  # capa psync2: accepts a new replication ID in +CONTINUE
-        self.capa_scrub = False  # capa scrub2: checks its data against the master's checksums
+        self.capa_scrub = False  # capa scrub3: checks its data against the master's checksums
         self.is_pre_psync = False  # the replica sent SYNC, so it does not use offsets
         self.snapshot_only = False  # rdb-only: the client is disconnected after the snapshot
         # An archiver is a client that copies the stream for backups. It cannot take over, so it

@@ -3,7 +3,7 @@
 The master scans its keys, and puts the checksums of their parts into the replication stream as
 frames (:mod:`sentrio.node.replication.sync.frames`). A replica computes its own checksums when it
 reaches the frame, so both sides checksum their data at the same offset. Only replicas with the
-capability ``scrub2`` get these frames::
+capability ``scrub3`` get these frames::
 
     SYNCFRAME SCRUB COUNT <keys without a deadline>
     SYNCFRAME SCRUB LIBRARIES <checksum of the function libraries>

@@ -29,11 +29,11 @@ from sentrio.node.lua.portable import PortableMachine
 from sentrio.node.lua.sandbox import Sandbox
 from sentrio.node.modules.json.scanner import compact
 from sentrio.node.rdb.reader import RdbReader
+from sentrio.node.structures.collection import Limits
 from sentrio.sentinel.config_file import ConfigReader
 from tests.simulation.everything import Simulation, run_workload
 from tests.support.engine.inprocess import LocalServer
 from tests.support.engine.keyspaces import CODECS
-from tests.unit.node.persistence.drawn import LIMITS
 from tests.workload.churn import ChurnWorkload
 from tests.workload.sync_rounds import draw_sync_deployment
 
@@ -161,7 +161,7 @@ def main(seeds: list[int]) -> int:
         for request in re.split("[;\n]", REQUESTS.strip()):
             client(*request.split())
     compact(b"[]")  # only the compiled core calls the JSON scanner
-    RdbReader(CODECS, LIMITS).feed(ONE_KEY_RDB)
+    RdbReader(CODECS, Limits()).feed(ONE_KEY_RDB)
     for seed in seeds:
 
         def make(platform: Simulation, seed: int = seed) -> ChurnWorkload:

@@ -129,6 +129,23 @@ async def test_encodings_expiry_and_concurrent_writes_are_not_divergences(
         assert (read_stats(replica)["scrub_divergences"], replica.full_syncs) == ("0", 1)
 
 
+async def test_idempotent_ids_that_expire_earlier_on_a_replica_are_no_divergence(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    async with story() as world:
+        master, replica = await start_pair(world)
+        master.command("XADD", "stream", "IDMP", "till", "receipt-1", "*", "field", "value")
+        await until(lambda: is_settled(master, replica))
+        memory = replica.command("MEMORY", "USAGE", "stream")
+        replica.clock.step(3600)
+        await until(lambda: replica.command("MEMORY", "USAGE", "stream") != memory)
+        sent = (await scrub(master))["scrub_compared_parts"]
+        await until(
+            lambda: read_stats(replica)["scrub_compared_parts"] == sent or replica.full_syncs > 1
+        )
+        assert read_stats(replica)["scrub_divergences"] == "0"
+
+
 def flip(content: bytearray) -> None:
     content[len(content) // 2] ^= 1
 

@@ -127,7 +127,8 @@ def mix_value(digest: int, value: Stream) -> int:
 
 
 def read_part(value: Stream, part: Part) -> list[bytes]:
-    words = [b"%d" % len(value), format_id(value.last_id)]
+    # `len(value)` would include the idempotent IDs, which each server expires by its own clock.
+    words = [b"%d" % value.length, format_id(value.last_id)]
     entries = value.read(part.cursor, MAX_ID, part.count)
     for entry in entries:
         words += [format_id(entry.id), *entry.words]
