@@ -1,7 +1,7 @@
 """The workload of :mod:`tests.workload` on real processes.
 
 Unlike in the simulation, each server orders its tables by hashes of its own, children are forked,
-and scripts are suspended anywhere. `tests/long marked` runs every fault, and random rounds.
+and scripts are suspended anywhere. `tests/long` runs every fault, and random rounds.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ import pytest
 
 from sentrio.testing import scale_timeout
 from tests.chaos.loopback import Host, Loopback, run_on_loopback
-from tests.plugins.suites import long
 from tests.workload import faults, sync_faults
 from tests.workload.deployment import Cluster, Deployment, Monitored
 from tests.workload.rounds import Workload, draw_deployment
@@ -61,16 +60,19 @@ def run(hosts: list[Host], make: Callable[[Loopback], Deployment], plan: Plan | 
         pytest.param(Cluster, "everysec", CLUSTER_PLAN, id="cluster"),
         pytest.param(Monitored, "everysec", MONITORED_PLAN, id="sentinels"),
         pytest.param(SyncCluster, "everysec", SHOP_PLAN, id="synchronous cluster"),
-        long(SyncCluster, "always", None, name="synchronous cluster, every fault"),
-        long(SyncMonitored, "always", None, name="synchronous sentinels, every fault"),
-        long(Cluster, "always", None, name="cluster, every fault"),
-        long(Monitored, "always", None, name="sentinels, every fault"),
     ],
 )
 def test_planned_rounds(
-    hosts: list[Host], kind: type[Deployment], persistence: str, plan: Plan | None
+    hosts: list[Host], kind: type[Deployment], persistence: str, plan: Plan
 ) -> None:
     run(hosts, lambda platform: kind(platform, random.Random(1), persistence), plan)
+
+
+@pytest.mark.exclusive
+@pytest.mark.timeout(scale_timeout(1800))
+@pytest.mark.parametrize("kind", [SyncCluster, SyncMonitored, Cluster, Monitored])
+def test_every_fault(hosts: list[Host], kind: type[Deployment]) -> None:
+    run(hosts, lambda platform: kind(platform, random.Random(1), "always"), None)
 
 
 @pytest.mark.long
