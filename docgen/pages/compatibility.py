@@ -24,10 +24,16 @@ a three-node cluster (if the application supports clusters) and a cluster behind
 [router](router.md), with real Redis servers as the reference. *Version* is the most recent one
 tested.
 
-Behind a router, they need only a plain URL and no hash tags. With synchronous replication, Celery,
+Behind a router, they need only a plain URL and no hash tags. With synchronous replication,
 RQ, Dramatiq and BullMQ run each job exactly once while masters are being killed, and Django loses
 no sessions. The libraries that need [JSON](json.md) and [search](search.md) also run across a
 killed master. Their tests check fixed results, since the reference servers lack those modules.
+
+**Celery runs each task exactly once only
+with `--without-gossip` and `worker_enable_remote_control = False`.** Both
+features subscribe, and a failover [disconnects subscribers](router.md#subscriptions-and-tracking).
+A worker of Celery 5.7 then puts back the tasks that it has not acknowledged. With `acks_late` or
+the `solo` pool, that includes a task that has already run.
 
 Dramatiq and BullMQ compute key names inside their scripts, so the router executes those scripts
 itself, which takes additional round trips. With `namespace="{dramatiq}"` or

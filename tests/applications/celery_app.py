@@ -21,6 +21,7 @@ def make_app(url: str) -> Any:
             "unacked_restore_throttle": 1,
         },
         task_acks_late=True,
+        worker_enable_remote_control="NO_REMOTE_CONTROL" not in os.environ,
         worker_prefetch_multiplier=1,
     )
     app.task(name="add")(tasks.add)

@@ -89,7 +89,8 @@ def start_python(programs: Programs, words: str) -> None:
 
 def test_celery(synchronous_cluster: Cluster, routed: Target, programs: Programs) -> None:
     words = "celery --app tests.applications.celery_app worker --pool solo --without-mingle"
-    start_python(programs, words)
+    # A worker whose subscription is disconnected puts its unacknowledged tasks back.
+    programs.start(sys.executable, "-m", *words.split(), "--without-gossip", NO_REMOTE_CONTROL="1")
     check_each_job_runs_once(synchronous_cluster, make_app(routed.url).tasks["record"].delay)
 
 

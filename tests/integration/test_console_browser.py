@@ -215,9 +215,11 @@ def test_a_key_of_a_million_elements(page: Page, deployment: Deployment) -> None
     page.get_by_label("From rank").fill("999990")
     page.keyboard.press("Enter")
     expect(page.locator("tbody tr").last).to_have_text(re.compile(r"999,999\s*m999999\s*999999"))
-    costs = client.info("commandstats")
+    # The console asks the nodes, so the router's statistics would not show its requests.
+    with redis.RedisCluster.from_url(f"redis://{deployment.node}") as nodes:
+        costs = nodes.info("everything", target_nodes=nodes.get_node_from_key("ranking"))
     assert costs["cmdstat_zrange"]["calls"] == 2
-    assert client.info("stats")["total_net_output_bytes"] < 3_000_000  # the key has 20 MB
+    assert costs["total_net_output_bytes"] < 3_000_000  # the key has 20 MB
     client.unlink("ranking")
 
 

@@ -446,8 +446,8 @@ class Client:
         self._scanned.update(reply[1])
         if self._cursor == b"0":
             missed, self._scanned = MEMBER_NAMES - self._scanned, set()
-            if missed and tag not in self._ledger.endangered:
-                raise Broken(f"a scan of {self.name} misses {len(missed)} members")
+            if missed:
+                self._ledger.misses[tag] = f"a scan of {self.name} misses {len(missed)} members"
 
     async def _scan_keys(self, link: Link, tag: bytes) -> None:
         """Continue a SCAN. It must return no key twice, and find the key that always exists."""
@@ -460,8 +460,8 @@ class Client:
             raise Broken(f"a SCAN of {self.name} returns a key twice")
         if self._key_cursor == b"0":
             found, self._scanned_keys = self._scanned_keys, []
-            if TAGS[0] + MEMBERS not in found and TAGS[0] not in self._ledger.endangered:
-                raise Broken(f"a SCAN of {self.name} misses a key")
+            if TAGS[0] + MEMBERS not in found:
+                self._ledger.misses[TAGS[0]] = f"a SCAN of {self.name} misses a key"
 
 
 def push(write: Write, part: int) -> Sequence[Word]:

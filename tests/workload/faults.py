@@ -432,18 +432,17 @@ async def _intrude(round: Round) -> None:
     if not cluster.secret:
         return
     secret = round.draw.choice(['""', "guess", "guess\ncluster-secret-optional yes"])
-    name = f"intruder{round.draw.getrandbits(16)}"
-    lines = [*cluster.node_lines, f"cluster-secret {secret}"]
+    lines = [f"cluster-secret {secret}"]
     if cluster.password:
         lines += ["protected-control no", f"requirepass {cluster.secret}"]  # for the operator
-    intruder = cluster.create(name, "node", lines)
+    intruder = cluster.create_node(*lines)
     intruder.start()
     await cluster.meet(intruder, round.victim)
     await cluster.meet(round.master, intruder)
     await round.wait(0.5)
     view = parse_view(await cluster.order(intruder, "CLUSTER", "NODES"))
     if len(view.members()) > 1:
-        raise Broken(f"{name} has learned of {len(view.members()) - 1} nodes without the secret")
+        raise Broken(f"{intruder.name} has learned of other nodes without the secret")
     intruder.crash(power=False)
 
 

@@ -57,6 +57,7 @@ class Ledger:
     def __init__(self) -> None:
         self.writes: list[Write] = []
         self.endangered: set[bytes] = set()  # hash tags of which any key may have been lost
+        self.misses: dict[bytes, str] = {}  # what scans have missed, by hash tag
         self.was_bus_cut = False  # messages on an old link may then arrive after those on a new one
 
     def begin(self, journal: bytes, count: int, connection: str, host: str) -> Write:
@@ -103,6 +104,12 @@ class Ledger:
         for write in self.writes:
             if write.sent_at > begin and write.outcome is Outcome.UNCONFIRMED:
                 raise Broken(f"{write} is not confirmed, although nothing has failed")
+
+    def check_scans(self) -> None:
+        """Raise Broken if a scan has missed data. Call this once a round's losses are known."""
+        for tag, complaint in self.misses.items():
+            if tag not in self.endangered:
+                raise Broken(complaint)
 
     def check_no_errors(self, begin: float) -> None:
         """Raise Broken if a write that was sent after a time has got an error, or no reply."""

@@ -115,6 +115,7 @@ class Workload:
             await round.wait(LOADED_RECOVERY / 3, LOADED_RECOVERY)
             rest.set()
         await self._review(round)
+        self._ledger.check_scans()
         await self._check()
         await round.client.restart_scan()
 

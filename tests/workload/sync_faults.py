@@ -599,7 +599,9 @@ CONFLICTS: Final[dict[str, set[str]]] = {
     "switch on": {*_NEW_MASTERS, *_OF_SENTINELS, "add replica", "configure", "move whole"},
     # The node that these destroy is to stay a replica, or a master.
     "remove replica": {"fail over", "change sentinels", "disconnect", "stop sentinels"},
-    "lose last member": {"fail over", "move whole", "stop sentinels"},
+    "lose last member": {"fail over", "move whole", "stop sentinels"}
+    # A sentinel that has never seen the survivors needs SENTINEL RESET before it trusts them.
+    | {"lose sentinel disk"},
 }
 
 
@@ -609,7 +611,7 @@ def find_impossible(deployment: SyncDeployment) -> set[str]:
     if isinstance(deployment, Cluster):
         # That fault changes the secret of the nodes alone, which would lock the other servers out.
         return {"switch on"} | ({"change secret"} if deployment.password else unprotected)
-    return {*faults.NEED_CLUSTER, *unprotected, "interrupt moves", "kill routers"}
+    return {*faults.NEED_CLUSTER, *unprotected, "interrupt moves", "kill routers", "drain routers"}
 
 
 def draw_faults(deployment: SyncDeployment, first: str = "") -> list[str]:
