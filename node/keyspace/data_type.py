@@ -32,9 +32,9 @@ _MakePortable = Callable[[bytes, Any], tuple[Value, list[list[bytes]]]]
 
 
 def batch_requests(
-    command: bytes, key: bytes, elements: Iterable[list[bytes]]
+    command: bytes, key: bytes, elements: Iterable[Iterable[bytes]]
 ) -> Iterator[list[bytes]]:
-    """Yield requests that add ``elements`` to ``key``. Each element is a list of arguments.
+    """Yield requests that add ``elements`` to ``key``. Each element consists of arguments.
 
     >>> list(batch_requests(b"HSET", b"user", [[b"name", b"Ada"], [b"age", b"36"]]))
     [[b'HSET', b'user', b'name', b'Ada', b'age', b'36']]
@@ -43,7 +43,7 @@ def batch_requests(
     while batch := list(islice(left, MAX_ELEMENTS_PER_REQUEST)):
         argv = [command, key]
         for words in batch:
-            argv += words
+            argv.extend(words)
         yield argv
 
 

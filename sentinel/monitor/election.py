@@ -254,7 +254,7 @@ class LeaderElection:
     def _votes_for_me(self, master: Master, epoch: int) -> int:
         me = self._state.my_id
         peers = master.peers.values()
-        votes = count_sentinels(p for p in peers if p.leader == me and p.leader_epoch == epoch)
+        votes = count_sentinels([p for p in peers if p.leader == me and p.leader_epoch == epoch])
         return votes + (master.leader == me and master.leader_epoch == epoch)
 
     def _votes_needed(self, master: Master) -> int:

@@ -197,7 +197,7 @@ class DownDetector:
         machine = self._machine
         votes = 0
         if master.has(S_DOWN):
-            votes = 1 + count_sentinels(p for p in master.peers.values() if p.has(MASTER_DOWN))
+            votes = 1 + count_sentinels([p for p in master.peers.values() if p.has(MASTER_DOWN)])
         if votes and votes >= master.options.quorum:
             if not master.has(O_DOWN):
                 text = f" #quorum {votes}/{master.options.quorum}"

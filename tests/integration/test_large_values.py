@@ -36,8 +36,16 @@ def read_peak_kb(server: ServerProcess) -> int:
     return int(Path(f"/proc/{server.pid}/status").read_text().partition("VmHWM:")[2].split()[0])
 
 
+def list_arguments(command: str, members: list[bytes]) -> list[bytes]:
+    if command == "APPEND":
+        return [b"".join(members)]
+    if command == "ZADD":
+        return [word for member in members for word in (b"1", member)]
+    return [b"*", *members] if command == "XADD" else members
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
-@pytest.mark.parametrize("command", ["SADD", "RPUSH", "APPEND"])
+@pytest.mark.parametrize("command", ["SADD", "RPUSH", "APPEND", "HSET", "ZADD", "XADD"])
 def test_a_value_of_80_mb_is_renamed(cluster: Cluster, command: str) -> None:
     with ExitStack() as stack:
         client, *nodes = (
@@ -48,7 +56,7 @@ def test_a_value_of_80_mb_is_renamed(cluster: Cluster, command: str) -> None:
         assert client("FLUSHALL") == OK
         for at in range(0, MEMBERS, 1_000):
             members = [b"%0100d" % number for number in range(at, at + 1_000)]
-            source(command, "a", *([b"".join(members)] if command == "APPEND" else members))
+            source(command, "a", *list_arguments(command, members))
         digest = source("DEBUG", "DIGEST-VALUE", "a")
         peak_kb = read_peak_kb(cluster.router)
         for node in nodes:

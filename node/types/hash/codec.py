@@ -159,7 +159,7 @@ def save(out: BytesWriter, value: Hash, rdb_type: int, compress: bool) -> Iterat
 
 
 def rewrite(key: bytes, value: Hash) -> Iterator[list[bytes]]:
-    yield from batch_requests(b"HMSET", key, ([field, text] for field, text in value.items()))
+    yield from batch_requests(b"HMSET", key, value.items())
     for time, field in value.iter_deadlines():
         yield [b"HPEXPIREAT", key, b"%d" % time, b"FIELDS", b"1", field]
 

@@ -59,9 +59,8 @@ class FieldDeadlines:
 
     def __iter__(self) -> Iterator[tuple[int, bytes]]:
         """Iterate over (deadline, field) pairs, earliest first."""
-        return (
-            (int(score) >> TIEBREAK_BITS, field) for score, field in iterate_entries(self.ranking)
-        )
+        for score, field in iterate_entries(self.ranking):
+            yield int(score) >> TIEBREAK_BITS, field
 
     def add(self, field: bytes, time: int) -> None:
         """Add a field, which must be new."""

@@ -162,7 +162,7 @@ def _count_by_node(value: List) -> list[int]:
 
 
 def rewrite(key: bytes, value: List) -> Iterator[list[bytes]]:
-    return batch_requests(b"RPUSH", key, ([element] for element in value))
+    return batch_requests(b"RPUSH", key, zip(value))
 
 
 def mix_value(digest: int, value: List) -> int:

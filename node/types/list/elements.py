@@ -14,7 +14,7 @@ from __future__ import annotations
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from itertools import islice
+from itertools import compress, islice
 from typing import TYPE_CHECKING, Final, cast
 
 from sentrio.node.structures.collection import ALIGNMENT_MASK, MAX_SMALL_ELEMENTS, OBJECT_BYTES
@@ -245,11 +245,8 @@ class PlainElements:
         no limit.
         """
         elements: Iterable[bytes] = self._elements if rank > 0 else reversed(self._elements)
-        matches = (
-            at if rank > 0 else len(self) - 1 - at
-            for at, element in enumerate(islice(elements, maxlen or None))
-            if element == value
-        )
+        indexes = range(len(self)) if rank > 0 else range(len(self) - 1, -1, -1)
+        matches = compress(indexes, map(value.__eq__, islice(elements, maxlen or None)))
         return list(islice(islice(matches, abs(rank) - 1, None), count or None))
 
     # Whole-value operations.

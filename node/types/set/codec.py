@@ -108,7 +108,7 @@ def _list_integers(value: Set) -> list[int]:
 
 
 def rewrite(key: bytes, value: Set) -> Iterator[list[bytes]]:
-    return batch_requests(b"SADD", key, ([member] for member in value))
+    return batch_requests(b"SADD", key, zip(value))
 
 
 def mix_value(digest: int, value: Set) -> int:

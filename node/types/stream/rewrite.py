@@ -6,7 +6,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterator
 from heapq import merge
-from itertools import groupby, islice
+from itertools import groupby, islice, repeat
 from typing import Final
 
 from sentrio.node.keyspace.data_type import MAX_ELEMENTS_PER_REQUEST, batch_requests
@@ -27,8 +27,7 @@ def rewrite(key: bytes, value: Stream) -> Iterator[list[bytes]]:
     end.
     """
     deleted = _list_deleted(value)
-    entries = ((entry.id, entry.words) for block in value.blocks for entry in block.entries())
-    for identifier, words in merge(entries, ((each, PLACEHOLDER) for each in deleted)):
+    for identifier, words in merge(_iterate_entries(value), zip(deleted, repeat(PLACEHOLDER))):
         yield ([b"XADD", key, format_id(identifier), *words])
     if not value.length and not deleted:
         # XADD with MAXLEN 0 creates an empty stream.
@@ -43,8 +42,14 @@ def rewrite(key: bytes, value: Stream) -> Iterator[list[bytes]]:
         trimmed = bisect_left(deleted, value.first_id) if value.length else len(deleted)
         kept = value.length + len(deleted) - trimmed
         yield ([b"XTRIM", key, b"MAXLEN", b"%d" % kept])
-        yield from batch_requests(b"XDEL", key, ([format_id(each)] for each in deleted[trimmed:]))
+        yield from batch_requests(b"XDEL", key, zip(map(format_id, deleted[trimmed:])))
         yield _rewrite_counters(key, value, value.entries_added)
+
+
+def _iterate_entries(value: Stream) -> Iterator[tuple[int, list[bytes]]]:
+    for block in value.blocks:
+        for entry in block.entries():
+            yield entry.id, entry.words
 
 
 def _list_deleted(value: Stream) -> list[int]:

@@ -158,8 +158,12 @@ def _format_score(score: float) -> bytes:
 
 
 def rewrite(key: bytes, value: SortedSet) -> Iterator[list[bytes]]:
-    pairs = ([b"%.17g" % score, member] for member, score in value.items())
-    return batch_requests(b"ZADD", key, pairs)
+    return batch_requests(b"ZADD", key, _format_pairs(value))
+
+
+def _format_pairs(value: SortedSet) -> Iterator[list[bytes]]:
+    for member, score in value.items():
+        yield [b"%.17g" % score, member]
 
 
 def mix_value(digest: int, value: SortedSet) -> int:

@@ -74,10 +74,6 @@ class Meter(Component, trio.abc.Instrument):
     )
     def longest_run(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the microseconds and the task's name, and start again from zero."""
-        # The current run may have served earlier requests, which must not count for the next call.
-        task = trio.lowlevel.current_task()
-        self.after_task_step(task)
-        self.before_task_step(task)
         found = [self._longest // 1000, self._name.encode()]
         self._longest = 0
         self._name = ""

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import ast
 import runpy
 from pathlib import Path
 
 import pytest
 
 from tests.support.checkout.installation import ROOT
+
+# These functions read all items at once, or mypyc turns the call into a loop.
+CONSUMERS = {
+    *("all", "any", "next", "sum", "min", "max", "sorted", "join", "extend", "update"),
+    *("bytes", "dict", "fromkeys", "frozenset", "list", "set", "tuple"),
+}
 
 
 def test_marker_selects_modules_and_their_level(
@@ -27,3 +34,24 @@ def test_marker_selects_modules_and_their_level(
     Path("node/typo.py").write_text("# Compiled by mypyc with O2.\n")
     with pytest.raises(ValueError, match=r"sentrio/node/typo\.py has the line"):
         setup["find_core_modules"]()
+
+
+def is_consumer(node: ast.AST) -> bool:
+    if isinstance(node, ast.Call):
+        return ast.unparse(node.func).rpartition(".")[2] in CONSUMERS
+    return isinstance(node, ast.Starred)
+
+
+@pytest.mark.slow
+def test_compiled_code_expects_no_generator_expression_to_be_lazy() -> None:
+    """The compiler makes a list of it, which for a large value blocks the server."""
+    lazy = [
+        f"{path.relative_to(ROOT)}:{child.lineno}"
+        for package in ("node", "cluster", "sentinel")
+        for path in (ROOT / package).rglob("*.py")
+        if "\n# Compiled by mypyc" in (text := path.read_text())
+        for parent in ast.walk(ast.parse(text))
+        for child in ast.iter_child_nodes(parent)
+        if isinstance(child, ast.GeneratorExp) and not is_consumer(parent)
+    ]
+    assert lazy == []
