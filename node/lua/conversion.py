@@ -135,9 +135,9 @@ def _make_typed(reply: Reply, kind: type) -> Value:
 
 def _read(wire: bytes, protocol: int) -> Value:
     """Return the Lua value for a reply that is already encoded as RESP."""
-    # Parse RESP3, and replies that may contain a status, with our own parser. The faster hiredis
-    # would lose information: it distinguishes neither RESP3's types nor a status from a string.
-    if protocol == 3 or b"\n+" in wire:
+    # The faster hiredis would lose information: it distinguishes neither RESP3's types nor a status
+    # from a string, and it decodes errors as UTF-8.
+    if protocol == 3 or not wire.startswith(b"*") or b"\n+" in wire or b"\n-" in wire:
         return make_value(parse_reply(wire, 0)[0], protocol)
     import hiredis  # imported late, because few scripts get an encoded reply
 
@@ -193,8 +193,6 @@ def _make_plain(reply: object) -> Value:
     if isinstance(reply, dict):
         fields = {key: _make_plain(value) for key, value in reply.items()}
         return {b"map": fields}
-    if isinstance(reply, Exception):
-        return make_error(str(reply).encode())
     return reply
 
 

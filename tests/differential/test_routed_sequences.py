@@ -151,6 +151,24 @@ def test_transactions_and_scripts_match_redis(
         run_in_script(pair, data.draw(steps(commands, 12), label="script"))
 
 
+@pytest.mark.parametrize("flush", [b"FLUSHDB x", b"FLUSHALL SYNC x", b"FLUSHALL sync"])
+def test_a_transaction_sees_only_a_valid_flush(
+    cluster: Cluster, oracles: Oracles, flush: bytes
+) -> None:
+    with start_example(cluster, oracles[False], 2) as pair:
+        for request in (b"MULTI", flush, b"RENAME a:string a:list", b"DBSIZE", b"EXEC"):
+            exact(pair, request.split())
+
+
+def test_a_script_gets_the_exact_bytes_of_an_error(cluster: Cluster, oracles: Oracles) -> None:
+    script = b"""
+    redis.call('MSET', 'a', 1, 'b', 2)
+    return redis.pcall('EXPIRE', 'a', 1, ARGV[1]).err
+    """
+    with start_example(cluster, oracles[False], 2) as pair:
+        exact(pair, [b"EVAL", script, b"2", b"a", b"b", b"\xff"])
+
+
 @pytest.mark.parametrize("family", ["keys", "lists", "sets", "sorted_sets"])
 @settings(suppress_health_check=list(HealthCheck), max_examples=settings().max_examples // 4)
 @given(data=st.data(), in_scripts=st.booleans())

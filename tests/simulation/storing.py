@@ -113,8 +113,7 @@ class StoringPeer(Peer, MigrationDriver):
         for entry in list(self.imports.values()):
             self._observe(entry)
         self.loading = False
-        imported = sum(1 << slot for slot in self.hidden_slots)
-        self.machine.verify_with_data(self.find_nonempty_slots(~imported))
+        self.machine.verify_with_data(self.find_nonempty_slots(~self.machine.slot_moves.imported))
         marked = self.machine.state.importing
         if marked.keys() - self.inherited:
             raise Broken(f"{self.port} refuses moves, since it marks {list(marked)} as importing")

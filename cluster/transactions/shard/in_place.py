@@ -28,6 +28,7 @@ from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
 from sentrio.node.keyspace.observer import KeyspaceEvent
 from sentrio.node.keyspace.undo_records import UndoLog
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
+from sentrio.node.services.keys.commands import parse_flush_mode
 from sentrio.node.structures.collection import Collection
 
 # A change is a list of words: one of these kinds, a database, a protocol, and a request or event.
@@ -182,6 +183,8 @@ class InPlaceWrites:
                 elif change[0] == METADATA:
                     self.store_metadata(change)
                 elif change[0] == DEFERRED and name in (b"flushdb", b"flushall"):
+                    if parse_flush_mode(change[3:]) is None:
+                        continue  # at the commit, the command only returns an error
                     keyspace.flush([db] if name == b"flushdb" else keyspace.databases)
         finally:
             self._end(applied)

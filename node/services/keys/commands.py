@@ -459,10 +459,16 @@ def count_keys(ctx: Session, argv: list[bytes]) -> Reply:
     return count_listed(ctx.db)
 
 
+def parse_flush_mode(argv: list[bytes]) -> bytes | None:
+    """Return SYNC or ASYNC for a FLUSHDB or FLUSHALL request, or None if it is malformed."""
+    mode = argv[1].upper() if len(argv) == 2 else b"ASYNC"
+    return mode if len(argv) <= 2 and mode in (b"SYNC", b"ASYNC") else None
+
+
 def _flush(ctx: Session, argv: list[bytes], databases: list[Database]) -> Reply:
     """Empty ``databases``. SYNC frees the memory at once, ASYNC in steps."""
-    mode = argv[1].upper() if len(argv) == 2 else b"ASYNC"
-    if len(argv) > 2 or mode not in (b"SYNC", b"ASYNC"):
+    mode = parse_flush_mode(argv)
+    if mode is None:
         raise ReplyError(SYNTAX_ERROR)
     keyspace = ctx.engine.keyspace
     for notify in ctx.engine.observers.flushes:
