@@ -12,7 +12,6 @@ import argparse
 import os
 import subprocess
 import sys
-import tarfile
 import tempfile
 from pathlib import Path
 from typing import Final
@@ -42,8 +41,8 @@ def download(folder: Path) -> Path:
     name = f"redis-{redis.__version__}"
     pip = [sys.executable, "-m", "pip", "download", "-q", "--no-deps", "--no-binary", "redis"]
     subprocess.run([*pip, "-d", folder, f"redis=={redis.__version__}"], check=True)
-    with tarfile.open(folder / f"{name}.tar.gz") as archive:
-        archive.extractall(folder, filter="data")
+    # The tarfile of Debian 12's Python has no filter against unsafe paths.
+    subprocess.run(["tar", "-xf", folder / f"{name}.tar.gz", "-C", folder], check=True)
     return folder / name
 
 
