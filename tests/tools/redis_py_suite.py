@@ -33,6 +33,7 @@ DIRECTIVES: Final = ("--enable-debug-command", "yes")
 EXPECTED: Final[dict[str, str]] = {
     "test_replicaof": "REPLICAOF concerns one node",
     "test_xgroup_setid": "the nodes limit ENTRIESREAD to the entries added, as newer Redis does",
+    "test_lua_script": "in MONITOR, a node's line may come after a later line of the router",
 }
 
 
