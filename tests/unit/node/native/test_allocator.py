@@ -91,7 +91,7 @@ assert sizes[1] > sizes[0] / 2, sizes
 """
 
 RANDOM_PROGRAM = """
-import random
+import os, random
 from sentrio.node.native import heap
 
 draws = random.Random(0)
@@ -114,7 +114,9 @@ heap.release(True)
 while heap.release(False):
     pass
 active, unused, dirty, _, _ = heap.measure()
-assert dirty == 0 and 0 <= unused <= active < empty + 1_000_000, heap.measure()
+assert dirty == 0 and 0 <= unused <= active, heap.measure()
+# With AddressSanitizer, the allocator keeps freed blocks in quarantine.
+assert active < empty + 1_000_000 or "ASAN_OPTIONS" in os.environ, heap.measure()
 """
 
 
