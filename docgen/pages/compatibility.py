@@ -29,9 +29,9 @@ RQ, Dramatiq and BullMQ run each job exactly once while masters are being killed
 no sessions. The libraries that need [JSON](json.md) and [search](search.md) also run across a
 killed master. Their tests check fixed results, since the reference servers lack those modules.
 
-**Celery runs each task exactly once only
-with `--without-gossip` and `worker_enable_remote_control = False`.** Both
-features subscribe, and a failover [disconnects subscribers](router.md#subscriptions-and-tracking).
+**For Celery to run each task exactly once, use `--without-gossip` and
+`worker_enable_remote_control = False`.** Gossip and remote control subscribe to channels,
+and a failover [disconnects subscribers](router.md#subscriptions-and-tracking).
 A worker of Celery 5.7 then puts back the tasks that it has not acknowledged. With `acks_late` or
 the `solo` pool, that includes a task that has already run.
 

@@ -125,7 +125,7 @@ PROBES = [
 ]
 # Redis lets a share wrap around at 2**63.
 EXCEPTIONS = {("maxmemory-clients", "9223372036854775808")}
-# These words consist of event classes that later versions have.
+# Redis 7.0 refuses these probes, but each of their letters is an event class in later versions.
 EXCEPTIONS |= {("notify-keyspace-events", word) for word in ("nan", "no", "hostname", "local")}
 # Redis accepts any text, and then cannot read its own cluster config file.
 STRICTER = {"cluster-announce-ip"}

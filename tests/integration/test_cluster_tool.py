@@ -382,7 +382,8 @@ def test_killed_under_load(
     words += ["--slots", "1200", "--pipeline", "3", "--yes"]
 
     def is_stopped_in_move(process: subprocess.Popen[bytes], share: int) -> bool:
-        # The tool runs only between two looks, or it could finish unseen on a busy machine.
+        # Pause the tool while querying the nodes. On a busy machine, the move could otherwise
+        # finish before the test has seen it in progress.
         process.send_signal(signal.SIGSTOP)
         assert process.poll() is None, "the tool has ended"
         if len(target.view().own.slot_set) >= had + share and source.view().own.migrating:

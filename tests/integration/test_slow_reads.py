@@ -461,8 +461,8 @@ def test_a_read_of_several_slots_holds_up_no_writer(cluster: Cluster, tag: str) 
         wait_without_children(master)
         child = freeze(master, first, (*COUNT_COMMON[:-1], f"{tag}some"))
         assert other("SREM", f"{tag}some", 1) == other("SREM", "{a}more", 0) == 1
-        # It waits for the child, and the write behind it waits, too.
         before = read_refusals()
+        # The second read waits for a free child, and so does the DEL behind that read.
         send_together(second, (*COUNT_COMMON[:-1], f"{tag}some"), ("DEL", f"{tag}some"))
         wait_until(lambda: read_refusals() != before, "a refusal")
         child.resume()

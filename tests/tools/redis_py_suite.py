@@ -42,7 +42,7 @@ def download(folder: Path) -> Path:
     name = f"redis-{redis.__version__}"
     pip = [sys.executable, "-m", "pip", "download", "-q", "--no-deps", "--no-binary", "redis"]
     subprocess.run([*pip, "-d", folder, f"redis=={redis.__version__}"], check=True)
-    # The tarfile of Debian 12's Python has no filter against unsafe paths.
+    # Use tar, because the `tarfile` module of Debian 12's Python cannot reject unsafe paths.
     subprocess.run(["tar", "-xf", folder / f"{name}.tar.gz", "-C", folder], check=True)
     return folder / name
 

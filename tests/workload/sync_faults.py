@@ -600,7 +600,8 @@ CONFLICTS: Final[dict[str, set[str]]] = {
     # The node that these destroy is to stay a replica, or a master.
     "remove replica": {"fail over", "change sentinels", "disconnect", "stop sentinels"},
     "lose last member": {"fail over", "move whole", "stop sentinels"}
-    # A sentinel that has never seen the survivors needs SENTINEL RESET before it trusts them.
+    # A sentinel with an empty disk may never have seen the replicas. It then treats the promoted
+    # replica as a foreign server, until an operator sends SENTINEL RESET.
     | {"lose sentinel disk"},
 }
 

@@ -10,7 +10,8 @@ import pytest
 
 from tests.support.checkout.installation import ROOT
 
-# These functions read all items at once, or mypyc turns the call into a loop.
+# A generator expression is harmless as an argument of these functions. Most read every item anyway,
+# and mypyc compiles `all`, `any` and `next` to loops that stop early.
 CONSUMERS = {
     *("all", "any", "next", "sum", "min", "max", "sorted", "join", "extend", "update"),
     *("bytes", "dict", "fromkeys", "frozenset", "list", "set", "tuple"),
@@ -44,7 +45,7 @@ def is_consumer(node: ast.AST) -> bool:
 
 @pytest.mark.slow
 def test_compiled_code_expects_no_generator_expression_to_be_lazy() -> None:
-    """The compiler makes a list of it, which for a large value blocks the server."""
+    """Compiled generator expressions build a whole list, so a large value blocks the server."""
     lazy = [
         f"{path.relative_to(ROOT)}:{child.lineno}"
         for package in ("node", "cluster", "sentinel")
