@@ -80,7 +80,7 @@ class Programs:
             program = "import json, sys; print(json.dumps([sys.argv[1:], sys.stdin.read()]))"
             self._add("sentrio", f'exec {python} -c {shlex.quote(program)} "$@"')
         else:
-            self._add("sentrio", f'exec {python} -m sentrio "$@"')
+            self._add("sentrio", f'exec {python} -P -m sentrio "$@"')
         self.path = f"{folder}{os.pathsep}{os.environ['PATH']}"
 
     def _add(self, name: str, command: str) -> None:
@@ -90,9 +90,7 @@ class Programs:
 
     def environment(self, **variables: str) -> dict[str, str]:
         """Return the environment variables of a container."""
-        base = {**os.environ, "PATH": self.path, "SENTRIO_SHARE": str(CONTAINER)}
-        base["PYTHONPATH"] = os.pathsep.join([str(ROOT), base.get("PYTHONPATH", "")])
-        return {**base, **variables}
+        return {**os.environ, "PATH": self.path, "SENTRIO_SHARE": str(CONTAINER), **variables}
 
     def run(self, *words: str, **variables: str) -> subprocess.CompletedProcess[str]:
         """Run a container until it ends."""

@@ -126,9 +126,21 @@ def test_handshake_expires_after_the_node_timeout_or_one_second(timeout: int) ->
     assert len(stage.machine.state.nodes) == 1
 
 
-def test_a_node_learns_its_own_address_from_a_meet() -> None:
+def test_a_node_that_starts_at_a_new_address_learns_it_from_a_member() -> None:
     stage = Stage("am")
     stage.add("n")
+    stage.machine.myself.ip = "10.0.9.9"
+    stage.machine.save()
+    stage.hear("n")
+    assert stage.machine.myself.ip == "10.0.9.9"
+    stage.hear("a")
+    assert stage.machine.myself.ip == "10.0.0.200"
+
+
+def test_a_running_node_learns_its_own_address_from_a_meet() -> None:
+    stage = Stage("am")
+    stage.add("n")
+    stage.hear("a")
     stage.machine.myself.ip = "127.0.0.1"
     stage.machine.save()
     stage.hear("a")
@@ -139,6 +151,7 @@ def test_a_node_learns_its_own_address_from_a_meet() -> None:
 
 def test_a_node_gives_up_an_address_that_another_one_has_now() -> None:
     stage = Stage("abm")
+    stage.hear("a")
     stage.machine.myself.move_to(stage.node("b").address)
     stage.machine.save()
     stage.hear("a")
