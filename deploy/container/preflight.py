@@ -9,11 +9,13 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Final
 
 from sentrio.cluster.router.composition import compose as compose_router
-from sentrio.node.config import ConfigFileError, make_config
+from sentrio.node.config import ConfigError, ConfigFileError, make_config
 from sentrio.node.server.process import CannotStart
+from sentrio.node.server.tls import Tls
 from sentrio.node.system.clock import choose_clock
 from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.node.system.log import Log
@@ -28,11 +30,23 @@ NODE_OPTIONS: Final = (
 ROUTER_OPTIONS: Final = ("--cluster", "localhost:6379")
 
 
+def list_tls_options() -> list[str]:
+    """Return the options that name the certificates. An upgrade that turns TLS on may have none."""
+    folder = os.environ.get("TLS")
+    if not folder or not Path(folder, "tls.crt").exists():
+        return []
+    return [
+        *("--tls-cert-file", f"{folder}/tls.crt", "--tls-key-file", f"{folder}/tls.key"),
+        *("--tls-ca-cert-file", f"{folder}/ca.crt"),
+    ]
+
+
 def check(words: Sequence[str]) -> None:
     """Exit with the server's own complaint if it would not start."""
     os.chdir(os.environ["DATA"])
     clock = choose_clock(os.environ)
     log = Log(clock, level="warning")
+    tls_options = list_tls_options()
     middle = words.index("--")
     for name, compose, options in (
         ("nodes", describe_node().compose, [*words[:middle], *NODE_OPTIONS]),
@@ -40,9 +54,11 @@ def check(words: Sequence[str]) -> None:
     ):
         config = make_config()
         try:
-            read_configuration(config, options, log, refuse_statement)
+            read_configuration(config, [*options, *tls_options], log, refuse_statement)
             compose(config, log, clock, SystemNetwork(), SYSTEM_FILES)
-        except (CannotStart, ConfigFileError) as error:
+            if tls_options:
+                Tls(config, log, SystemNetwork()).configure()
+        except (CannotStart, ConfigFileError, ConfigError) as error:
             sys.exit(f"{error}\nThe {name} would not start. Correct this, and upgrade again.")
 
 

@@ -126,8 +126,12 @@ def test_directives_reach_the_servers() -> None:
         ({"nodes": {"config": {"requirepass": "x"}}}, "sets the directive requirepass itself"),
         ({"nodes": {"config": {"maxmemroy": "1gb"}}}, "nodes.config .* directive maxmemroy"),
         ({"routers": {"config": {"timout": 1}}}, "routers.config .* directive timout"),
-        ({"nodes": {"config": {"carts.prefix": "a"}}}, "unknown directive carts.prefix"),
+        ({"nodes": {"config": {"carts.prefix": "a"}}}, "unsupported directive carts.prefix"),
         ({"nodes": {"config": {"shutdown-on-sigterm": "now"}}}, "shutdown-on-sigterm itself"),
+        ({"nodes": {"config": {"daemonize": True}}}, "daemonize itself"),
+        ({"nodes": {"config": {"appenddirname": "other"}}}, "appenddirname itself"),
+        ({"routers": {"config": {"logfile": "/var/log/router"}}}, "logfile itself"),
+        ({"nodes": {"resources": {"limits": {"memory": "1536Mi"}}}}, "request more memory"),
         ({"nodes": {"config": {"maxmemory": "1Gi"}}}, "maxmemory .* is not a size"),
         ({"nodes": {"config": {"maxmemory": "1.5gb"}}}, "maxmemory .* is not a size"),
         ({"nodes": {"config": {"maxmemory": 0}}}, "maxmemory is unlimited"),
@@ -145,7 +149,8 @@ def test_wrong_values_are_refused(values: Object, complaint: str) -> None:
 
 def test_right_values_are_accepted() -> None:
     assert (CHART / "directives.txt").read_text() == write_names(), "run python -m docgen.pages"
-    render(nodes={"resources": {"limits": {"memory": "1.05Gi"}}})
+    render(enabled=True)
+    render(nodes={"resources": {"limits": {"memory": "1.05Gi"}, "requests": {"memory": "1Gi"}}})
     render(nodes={"resources": {"limits": None}, "config": {"maxmemory": "64gb"}})
 
 
@@ -155,7 +160,7 @@ def run_job(job: Object, folder: Path, **variables: str) -> CompletedProcess[str
     given = {each["name"]: each["value"] for each in container["env"] if "value" in each}
     given |= {"DATA": str(folder), "FORM_LIMIT": "0", "POD_HOSTS": "127.9.{shard}.{pod}"}
     words = [str(folder / Path(w).name) if w.startswith("/") else w for w in container["args"]]
-    return Programs().run(*words, **given, **variables)
+    return Programs().run(*words, **(given | variables))
 
 
 @pytest.mark.parametrize(
@@ -180,6 +185,16 @@ def test_an_upgrade_first_tries_its_values(values: Object, complaint: str, tmp_p
     done = run_job(render(**values)["Job/shop-sentrio-check"], tmp_path, APPLIED_SHARDS="3")
     assert done.returncode == bool(complaint), done.stderr
     assert complaint in done.stderr
+
+
+@pytest.mark.parametrize(("protocols", "code"), [("TLSv1.3", 0), ("TLSv1.2,TLSv1.3", 1)])
+def test_an_upgrade_first_tries_its_tls_settings(protocols: str, code: int, tmp_path: Path) -> None:
+    objects = render(tls=EVERYTHING["tls"], nodes={"config": {"tls-protocols": protocols}})
+    Programs().run("certificates", "node", TLS=str(tmp_path)).check_returncode()
+    job = objects["Job/shop-sentrio-check"]
+    done = run_job(job, tmp_path, APPLIED_SHARDS="3", TLS=str(tmp_path))
+    assert done.returncode == code, done.stderr
+    assert ("The nodes would not start" in done.stderr) == bool(code)
 
 
 def test_the_hooks_pass_before_the_first_installation(tmp_path: Path) -> None:

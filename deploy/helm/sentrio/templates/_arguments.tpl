@@ -19,7 +19,7 @@
 {{- fail (printf "nodes.config.maxmemory is unlimited, so a node would be killed at nodes.resources.limits.memory (%v). Set a lower maxmemory, or remove the limit." $limit) }}
 {{- end }}
 {{- if and $limitBytes (ge $maxBytes $limitBytes) }}
-{{- fail (printf "nodes.config.maxmemory (%v) is not below nodes.resources.limits.memory (%v), so a full node would be killed. Lower it, or raise the limit." $config.maxmemory $limit) }}
+{{- fail (printf "nodes.config.maxmemory (%d bytes) is not below nodes.resources.limits.memory (%v), so a full node would be killed. Lower it, or raise the limit." $maxBytes $limit) }}
 {{- end }}
 {{- include "sentrio.directives" (list . "nodes" $config) }}
 {{- include "sentrio.loadModules" . }}
@@ -53,12 +53,12 @@ directives have a dot, and are left to the job `check`.
 {{- $section := index . 1 -}}
 {{- $modules := (first .).Values.modules -}}
 {{- $known := (first .).Files.Lines "directives.txt" -}}
-{{- $own := "^(aclfile|bind|port|dir|requirepass|masterauth|protected-(control|mode)|appendonly|replicaof|slaveof|shutdown-timeout|metrics-.*|tls-(port|cluster|replication|(ca-)?cert-file|key-file)|sync-(replication|sentinels|sentinel-pass)|cluster(-enabled|-port|-secret|-previous-secret|-allow-replica-migration|-announce-(ip|hostname))?)$" -}}
+{{- $own := "^(aclfile|bind|port|unixsocket.*|daemonize|logfile|dir|dbfilename|append(dir|file)name|requirepass|masterauth|protected-(control|mode)|appendonly|replicaof|slaveof|shutdown-timeout|metrics-.*|tls-(port|cluster|replication|(ca-)?cert-file|key-file)|sync-(replication|sentinels|sentinel-pass|state-file)|cluster(-enabled|-config-file|-port|-secret|-previous-secret|-allow-replica-migration|-announce-(ip|hostname))?)$" -}}
 {{- range $name, $value := last . }}
 {{- if or (regexMatch $own $name) (and (eq $section "nodes") (eq $name "shutdown-on-sigterm")) }}
 {{- fail (printf "The chart sets the directive %s itself. Remove it from %s.config." $name $section) }}
 {{- else if not (or (has $name $known) (and $modules (contains "." $name))) }}
-{{- fail (printf "%s.config has the unknown directive %s. Look up its name in docs/reference/configuration.md." $section $name) }}
+{{- fail (printf "%s.config has the unknown or unsupported directive %s. Use one from the tables in docs/reference/configuration.md." $section $name) }}
 {{- end }}
 - --{{ $name }}
 {{- if kindIs "bool" $value }}

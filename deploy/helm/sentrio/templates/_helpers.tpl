@@ -4,6 +4,9 @@
 {{- if gt (len $name) 40 -}}
 {{- fail (printf "The name %s has more than 40 characters. Choose a shorter release name." $name) -}}
 {{- end -}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]*$" $name) -}}
+{{- fail (printf "%s cannot be the name of a Service. Choose a release name that begins with a letter and has no dot." $name) -}}
+{{- end -}}
 {{- $name -}}
 {{- end }}
 
@@ -170,6 +173,11 @@ can add variables.
 {{- $resources := deepCopy (last .) -}}
 {{- if $root.Values.singleHost -}}
 {{- $_ := set $resources "requests" (dict "cpu" "50m" "memory" "64Mi") -}}
+{{- end -}}
+{{- $request := dig "requests" "memory" 0 $resources -}}
+{{- $limit := dig "limits" "memory" $request $resources -}}
+{{- if gt (include "sentrio.bytes" $request | int64) (include "sentrio.bytes" $limit | int64) -}}
+{{- fail (printf "The %s pods request more memory (%v) than their limit (%v). Lower resources.requests.memory too." (index . 1) $request $limit) -}}
 {{- end -}}
 resources: {{ toJson $resources }}
 image: "{{ $root.Values.image.repository }}:{{ $root.Values.image.tag | default $root.Chart.AppVersion }}"
