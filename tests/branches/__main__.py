@@ -37,7 +37,8 @@ def list_branches(code: CodeType) -> Iterator[bytes]:
             yield identify_branch(code, offset, "left")
             yield identify_branch(code, offset, "right")
     for constant in code.co_consts:
-        if isinstance(constant, CodeType):
+        # Python writes such a function for each set of annotations, and almost never calls it.
+        if isinstance(constant, CodeType) and constant.co_name != "__annotate__":
             yield from list_branches(constant)
 
 

@@ -16,6 +16,7 @@ from tests.support.operator.backups import expect, restore
 from tests.support.operator.disguise import disguise
 from tests.support.operator.migrations import IN_SYNC, LIMIT, QUICK_SYNC, Migration, read_data
 from tests.support.samples.modules import LOAD_EXAMPLES
+from tests.support.samples.phonetics import needs_phonetics
 from tests.support.samples.search_records import TEMPORARY, make_stack_snapshot, module_key
 
 SCHEMA = ("SCHEMA", "name", "TAG")
@@ -100,6 +101,7 @@ def test_migrate_translates_the_records_and_commands_of_redis(
     assert node.call("FT.SEARCH", "boats", "@kind:{canoe}", "NOCONTENT") == [1, "boat:1"]
 
 
+@needs_phonetics
 def test_a_scan_copies_all_definitions_of_sentrio(
     target: Cluster, start_node: StartServer, tmp_path: Path
 ) -> None:
