@@ -50,6 +50,7 @@ def test_ioredis_over_tls(
     run_script_on(target, "ioredis.js", CERTIFICATES=str(certificates.folder))
 
 
+@pytest.mark.long
 def test_ioredis_in_a_cluster_over_tls(run_script_on: RunScriptOn, tmp_path: Path) -> None:
     certificates = Certificates(tmp_path / "certificates")
     ports = [free_port() for _ in range(3)]

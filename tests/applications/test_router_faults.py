@@ -9,6 +9,8 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from sentrio.testing import Cluster, RouterProcess, scale_timeout, wait_until
 from tests.support.clients.plain_clients import Crowd, use_ioredis
 from tests.support.deployments.clusters import make_managed_cluster, run_tool
@@ -60,6 +62,7 @@ def counting(packages: Path, *arguments: str) -> Iterator[None]:
         assert process.returncode == 0
 
 
+@pytest.mark.long
 def test_ioredis_is_unaffected_by_a_router_restart(packages: Path) -> None:
     with (
         Cluster(shards=2, replicas=0, sentinels=1) as cluster,
@@ -69,6 +72,7 @@ def test_ioredis_is_unaffected_by_a_router_restart(packages: Path) -> None:
         drain(router.replace())
 
 
+@pytest.mark.long
 def test_ioredis_asks_the_sentinels_for_another_router(packages: Path) -> None:
     with Cluster(shards=1) as cluster, RouterProcess(cluster.nodes, *NO_DEADLINE) as first:
         sentinel = cluster.sentinels[0]

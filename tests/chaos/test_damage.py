@@ -106,6 +106,7 @@ def test_all_tools_name_the_damaged_file_if_no_copy_is_intact(tmp_path: Path) ->
         sentrio("down", "--dir", folder)
 
 
+@pytest.mark.long
 def test_all_tools_name_the_remedy_if_most_sentinel_files_are_damaged(tmp_path: Path) -> None:
     folder, port = tmp_path / "cluster", free_port_range(3)
     up = (*UP, "--dir", folder, "--port", port)

@@ -28,7 +28,7 @@ def cuts(server: ServerProcess) -> int:
     return server.log.count("for overcoming of output buffer limits")
 
 
-@pytest.mark.long_except("kinds0-limits0-True")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kinds", "limits", "whole"),
     [

@@ -14,7 +14,7 @@ from tests.support.deployments.replicas import Traffic, connections_lost, wait_f
 TIMEOUT = ("--repl-timeout", "2")
 
 
-@pytest.mark.long_except("kinds0")
+@pytest.mark.long
 @pytest.mark.parametrize("kinds", [("ours", "redis"), ("redis", "ours")])
 def test_stopped_replica_or_master_resumes_with_a_partial_resync(
     start: StartKind, kinds: tuple[str, str]

@@ -123,6 +123,7 @@ def costs(reply: Reply) -> object:
     return found
 
 
+@pytest.mark.long
 @settings(suppress_health_check=list(HealthCheck))
 @given(data=st.data())
 def test_sequences(servers: tuple[ServerProcess, ServerProcess], data: st.DataObject) -> None:

@@ -168,6 +168,7 @@ def test_replica_refuses_the_same_commands_as_redis(family: Family) -> None:
         wait_for_link(replica)
 
 
+@pytest.mark.long
 def test_writable_replicas(family: Family) -> None:
     for request in (
         *("CONFIG SET replica-read-only no", "SET own 1", "SET due 1 PX 1500", "INCR n"),

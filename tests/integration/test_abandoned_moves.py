@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+import pytest
+
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import ClusterNode
 from tests.support.clients.wire import call
@@ -27,6 +29,7 @@ def abandon_move(source: ClusterNode, target: ClusterNode) -> None:
     call(source, "MIGRATE", target.ip, target.port, KEYS[0], 0, 60_000)
 
 
+@pytest.mark.long
 def test_a_move_to_a_new_master_is_finished_with_the_nodes_password() -> None:
     with make_managed_cluster(2, *DIRECTIVES) as cluster:
         source, target = cluster.form(1).nodes

@@ -177,6 +177,7 @@ def test_newer_servers_can_load_extend_and_rewrite_our_aof(
             expected = digest(client)
 
 
+@pytest.mark.long_except("redis")
 @pytest.mark.parametrize("require", [require_newest, require_valkey], ids=["redis", "valkey"])
 def test_newer_servers_catch_up_from_our_aof_and_load_a_replicas(
     require: Callable[[], list[str]],

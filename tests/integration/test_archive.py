@@ -288,6 +288,7 @@ def test_the_master_is_found_after_two_failovers(sentrio_sentinels: Sentinels) -
     trio.run(find)
 
 
+@pytest.mark.long
 def test_a_deposed_master_gets_no_restore_point(sentrio_sentinels: Sentinels) -> None:
     """Only the archiver reaches it. Its offset stays the same, while its successor takes writes."""
     group = sentrio_sentinels
@@ -311,6 +312,7 @@ def test_a_deposed_master_gets_no_restore_point(sentrio_sentinels: Sentinels) ->
     trio.run(read_positions)
 
 
+@pytest.mark.long
 def test_another_cluster_is_refused_and_recovers_from_the_archive(
     archive: Archive, tmp_path: Path
 ) -> None:
@@ -354,6 +356,7 @@ def test_a_lost_object_is_noticed(server: ServerProcess, archive: Archive, folde
     expect(run_tool("restore", "--verify", archive.location, "--to", "latest", "--json"))
 
 
+@pytest.mark.long
 def test_a_second_archiver_is_noticed(server: ServerProcess, archive: Archive) -> None:
     with archive.following(server, "--retention", "4s"):
         archive.wait_for_restore_point()
@@ -398,6 +401,7 @@ def test_snapshots_run_one_at_a_time_and_need_free_disk_space(
     trio.run(follow)
 
 
+@pytest.mark.long
 def test_archiver_does_not_count_as_a_replica(server: ServerProcess, archive: Archive) -> None:
     assert "archive_age_seconds" not in server.info()
     with archive.following(server), Client(server) as client:
@@ -412,6 +416,7 @@ def test_archiver_does_not_count_as_a_replica(server: ServerProcess, archive: Ar
         assert "requires connected replicas" in repr(client("FAILOVER"))
 
 
+@pytest.mark.long
 def test_a_restart_continues_and_leaves_a_gap(
     server: ServerProcess, archive: Archive, node: ServerProcess
 ) -> None:
@@ -510,6 +515,7 @@ def test_damage_is_refused(server: ServerProcess, archive: Archive, node: Server
     assert node.call("DBSIZE") == 0
 
 
+@pytest.mark.long
 def test_a_restarted_archiver_does_not_build_on_damage(
     server: ServerProcess, archive: Archive
 ) -> None:

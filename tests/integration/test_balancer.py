@@ -8,6 +8,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import httpx
+import pytest
 
 from sentrio.cluster.operator.deploy.balancer import format_balancer_config
 from sentrio.node.client.address import LOOPBACK, Address
@@ -17,6 +18,7 @@ from tests.support.clients.wire import OK, PONG, QUEUED, Client
 from tests.support.deployments.router_restarts import NO_DEADLINE
 
 
+@pytest.mark.long
 def test_connections_are_spread_drained_and_cut(tmp_path: Path) -> None:
     require_program("haproxy")
     address, probe = (Address(LOOPBACK, free_port()) for _ in range(2))

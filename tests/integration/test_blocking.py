@@ -80,7 +80,7 @@ def test_timeouts(server: ServerProcess, protocol: int, nothing: Reply) -> None:
             assert seconds - 0.0015 <= time.monotonic() - began
 
 
-@pytest.mark.long_except("node")
+@pytest.mark.long
 def test_blocked_clients_with_different_timeouts_all_time_out(server: ServerProcess) -> None:
     with Client(server) as onlooker:
         clients = [
@@ -210,7 +210,7 @@ def test_blocked_clients_do_not_delay_shutdown(start: Callable[..., ServerProces
         client.close()
 
 
-@pytest.mark.long_except("node")
+@pytest.mark.long
 def test_a_client_that_waits_is_not_idle(start: Callable[..., ServerProcess]) -> None:
     # `timeout` disconnects idle clients, but not blocked ones.
     server = start("--timeout", "1")

@@ -39,12 +39,14 @@ def make_url(cluster: Cluster) -> str:
     return cluster.access.make_url(cluster[0].port)
 
 
+@pytest.mark.long
 def test_arguments_run_as_one_command_in_the_urls_database(cluster: Cluster) -> None:
     url = make_url(cluster).replace("/0?", "/3?")
     assert run("-u", url, "RPUSH", "a", "x y", "--raw") == (0, b"2\n", b"")
     assert run("-u", make_url(cluster), "-n", "3", "LRANGE", "a", "0", "-1")[1] == b"x y\n--raw\n"
 
 
+@pytest.mark.long
 def test_the_connection_options_of_redis_cli_work(cluster: Cluster) -> None:
     options = f"-c -e -h 127.0.0.1 -p {cluster[0].port} --pass secret --no-auth-warning"
     files = dict(parse_qsl(urlsplit(make_url(cluster)).query))

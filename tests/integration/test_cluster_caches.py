@@ -48,6 +48,7 @@ def take_messages(client: Client) -> set[bytes]:
     return found
 
 
+@pytest.mark.long
 def test_slot_move_invalidates_all_tracked_keys_of_the_slot(cluster: Cluster) -> None:
     """Tell clients also about keys that did not exist: only the other node will know them."""
     source, target = cluster[1], cluster[2]

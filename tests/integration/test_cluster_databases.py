@@ -71,7 +71,7 @@ def move_slot(cluster: Cluster, slot: int, source: ClusterNode, target: ClusterN
         call(node, "CLUSTER", "SETSLOT", slot, "NODE", target.id)
 
 
-@pytest.mark.long_except("ours-ours-ours")
+@pytest.mark.long
 def test_all_databases(cluster: Cluster) -> None:
     first, second, replica = cluster.nodes
     for node, slots in ((first, range(8192)), (second, range(8192, 16384))):
@@ -218,6 +218,7 @@ def test_getkeysinslot_does_not_resend_keys_being_migrated() -> None:
         assert there("GET", TAG) == b"value"
 
 
+@pytest.mark.long
 def test_getkeysinslot_fails_if_other_databases_cannot_move() -> None:
     with (
         importing() as (source, target, slot),
@@ -239,6 +240,7 @@ def test_getkeysinslot_fails_if_other_databases_cannot_move() -> None:
         assert there("GET", TAG) == b"old"
 
 
+@pytest.mark.long
 def test_failed_move_of_a_killed_client_is_not_reported_to_the_next() -> None:
     """The next client is not told of it. The keys can be moved now."""
     with (

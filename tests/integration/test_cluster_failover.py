@@ -76,7 +76,7 @@ def pairs() -> Iterator[Cluster]:
         yield cluster.form(3, {3: 2, 4: 2, 5: 1})
 
 
-@pytest.mark.long_except("ours-and-real")
+@pytest.mark.long
 @pytest.mark.parametrize("indices", [(2, 3), (3, 4)], ids=["ours-and-real", "ours-and-ours"])
 def test_hand_over_back_and_forth(pairs: Cluster, indices: tuple[int, int]) -> None:
     """Six manual failovers under load lose no acknowledged write."""
@@ -218,6 +218,7 @@ def test_a_restarted_master_serves_nothing_before_its_replica_could_object() -> 
         cluster.wait_until(lambda: ask(master, "DBSIZE") == 0, "the end of the wait")
 
 
+@pytest.mark.long
 def test_a_restarted_master_is_replaced_only_if_it_has_lost_writes() -> None:
     directives = ["--cluster-node-timeout", "600000", "--appendonly", "yes"]
     with make_cluster([OURS, OURS], None, directives) as cluster:

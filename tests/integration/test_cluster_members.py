@@ -116,6 +116,7 @@ def test_a_node_behind_a_nat(mixed: Cluster) -> None:
     mixed.wait_for_agreement()
 
 
+@pytest.mark.long
 def test_human_nodename_is_gossiped_and_saved(mixed: Cluster) -> None:
     """7.2 sends human-readable names to nodes that support them, and stores them in nodes.conf."""
     call(mixed[1], "CONFIG", "SET", "cluster-announce-human-nodename", "the-second")
@@ -224,6 +225,7 @@ def test_links_that_are_cut_are_opened_again(mixed: Cluster, index: int) -> None
     mixed.wait_for_agreement()
 
 
+@pytest.mark.long
 def test_set_timeout_reaches_sentrio_and_redis_nodes(mixed: Cluster) -> None:
     """``sentrio cluster set-timeout`` sets it, and reports a node that does not answer."""
     entry = f"127.0.0.1:{mixed[0].port}"

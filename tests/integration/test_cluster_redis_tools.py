@@ -102,6 +102,7 @@ def slot_count(node: ClusterNode) -> int:
     return node.myself().slots.bit_count()
 
 
+@pytest.mark.long
 def test_check_and_info(cluster: Cluster) -> None:
     said = manage("check", address(cluster[0]))
     assert "[OK] All nodes agree about slots configuration." in said
@@ -187,6 +188,7 @@ def test_benchmark(cluster: Cluster) -> None:
                 client.delete(key)
 
 
+@pytest.mark.long
 def test_reshard_and_rebalance(cluster: Cluster) -> None:
     source, target = masters_of(cluster)[:2]
     before = slot_count(source), slot_count(target)

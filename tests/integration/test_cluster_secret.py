@@ -113,6 +113,7 @@ def test_the_secret_stays_out_of_the_slow_log(closed: Cluster) -> None:
     assert "former" not in logged
 
 
+@pytest.mark.long
 def test_closing_rotating_and_opening_one_node_at_a_time() -> None:
     passes: list[tuple[str, ...]] = [("old", "", "yes"), ("old",), ("old", "new"), ("new", "old")]
     passes += [("new",), ("new", "", "yes"), ("",)]
@@ -128,6 +129,7 @@ def test_closing_rotating_and_opening_one_node_at_a_time() -> None:
             assert "Cluster state changed: fail" not in node.log
 
 
+@pytest.mark.long
 def test_links_end_with_the_secret_that_they_were_opened_with() -> None:
     with Cluster.of([node_command()] * 2, "--cluster-secret", "leaked") as cluster:
         changed, left_behind = cluster.form(2).nodes

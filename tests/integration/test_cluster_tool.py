@@ -205,6 +205,7 @@ def test_check_reports_unreachable_and_non_cluster_nodes(
 # Moving slots.
 
 
+@pytest.mark.long
 def test_reshard_under_load(
     shared: list[ClusterNode], masters: list[ClusterNode], tmp_path: Path
 ) -> None:
@@ -288,6 +289,7 @@ def tool_on_terminal(words: Sequence[str], folder: Path) -> AbstractContextManag
     return on_terminal(command, {**os.environ, "XDG_STATE_HOME": str(folder)}, folder)
 
 
+@pytest.mark.long
 def test_rebalance(shared: list[ClusterNode], masters: list[ClusterNode]) -> None:
     keys: dict[bytes, bytes] = {}
     for node in masters:

@@ -10,7 +10,6 @@ import pytest
 
 from sentrio.testing import scale_timeout
 from tests.conftest import require_program
-from tests.plugins.suites import long
 from tests.support.checkout.pages import (
     KUBERNETES_GUIDE,
     LIMIT,
@@ -200,12 +199,8 @@ def _sandbox() -> None:
 
 
 @pytest.mark.timeout(scale_timeout(LIMIT + 30))
-@pytest.mark.parametrize(
-    "pages",
-    # The examples of the help pages mostly repeat those of the documentation.
-    [long(pages) if pages[0].endswith("--help") else pages for pages in list_groups()],
-    ids=lambda pages: Path(pages[0]).stem,
-)
+@pytest.mark.long_except("README", "getting-started", "install", "modules", "sentinel", "testing")
+@pytest.mark.parametrize("pages", list_groups(), ids=lambda pages: Path(pages[0]).stem)
 def test_command_lines(pages: tuple[str, ...], tmp_path: Path) -> None:
     steps: list[CommandLine | str] = []
     heading = ""

@@ -245,6 +245,7 @@ def test_a_hostile_key_is_only_text(page: Page, deployment: Deployment) -> None:
     deployment.client.delete(name)
 
 
+@pytest.mark.long
 def test_the_prompt_completes_explains_and_remembers(page: Page) -> None:
     page.get_by_role("link", name="Prompt").click()
     line, hint = page.get_by_label("Command"), page.locator("#help")
@@ -264,6 +265,7 @@ def test_the_prompt_completes_explains_and_remembers(page: Page) -> None:
     expect(line).to_have_value("ZRANGEBYSCORE nothing 0 1 WITHSCORES")
 
 
+@pytest.mark.long
 def test_the_prompt_asks_before_a_destructive_command(page: Page) -> None:
     page.goto("/prompt")
     for answer, reply in (("Cancel", "(cancelled)"), ("Confirm", "OK")):

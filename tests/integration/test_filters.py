@@ -60,6 +60,7 @@ def test_replica_and_restart_with_other_directives(start_node: StartServer) -> N
     assert read(master) == payloads
 
 
+@pytest.mark.long
 def test_several_shards_through_the_router(cluster: Cluster) -> None:
     assert cluster.master_of("a") is not cluster.master_of("b")
     with Client(cluster.router) as client:
@@ -89,6 +90,7 @@ def test_slot_move_and_backup(cluster: Cluster, start_node: StartServer, tmp_pat
     assert read(server) == payloads
 
 
+@pytest.mark.long
 def test_a_server_without_the_module_gets_no_filters() -> None:
     with (
         Cluster(shards=1, replicas=0, sentinels=0) as plain,

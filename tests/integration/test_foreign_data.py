@@ -40,6 +40,7 @@ def count_keys(cluster: Cluster) -> int:
     return sum(node.call("DBSIZE") for node in cluster.nodes)
 
 
+@pytest.mark.long
 def test_restore_lists_what_it_cannot_carry_and_builds_the_rest(
     target: Cluster, tmp_path: Path
 ) -> None:
@@ -56,6 +57,7 @@ def test_restore_lists_what_it_cannot_carry_and_builds_the_rest(
     assert second.call("FT.SEARCH", "ships", "@kind:{canoe}", "NOCONTENT") == [1, "boat:1"]
 
 
+@pytest.mark.long
 def test_migrate_follows_indexes_and_skips_unknown_types(
     target: Cluster, start_node: StartServer, tmp_path: Path
 ) -> None:
@@ -80,6 +82,7 @@ def test_migrate_follows_indexes_and_skips_unknown_types(
     assert node.call("FT.SEARCH", "new", "@kind:{canoe}", "NOCONTENT") == [1, "boat:1"]
 
 
+@pytest.mark.long
 def test_migrate_translates_the_records_and_commands_of_redis(
     target: Cluster, start_node: StartServer, tmp_path: Path
 ) -> None:
@@ -176,6 +179,7 @@ def test_a_scan_rebuilds_indexes_from_replies_and_names_what_they_lack(
     assert node.call("FT.SEARCH", "boats", "kayak", "NOCONTENT") == [1, "boat:1"]
 
 
+@pytest.mark.long
 def test_a_rule_that_dump_would_lose_comes_from_a_new_snapshot(
     start_node: StartServer, tmp_path: Path
 ) -> None:

@@ -88,6 +88,7 @@ def test_concurrent_runs_create_grow_and_prune(nodes: list[ClusterNode], tmp_pat
     assert len(nodes[0].view().lines) == 4
 
 
+@pytest.mark.long
 def test_a_node_that_the_cluster_has_not_met_back_still_joins() -> None:
     """A handshake that times out on one side leaves such a node."""
     with make_cluster([OURS] * 2) as cluster:

@@ -65,6 +65,7 @@ def has_functions(client: Client, count: int) -> bool:
     return count_functions(client) == count
 
 
+@pytest.mark.long
 def test_replicas_have_the_functions(start_node: StartServer, start_oracle: StartServer) -> None:
     """A replica of our node gets them by a full synchronization and later, as does a real one."""
     master = start_node()
@@ -93,6 +94,7 @@ def test_redis_cli_saves_the_functions(node: ServerProcess, tmp_path: Path) -> N
         assert client("FUNCTION", "FLUSH") == OK
 
 
+@pytest.mark.long
 def test_new_nodes_of_a_cluster_get_the_functions() -> None:
     with nodes_running(node_command(), 4) as nodes:
         first, second, third, fourth = nodes

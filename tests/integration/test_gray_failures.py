@@ -163,6 +163,7 @@ def test_a_master_with_a_full_disk_hands_over_without_an_error() -> None:
             master.kill()
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8")
 def test_connections_to_sentinels_come_from_bind_source_addr() -> None:
     with Sentinels(replicas=1) as group:

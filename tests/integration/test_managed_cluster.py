@@ -71,6 +71,7 @@ def test_the_tool_reshapes_a_cluster_under_load() -> None:
         books.audit([heir, second])
 
 
+@pytest.mark.long
 def test_redis_cli_does_all_but_create() -> None:
     with make_managed_cluster(4, "--cluster-allow-replica-migration", "no") as cluster:
         first, *_, new = cluster.nodes

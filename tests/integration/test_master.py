@@ -493,6 +493,7 @@ def client_id(client: Client, command: bytes) -> bytes:
     raise AssertionError(lines)
 
 
+@pytest.mark.long
 def test_too_few_replicas(start_node: StartServer, start_oracle: StartServer) -> None:
     node = start_node(*DEBUG, *AT_ONCE, "--min-replicas-to-write", "1")
     refusal = Error(b"NOREPLICAS Not enough good replicas to write.")

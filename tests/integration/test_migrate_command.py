@@ -258,6 +258,7 @@ def test_lists_that_exchange_elements_do_not_make_each_other_stale_for_ever(
     assert read_data(target.nodes) == read_data([source])
 
 
+@pytest.mark.long
 def test_only_keys_that_the_migration_wrote_are_removed(
     source: ServerProcess, target: Cluster, tmp_path: Path
 ) -> None:
@@ -346,6 +347,7 @@ def test_a_cutover_disconnects_all_clients_and_fences_master_and_replica(
     assert source.call("CONFIG", "GET", "min-replicas-to-write")[1] == "3"
 
 
+@pytest.mark.long
 def test_the_fence_of_a_sentrio_cluster_survives_a_failover_and_a_restart(
     node: ServerProcess, tmp_path: Path
 ) -> None:
@@ -405,6 +407,7 @@ def test_a_source_without_config_stays_paused_and_one_without_pauses_is_not_cut_
         assert late.read() == 1
 
 
+@pytest.mark.long
 def test_finish_waits_until_the_writers_have_stopped(
     source: ServerProcess, target: Cluster, tmp_path: Path
 ) -> None:
@@ -642,6 +645,7 @@ def test_a_cluster_that_flushes_a_shard_and_moves_a_slot(target: Cluster, tmp_pa
         assert read_data(target.nodes) == read_data(source.nodes)
 
 
+@pytest.mark.long
 def test_without_psync_changes_are_followed_by_notifications(
     source: ServerProcess, target: Cluster, tmp_path: Path
 ) -> None:
@@ -685,6 +689,7 @@ def test_a_source_with_modules_must_publish_their_events(target: Cluster, tmp_pa
             assert "does not publish all changes" in migration.finish(code=4)["error"]
 
 
+@pytest.mark.long
 def test_target_writes_before_an_abort_need_replace_to_be_overwritten(
     source: ServerProcess, target: Cluster, tmp_path: Path
 ) -> None:
@@ -773,6 +778,7 @@ def test_verification_repairs_a_key_that_differs(
     assert read_data(target.nodes) == read_data([source])
 
 
+@pytest.mark.long
 def test_the_target_may_be_a_router_with_its_own_tls_and_the_password_of_applications(
     tmp_path: Path,
 ) -> None:

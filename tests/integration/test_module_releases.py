@@ -47,6 +47,7 @@ def list_findings(cluster: Cluster) -> list[str]:
     return [each["text"] for each in report["findings"] if each["kind"] == "modules"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("padding", [0, 2_000_000], ids=["small", "in chunks"])
 def test_a_value_never_moves_to_a_shard_that_cannot_read_it(tmp_path: Path, padding: int) -> None:
     path = tmp_path / "till.py"
@@ -79,6 +80,7 @@ def test_a_value_never_moves_to_a_shard_that_cannot_read_it(tmp_path: Path, padd
         assert [call("TILL.ADD", key, 0) for key in "ab"] == [9, 11]
 
 
+@pytest.mark.long
 def test_a_slot_stays_while_a_node_of_its_target_cannot_read_its_values(tmp_path: Path) -> None:
     path = tmp_path / "till.py"
     path.write_text(SOURCE.format(version=2, padding=0))
@@ -111,6 +113,7 @@ def test_a_slot_stays_while_a_node_of_its_target_cannot_read_its_values(tmp_path
         assert source.call("TILL.ADD", "a", 0) == 10
 
 
+@pytest.mark.long
 def test_a_replica_that_returns_with_an_older_release_says_so_and_catches_up_later(
     tmp_path: Path,
 ) -> None:

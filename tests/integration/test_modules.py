@@ -183,6 +183,7 @@ def test_embedded_server() -> None:
         assert server.nodes[0].call("LIMITER.ALLOW", "ada", 1) == 1
 
 
+@pytest.mark.long
 def test_through_the_router_across_slots_and_a_failover(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(EXAMPLES)
     directives = {"loadmodule": ["limiter.py", "tally.py"]}

@@ -79,6 +79,7 @@ def replica(node: ServerProcess, start_node: StartServer) -> ServerProcess:
     return server
 
 
+@pytest.mark.long
 def test_info_has_all_fields_that_monitoring_tools_read(replica: ServerProcess) -> None:
     with Client(replica) as client:
         sections = read(client)

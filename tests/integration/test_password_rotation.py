@@ -46,7 +46,8 @@ def kill_master(cluster: RotatedCluster, *workers: Worker) -> None:
     cluster.run("up", "--start", str(master["port"]))
 
 
-@pytest.mark.parametrize("protected", ["yes", pytest.param("no", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("protected", ["yes", "no"])
 def test_the_password_and_the_secret_change_under_load(tmp_path: Path, protected: str) -> None:
     with run_cluster(
         tmp_path / "up", 1, "--protected-control", protected, *LONG_TIMEOUT

@@ -281,6 +281,7 @@ def test_the_tools_find_the_secret_in_the_folder(deployment: Deployment, tmp_pat
         assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.long
 def test_the_tools_report_with_the_password(deployment: Deployment) -> None:
     for words in (("status", "--wait", "60"), ("cluster", "check")):
         done = subprocess.run(
@@ -316,6 +317,7 @@ def test_allchannels_does_not_allow_publishing_sentinel_hellos(start_node: Start
         assert is_denied(client("EVAL", PUBLISH_SCRIPT, 0, HELLO, "hello"))
 
 
+@pytest.mark.long
 def test_redis_replicates_and_monitors_with_the_secret() -> None:
     with ExitStack() as stack:
         master = stack.enter_context(ServerProcess(node_command(), *PROTECTED))
@@ -331,6 +333,7 @@ def test_redis_replicates_and_monitors_with_the_secret() -> None:
                 assert b"shop" in repr(operator.read()).encode()
 
 
+@pytest.mark.long
 def test_an_application_sets_masterauth_without_effect(start_node: StartServer) -> None:
     master = start_node(*PROTECTED)
     with Client(start_node(*PROTECTED)) as replica:
@@ -340,6 +343,7 @@ def test_an_application_sets_masterauth_without_effect(start_node: StartServer) 
         wait_until(lambda: info(replica, "replication")["master_link_status"] == "up", "the link")
 
 
+@pytest.mark.long
 def test_the_secret_changes_without_locking_anyone_out(start_node: StartServer) -> None:
     master = start_node(*PROTECTED)
     replica = start_node(*PROTECTED, "--replicaof", master.ip, str(master.port))

@@ -54,6 +54,7 @@ def test_master_and_replica_restart_from_rewritten_files(tmp_path: Path) -> None
         rewrite_and_restart(master)
 
 
+@pytest.mark.long
 def test_cluster_nodes_restart_from_rewritten_files(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         master, replica = nodes = [

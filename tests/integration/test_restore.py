@@ -217,6 +217,7 @@ def count_keys(cluster: Cluster) -> int:
     return sum(master.call("DBSIZE") for master in cluster.masters)
 
 
+@pytest.mark.long
 def test_from_a_managed_cluster_to_a_plain_one_and_back(
     sentrio_cluster: Cluster, tmp_path: Path
 ) -> None:
@@ -233,6 +234,7 @@ def test_from_a_managed_cluster_to_a_plain_one_and_back(
     assert read_all(managed.router) == expected
 
 
+@pytest.mark.long
 def test_the_plan_names_the_cluster(saved: Path, sentrio_cluster: Cluster) -> None:
     """The address may come from a variable that the operator has forgotten."""
     entry = sentrio_cluster.nodes[0]
@@ -339,6 +341,7 @@ def test_a_target_without_enough_memory(
     assert node.call("DBSIZE") == KEYS
 
 
+@pytest.mark.long
 def test_keys_with_a_ttl_do_not_hide_evicted_ones(start_node: StartServer, tmp_path: Path) -> None:
     node = start_node("--maxmemory-policy", "allkeys-random")
     limit = int(node.info()["used_memory"]) + 2_000_000
@@ -427,6 +430,7 @@ def test_replace_deletes_nothing_whose_ttl_was_renewed(
     assert node.call("LLEN", "large") == LARGE
 
 
+@pytest.mark.long
 def test_values_beyond_the_limits_of_a_request(start_node: StartServer, tmp_path: Path) -> None:
     node = start_node("--proto-max-bulk-len", "1mb", "--client-query-buffer-limit", "1mb")
     node.call("JSON.SET", "json", "$", "[]")

@@ -62,6 +62,7 @@ def client(router: int) -> Iterator[Client]:
         yield connected
 
 
+@pytest.mark.long
 def test_a_pipeline_to_all_nodes_is_answered_in_order(client: Client) -> None:
     requests = [[b"SET", key, key] for key in KEYS] + [[b"PING"]] + [[b"GET", key] for key in KEYS]
     replies = client.pipeline(requests)

@@ -88,6 +88,7 @@ def test_blocked_commands_end_at_their_timeouts(scene: Scene) -> None:
     scene.cluster.wait_until(lambda: scene.router.info()["router_transactions"] == "0")
 
 
+@pytest.mark.long
 def test_keyspace_events_and_bcast_start_without_the_dead_master(
     scene: Scene, client: Client
 ) -> None:

@@ -129,6 +129,7 @@ def test_wait_counts_replicas_while_other_clients_keep_writing() -> None:
                 assert client.read() == 1
 
 
+@pytest.mark.long
 def test_wait_counts_a_replica_that_is_seconds_behind() -> None:
     """A second WAIT at the master would also wait for the writes since the first."""
     with (
@@ -158,6 +159,7 @@ def test_wait_counts_a_replica_that_is_seconds_behind() -> None:
         assert client.read() == 1
 
 
+@pytest.mark.long
 def test_a_wait_goes_on_at_the_successor_of_a_killed_master() -> None:
     with make_managed_cluster(2) as cluster, Client(cluster.form(1, {1: 0}).router) as client:
         old, new = cluster.nodes
@@ -256,6 +258,7 @@ def test_requests_wait_for_a_master_for_a_limited_time() -> None:
             assert failing("LLEN", "b") == 1
 
 
+@pytest.mark.long
 def test_settings_reach_all_nodes_and_missed_nodes_are_logged() -> None:
     """CLUSTER SLOTS leaves out masters without slots, and replicas that are new or have failed."""
     with (
@@ -303,6 +306,7 @@ def test_frozen_master_without_a_replica_fails_only_its_own_requests() -> None:
         cluster.wait_until(lambda: client("GET", "c") == b"1", "the return of the master")
 
 
+@pytest.mark.long
 def test_a_node_of_another_cluster_gets_no_requests() -> None:
     """It has taken the address of the only master, which is also the one that the router asks."""
     with (

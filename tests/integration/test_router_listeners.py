@@ -26,7 +26,7 @@ def await_invalidation(reader: Client, key: bytes) -> None:
         assert message == EVERYTHING
 
 
-@pytest.mark.long_except("killed")
+@pytest.mark.long
 @pytest.mark.parametrize("is_planned", [True, False], ids=["planned", "killed"])
 def test_listeners_follow_a_failover(cluster: Cluster, is_planned: bool) -> None:
     old, new = cluster[1], cluster[2]
@@ -75,6 +75,7 @@ def test_a_subscriber_is_disconnected_when_a_master_closes_the_feed() -> None:
         assert subscriber.read_rest() == b""
 
 
+@pytest.mark.long
 def test_a_watch_outlasts_the_connection_to_a_replica(cluster: Cluster) -> None:
     with RouterProcess(cluster.nodes) as router, Client(router) as client:
         assert client("WATCH", "a") == OK
@@ -90,6 +91,7 @@ def test_a_watch_outlasts_the_connection_to_a_replica(cluster: Cluster) -> None:
         assert client.pipeline([[b"MULTI"], [b"INCR", b"a"], [b"EXEC"]])[-1] == [1]
 
 
+@pytest.mark.long
 def test_blpop_keeps_waiting_at_an_importing_master_without_slots() -> None:
     """The router leaves a former master that is silent for a second, but not a future one."""
     slot = key_slot(b"a")

@@ -173,6 +173,7 @@ def test_cluster_commands_get_the_error_of_a_single_server(client: Client, words
     assert client("EXEC") == [disabled, 1]
 
 
+@pytest.mark.long
 def test_settings_and_scripts_do_not_reveal_the_cluster() -> None:
     with Cluster(shards=1, replicas=0, sentinels=1) as cluster, Client(cluster.router) as client:
         assert client("CONFIG", "GET", "cluster-en*") == [b"cluster-enabled", b"no"]
@@ -575,6 +576,7 @@ def test_other_routers_adopt_a_new_password(pair: Cluster) -> None:
         wait_until(lambda: "Restart the router with" in late.log, "the remedy")
 
 
+@pytest.mark.long
 def test_a_router_adopts_a_new_password_before_it_opens_a_connection() -> None:
     with make_managed_cluster(2) as group:
         cluster = group.form(2)
@@ -591,6 +593,7 @@ def test_a_router_adopts_a_new_password_before_it_opens_a_connection() -> None:
             assert client("MSET", "a", 1, "b", 1) == OK
 
 
+@pytest.mark.long
 def test_the_catalog_brings_settings_to_a_node_that_was_down() -> None:
     with Cluster(shards=1, password="secret") as group:
         master, replica = group.nodes
@@ -607,6 +610,7 @@ def test_the_catalog_brings_settings_to_a_node_that_was_down() -> None:
         assert names == ["app", "masterauth", "maxmemory-samples", "old"]
 
 
+@pytest.mark.long
 def test_routers_and_scripts_outlast_restarts(pair: Cluster) -> None:
     master, replica = pair.nodes
     router = pair.router

@@ -109,6 +109,7 @@ def test_blocked_clients_and_subscribers_do_not_delay_a_stop(cluster: Cluster) -
     assert cluster.master_of("a").call("MGET", "{a}earlier", "{a}later") == ["1", None]
 
 
+@pytest.mark.long
 def test_unread_requests_do_not_destroy_the_last_replies(cluster: Cluster) -> None:
     """A socket that is closed with unread input is reset, and loses what it has not sent."""
     value = b"x" * 20_000_000
@@ -222,6 +223,7 @@ def test_a_successor_accepts_nobody_until_it_has_reached_the_cluster(cluster: Cl
         wait_until(lambda: not is_running(successor), "the end of the successor")
 
 
+@pytest.mark.long
 def test_redis_py_notices_no_restart_with_tls() -> None:
     with Cluster(shards=2, replicas=0, sentinels=1, tls=True, password="secret") as cluster:
         router = RestartableRouter(cluster.nodes, "--requirepass", "secret", "--tls-cluster", "yes")
@@ -251,6 +253,7 @@ def test_redis_py_notices_no_restart_with_tls() -> None:
             assert worker.job == (b"jobs", b"job")
 
 
+@pytest.mark.long
 def test_sentinel_clients_move_to_a_live_router() -> None:
     with Cluster(shards=1, replicas=1) as cluster, ExitStack() as stack:
         started = [

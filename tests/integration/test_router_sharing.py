@@ -143,6 +143,7 @@ def test_a_script_can_be_killed(cluster: Cluster, router: int, client: Client) -
     assert text_of(client("SCRIPT", "KILL")).startswith(b"NOTBUSY")
 
 
+@pytest.mark.long
 def test_a_connection_to_a_busy_node_is_not_kept(cluster: Cluster) -> None:
     """The node does not say who it is. So the router cannot declare itself a proxy, either."""
     with (

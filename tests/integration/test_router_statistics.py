@@ -107,6 +107,7 @@ def test_another_router_follows_the_threshold(cluster: Cluster, client: Client) 
     assert list(info(client, "commandstats")) == ["cmdstat_config|resetstat"]
 
 
+@pytest.mark.long
 def test_counters_outlast_a_node(cluster: Cluster, client: Client) -> None:
     for count in (1, 2):
         client("GET", "a")

@@ -284,6 +284,7 @@ def test_script_goes_on_without_its_client(server: ServerProcess) -> None:
         assert client("PING") == PONG
 
 
+@pytest.mark.long
 def test_replica_catches_up_after_its_own_busy_script_is_killed(start_node: StartServer) -> None:
     debugging = ["--enable-debug-command", "yes"]
     master = start_node(*debugging)

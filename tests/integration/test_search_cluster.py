@@ -174,6 +174,7 @@ def test_a_new_shard_gets_the_index_and_a_reset_node_forgets_it() -> None:
         assert new.call("FT._LIST") == []
 
 
+@pytest.mark.long
 def test_a_waiting_command_holds_up_no_other_client_of_the_router() -> None:
     load = ("--loadmodule", spanning.__file__)
     with (
@@ -188,6 +189,7 @@ def test_a_waiting_command_holds_up_no_other_client_of_the_router() -> None:
         assert [client.read(), client.read()] == [OK, 1]
 
 
+@pytest.mark.long
 def test_a_plain_cluster_refuses_only_the_commands_that_need_all_shards() -> None:
     with make_cluster([OURS]) as cluster:
         (node,) = cluster.form(1).nodes
@@ -199,6 +201,7 @@ def test_a_plain_cluster_refuses_only_the_commands_that_need_all_shards() -> Non
         assert node.call("FT._LIST") == []
 
 
+@pytest.mark.long
 def test_the_router_opens_no_cursor_on_a_demoted_master() -> None:
     with Cluster(shards=2, sentinels=1) as cluster:
         fill(cluster.router)

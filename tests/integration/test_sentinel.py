@@ -108,6 +108,7 @@ def test_sentinels_discover_each_other_and_the_replicas(guarded: Sentinels) -> N
         assert not isinstance(reply, Error), reply
 
 
+@pytest.mark.long_except("redis-ours")
 @pytest.mark.parametrize(("master", "sentinel"), [("ours", "redis"), ("redis", "ours")])
 def test_a_master_that_restarts_empty_is_replaced(master: str, sentinel: str) -> None:
     with ExitStack() as stack:
@@ -411,6 +412,7 @@ def test_failover_runs_notification_and_reconfig_scripts(tmp_path: Path) -> None
         assert told == f"{NAME} leader start 127.0.0.1 {old.port} 127.0.0.1 {new.port}\n"
 
 
+@pytest.mark.long
 def test_passwords() -> None:
     password = "the secret"
     given = ("--sentinel", "sentinel-pass", password)

@@ -62,7 +62,7 @@ def reshard(
     assert not steps
 
 
-@pytest.mark.long_except("ours")
+@pytest.mark.long
 def test_reshard_works_if_the_target_missed_the_sources_epoch(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

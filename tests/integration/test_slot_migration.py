@@ -75,6 +75,7 @@ class Counter(Background):
         )
 
 
+@pytest.mark.long_except("ours-ours-ours")
 def test_under_load(cluster: Cluster) -> None:
     """All slots move to and fro while clients count in them. None loses a write, or sees ASK."""
     first, second, replica = cluster.nodes
@@ -128,6 +129,7 @@ def pair() -> Iterator[Cluster]:
         yield nodes
 
 
+@pytest.mark.long
 def test_keys_are_invisible_until_the_owner_changes(pair: Cluster) -> None:
     source, target, replica = pair.nodes
     before = [read_all(node) for node in pair.nodes]
@@ -160,6 +162,7 @@ def test_keys_are_invisible_until_the_owner_changes(pair: Cluster) -> None:
     assert read_all(target) == everything
 
 
+@pytest.mark.long
 def test_a_cancelled_move_changes_nothing(pair: Cluster) -> None:
     before = [read_all(node) for node in pair.nodes[:2]]
     hold(pair)

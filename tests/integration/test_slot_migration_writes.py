@@ -59,7 +59,7 @@ def release(cluster: Cluster) -> None:
     await_state(cluster, b"success")
 
 
-@pytest.mark.long_except("2-ours")
+@pytest.mark.long
 @pytest.mark.parametrize("source", [OURS, REAL])
 @pytest.mark.parametrize("first", [0, 2])
 def test_writes_stay_in_their_database(source: str, first: int) -> None:
@@ -108,6 +108,7 @@ def test_other_slots_are_written_during_the_pause(pair: Cluster) -> None:
         assert writer.read() == Error(b"MOVED %d 127.0.0.1:%d" % (SLOT, target.port))
 
 
+@pytest.mark.long
 def test_handover_pause_blocks_writes_to_undeclared_keys(pair: Cluster) -> None:
     """Scripts may write keys that they have not declared, and some commands name no keys."""
     source, target = pair.nodes
@@ -166,6 +167,7 @@ def test_the_owner_changes_after_flushslot(pair: Cluster) -> None:
     assert call(target, "DBSIZE") == 0
 
 
+@pytest.mark.long
 def test_the_owner_changes_after_migrate(pair: Cluster, start_node: StartServer) -> None:
     """MIGRATE deletes its key when the other server has answered, which may be much later."""
     source, target = pair.nodes

@@ -253,6 +253,7 @@ def test_a_read_ends_with_its_client(node: ServerProcess) -> None:
     wait_without_children(node)
 
 
+@pytest.mark.long
 def test_a_slow_reader_suspends_no_background_work() -> None:
     directives = ("--maxmemory-policy", "allkeys-lfu", "--lfu-log-factor", "0")
     with ServerProcess(node_command(), *DIRECTIVES, *directives) as node, Client(node) as client:

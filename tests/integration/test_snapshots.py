@@ -355,6 +355,7 @@ def test_neither_forking_nor_loading_holds_the_server_up() -> None:
             assert client("DBSIZE") == KEYS
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount a file system")
 def test_a_full_disk(start_node: StartServer, small_disk: Path) -> None:
     node = start_node("--save", "3600", "1", "--enable-protected-configs", "yes")

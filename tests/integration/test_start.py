@@ -334,6 +334,7 @@ def test_rewriting_the_file(tmp_path: Path) -> None:
         )
 
 
+@pytest.mark.long
 def test_bind_and_port_change_while_clients_stay(tmp_path: Path) -> None:
     port, other = free_port(), free_port()
     with running(*directives(port), folder=tmp_path) as (_, output):

@@ -108,6 +108,7 @@ def test_emptying_restores_everything(sentrio_server: Server) -> None:
     assert client.config_get("m*") == before
 
 
+@pytest.mark.long
 def test_directives_and_a_password() -> None:
     directives = {"maxmemory": "10mb", "appendonly": False}
     with Server(directives=directives, password="se cret") as server:

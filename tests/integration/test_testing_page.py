@@ -44,6 +44,7 @@ def write_example(example: str, path: Path) -> str:
     return str(path)
 
 
+@pytest.mark.long
 def test_examples_for_pytest(tmp_path: Path) -> None:
     """They run together, and so share their servers, as the tests of a project do."""
     paths = [
@@ -55,6 +56,7 @@ def test_examples_for_pytest(tmp_path: Path) -> None:
     run_python(tmp_path, "-m", "pytest", *load, *paths)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("example", PROGRAMS, ids=map(name_example, PROGRAMS))
 def test_example(example: str, tmp_path: Path) -> None:
     run_python(tmp_path, write_example(example, tmp_path / "example.py"))

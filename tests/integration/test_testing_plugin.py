@@ -81,6 +81,7 @@ def test_each_test_gets_empty_servers(run_project: RunProject) -> None:
     ).assert_outcomes(passed=10)
 
 
+@pytest.mark.long
 def test_broken_fixtures_are_repaired_for_the_next_test(run_project: RunProject) -> None:
     run_project(
         """
@@ -131,6 +132,7 @@ def test_factories_start_what_a_test_needs(run_project: RunProject) -> None:
     ).assert_outcomes(passed=3)
 
 
+@pytest.mark.long
 def test_a_failed_test_shows_the_logs_of_its_servers(run_project: RunProject) -> None:
     result = run_project(
         """

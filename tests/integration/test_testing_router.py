@@ -9,6 +9,7 @@ from sentrio.testing import Cluster
 from sentrio.testing.process import RouterProcess, launched
 
 
+@pytest.mark.long
 def test_the_router_starts_on_first_use_and_is_repaired_with_the_cluster() -> None:
     with Cluster(shards=2, replicas=0, sentinels=1, password="secret", tls=True) as cluster:
         assert not any(

@@ -122,7 +122,7 @@ def observe(entry: ServerProcess, act: Any, is_done: Any) -> tuple[Survey, list[
     return trio.run(run), events
 
 
-@pytest.mark.long_except("ours-9")
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
 def test_failover_of_a_cluster_is_measured(cluster: Sequence[ClusterNode], number: int) -> None:
     by_port = {node.port: node for node in cluster}
@@ -179,6 +179,7 @@ def test_sentinels_are_found_from_a_replica_of_a_cluster() -> None:
         assert sorted(node["role"] for node in found) == ["master", "replica", "sentinel"]
 
 
+@pytest.mark.long
 def test_failover_by_sentinels_is_measured(guarded: Sentinels) -> None:
     master = guarded.nodes[0]
 

@@ -149,6 +149,7 @@ class ContainerizedNode(ClusterNode):
         return [*self.command, "--port", str(self.port)]
 
 
+@pytest.mark.long
 def test_published_ports_and_containers(network: Network) -> None:
     """Clients on the machine use its loopback address, and containers each other's addresses."""
     *containers, other, machine = network.hosts

@@ -166,7 +166,7 @@ def test_up_starts_stops_and_resumes_a_cluster(tmp_path: Path) -> None:
     assert listeners(port) == []
 
 
-@pytest.mark.long_except("the command")
+@pytest.mark.long
 @pytest.mark.parametrize("victim", ["the command", "its supervisor"])
 def test_killing_up_leaves_no_processes(tmp_path: Path, victim: str) -> None:
     if victim == "its supervisor" and sys.platform != "linux":
@@ -221,6 +221,7 @@ def test_up_finds_free_ports(tmp_path: Path) -> None:
         assert "'many' is neither a port nor `auto`" in wrong.output
 
 
+@pytest.mark.long
 def test_one_shard_with_a_password(tmp_path: Path) -> None:
     """Directives need no `--`, and the password reaches nodes, sentinels and the display."""
     port = free_port_range(NODES)
@@ -254,6 +255,7 @@ def test_one_shard_with_a_password(tmp_path: Path) -> None:
         assert run.end() == 0
 
 
+@pytest.mark.long
 def test_a_new_password_keeps_the_users_in_the_catalog(tmp_path: Path) -> None:
     port = free_port_range(NODES)
     for password in ("old", "new"):
@@ -425,6 +427,7 @@ def test_a_folder_without_a_cluster(tmp_path: Path) -> None:
         assert f"No cluster in {tmp_path}." in refused.stdout + refused.stderr
 
 
+@pytest.mark.long
 def test_down_stops_a_cluster_in_a_terminal(tmp_path: Path) -> None:
     """Its nodes serve metrics, and standard output has only the document."""
     port, metrics = free_port_range(NODES), free_port_range(NODES)

@@ -45,6 +45,7 @@ def cluster() -> Iterator[Cluster]:
         yield started
 
 
+@pytest.mark.long
 def test_without_a_quorum(cluster: Cluster) -> None:
     expect(cluster, "Healthy")
     cluster.sentinels[0].kill()
@@ -54,6 +55,7 @@ def test_without_a_quorum(cluster: Cluster) -> None:
         expect(cluster, "No failover", "sentinel")
 
 
+@pytest.mark.long
 def test_sentinels_are_found_from_a_node_that_they_do_not_monitor(cluster: Cluster) -> None:
     empty = cluster.add(node_command())
 
@@ -73,6 +75,7 @@ def test_sentinels_with_a_wrong_password_for_the_nodes(cluster: Cluster) -> None
     expect(cluster, "No failover", "password")
 
 
+@pytest.mark.long
 def test_without_a_working_replica(cluster: Cluster) -> None:
     (replica,) = (node for node in cluster.nodes if node is not cluster.masters[0])
     replica.kill()
@@ -86,6 +89,7 @@ def test_a_replica_with_a_wrong_password_for_the_sentinels(cluster: Cluster) -> 
     expect(cluster, "No failover", "do not vote")
 
 
+@pytest.mark.long
 def test_sentinels_that_have_lost_their_state(cluster: Cluster) -> None:
     for sentinel in cluster.sentinels:
         sentinel.kill()

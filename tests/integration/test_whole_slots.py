@@ -151,7 +151,7 @@ def test_all_databases_move(kind: str, masters: list[ClusterNode], key_by_key: b
     assert was_whole == (not key_by_key and kind != "valkey-16")
 
 
-@pytest.mark.long_except("ours", "valkey")
+@pytest.mark.long_except("ours")
 def test_writes_stay_in_their_database(kind: str, masters: list[ClusterNode]) -> None:
     """Valkey 9.1 would move them whole into the last database that has keys of the slots."""
     source, target, _ = masters
@@ -215,7 +215,7 @@ def test_an_interrupt_cancels_the_move(
     assert run_tool("check", source.endpoint).code == 0
 
 
-@pytest.mark.long_except("ours-again")
+@pytest.mark.long
 @pytest.mark.parametrize("then", ["again", "fix"])
 def test_a_move_that_still_runs_is_awaited(
     kind: str, movers: list[ClusterNode], tmp_path: Path, then: str

@@ -203,6 +203,7 @@ def wipe_sentinel(cluster: TwoShards) -> None:
     sentinel.start()
 
 
+@pytest.mark.long_except("current", "lost")
 @pytest.mark.parametrize("copy", ["current", "outdated", "lost"])
 def test_a_lost_catalog_is_recovered_from_the_shards_logs(copy: str) -> None:
     """``copy`` is what the nodes have of the catalog. An outdated one lacks a slot's move."""

@@ -111,6 +111,7 @@ def test_a_replica_receives_only_what_it_has_missed(power: bool) -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_the_log_is_kept_across_failovers_restarts_and_rewrites() -> None:
     async def scenario(shard: Shard) -> None:
         absent, *_ = shard.list_nodes()
@@ -337,6 +338,7 @@ def test_messages_do_not_wait_for_the_disk() -> None:
     play(scenario, "appendfsync always")
 
 
+@pytest.mark.long
 def test_a_rolling_restart_under_the_workload_needs_no_full_resync() -> None:
     _, counts = run_rejoins(1, None, [["rolling restart"]])
     assert counts["rejoins compared"] >= 2

@@ -89,6 +89,7 @@ def test_all_shards_stop_if_full_coverage_is_required() -> None:
     run_scenario(scenario, SHIPPED)
 
 
+@pytest.mark.long_except("True-MULTI; INCR {b}stray; DISCARD")
 @pytest.mark.parametrize(
     ("is_new", "requests"),
     [

@@ -37,6 +37,7 @@ def test_one_damaged_file_of_the_master_needs_no_operator(file: str, damage: str
     assert play(file, damage, "master")["with a good copy"] == 1
 
 
+@pytest.mark.long
 def test_a_node_that_vouches_for_damaged_files_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     assert play(".incr.aof", "lose", "nodes")["accepted losses"] == 1
     monkeypatch.setattr(SavedState, "note_damage", lambda state, damage: None)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+import pytest
+
 from tests.simulation.growth import measure
 
 SMALL: Final = 9  # shards: the fewest without a full mesh
@@ -11,6 +13,7 @@ LARGE: Final = 18
 MAX_GROWTH: Final = 1.4
 
 
+@pytest.mark.long
 def test_the_traffic_of_a_node_does_not_grow_with_the_cluster() -> None:
     small, large = measure(SMALL, SMALL), measure(LARGE, LARGE)
     pairs = [

@@ -48,6 +48,7 @@ def test_the_moves_of_a_pipeline_share_a_read() -> None:
     play(scenario)
 
 
+@pytest.mark.long_except("True")
 @pytest.mark.parametrize("is_transaction", [True, False])
 def test_other_writes_between_moves_take_effect(is_transaction: bool) -> None:
     draw = random.Random(is_transaction)

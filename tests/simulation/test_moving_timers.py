@@ -52,6 +52,7 @@ async def check_timers(cluster: TwoShards, interval_ms: int) -> AsyncIterator[No
     assert heard == expected
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("key_by_key", [False, True])
 def test_timers_fire_once_while_their_slot_moves_to_a_new_shard(key_by_key: bool) -> None:
     async def scenario(cluster: TwoShards) -> None:

@@ -46,6 +46,7 @@ def test_writes_with_known_keys_need_one_prepare_and_one_commit() -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_small_result_is_computed_and_stored_by_the_prepare() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster

@@ -36,6 +36,7 @@ def results() -> Results:
     return dict(zip(loads, simulate_loads(3, list(loads.values())), strict=True))
 
 
+@pytest.mark.long
 def test_four_routers_carry_several_times_the_writes_of_one(results: Results) -> None:
     assert results["cold, four"].rate >= 3.2 * results["cold, one"].rate
 

@@ -128,6 +128,7 @@ def test_planned_changes_neither_lose_messages_nor_disconnect() -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_subscribers_get_the_first_messages_of_a_new_shard() -> None:
     async def scenario(scene: Scene) -> None:
         cluster = scene.cluster
@@ -166,6 +167,7 @@ def test_a_new_master_that_lacks_a_subscription_causes_a_disconnection(heals: bo
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_frozen_router_harms_only_its_own_subscribers() -> None:
     async def scenario(scene: Scene) -> None:
         frozen = await scene.connect(scene.far, ("SUBSCRIBE", "news"))

@@ -81,6 +81,7 @@ def test_a_cursor_survives_failovers_of_another_shard(steps: Sequence[Word]) -> 
     run_scenario(scenario, "appendfsync always")
 
 
+@pytest.mark.long
 def test_a_cursor_that_has_forgotten_its_keys_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(cluster: TwoShards) -> None:
         node = cluster.first[0]
@@ -93,6 +94,7 @@ def test_a_cursor_that_has_forgotten_its_keys_fails(monkeypatch: pytest.MonkeyPa
     run_scenario(scenario, "appendfsync always")
 
 
+@pytest.mark.long
 def test_a_read_that_fails_for_another_shard_takes_no_rows() -> None:
     async def scenario(cluster: TwoShards) -> None:
         keys, cursor = await open_cursor(cluster, cluster.first[0], SORTED)

@@ -68,6 +68,8 @@ FIRST_SEEDS = {
     "series": 4,
     "shop": 3,  # with protected-control
 }
+# These vary the faults or the data of a workload that other worlds run too.
+VARIANTS = ("backups", "failovers", "kills", "power-cuts", "rejoins", "series")
 MAX_SEEDS = 150
 MAX_OUTPUT = 20_000
 
@@ -92,19 +94,14 @@ def simulate(world: str, seeds: int) -> list[str]:
 
 @pytest.mark.quick("replication")
 @pytest.mark.timeout(scale_timeout(900))
-@pytest.mark.parametrize(
-    "world",
-    # These three vary the faults or the data of a workload that other worlds run too.
-    [long(each) if each in ("failovers", "power-cuts", "series") else each for each in WORLDS],
-)
+@pytest.mark.parametrize("world", [long(each) if each in VARIANTS else each for each in WORLDS])
 def test_each_world_keeps_its_invariants(world: str) -> None:
     simulate(world, SEEDS.get(world, 1))
 
 
 @pytest.mark.timeout(scale_timeout(900))
-@pytest.mark.parametrize(
-    "world", [world if world in ("replication", "moves") else long(world) for world in WORLDS]
-)
+@pytest.mark.long_except("replication")
+@pytest.mark.parametrize("world", WORLDS)
 def test_a_seed_gives_the_same_trace_each_time(world: str) -> None:
     assert simulate(world, 1) == simulate(world, 1)
 

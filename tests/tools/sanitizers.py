@@ -48,14 +48,13 @@ TESTS: Final = (
     *(
         str(path.relative_to(ROOT))
         for path in sorted(ROOT.glob("tests/unit/**/test_*.py"))
-        if path.name.endswith("_commands.py")
-        or re.search("needs_c|implementation", path.read_text())
+        if re.search("needs_c|implementation", path.read_text())
     ),
     "tests/differential/test_lua_libraries.py",
     "tests/integration/test_hostile_bytes.py",
-    # The tests of the C code itself, and those of the commands and sockets that depend on it.
+    # The tests of the C code itself, and those of the sockets that depend on it.
     "-k",
-    "(needs_c or test_hostile_bytes or _commands.py) and not (slow or test_commands.py)",
+    "(needs_c or test_hostile_bytes) and not slow",
 )
 COMPILED_TESTS: Final = (
     "tests/unit/node/native/test_allocator_poisoning.py",

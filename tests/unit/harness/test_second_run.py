@@ -88,6 +88,7 @@ def test_sound():
     assert "c[d] e was too slow" in (runs.path / "flaky.txt").read_text()
 
 
+@pytest.mark.long_except("0")
 @pytest.mark.parametrize("workers", [0, 1])
 def test_failed_test_leaves_nothing_to_its_neighbours(runs: pytest.Pytester, workers: int) -> None:
     result = run(
@@ -130,6 +131,7 @@ def test_broken():
     result.stdout.fnmatch_lines(["*the second run, alone*", "*TimeoutError: first: False*"])
 
 
+@pytest.mark.long
 def test_timeouts_of_fixtures_and_time_limits_are_repeated(runs: pytest.Pytester) -> None:
     result = run(
         runs,

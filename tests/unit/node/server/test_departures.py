@@ -125,6 +125,7 @@ async def test_requests_received_are_executed(tmp_path: Path, leave: Leave) -> N
         await desk.ask("LINDEX list -1", f"${len(str(PUSHES - 1))}\r\n{PUSHES - 1}")
 
 
+@pytest.mark.long
 async def test_many_clients_that_do_not_read(tmp_path: Path) -> None:
     """Sending their replies fails with a reset while further requests are still unread."""
     async with open_desk(tmp_path) as desk:

@@ -70,6 +70,7 @@ def test_no_module_falls_back_by_itself() -> None:
     assert found == ["compilation.py", "declaration.py", "execution.py", "handler.py", "sandbox.py"]
 
 
+@pytest.mark.long
 def test_the_switch_leaves_no_compiled_code() -> None:
     folder = Path(sentrio.__path__[0]).parent
     done = run(folder, "-c", LIST_COMPILED, *compilation.C_MODULES, pure=True)

@@ -29,6 +29,7 @@ def run_on_macos(program: str) -> None:
     subprocess.run(command, env=os.environ | MACOS, check=True, timeout=scale_timeout(120))
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_every_module_can_be_imported() -> None:
     run_on_macos("""
