@@ -56,8 +56,7 @@ class BusPeers(ABC):
         self._machine = machine
         self._state = machine.state
         self._settings = machine.settings
-        # Whether a member has pinged this node since it started.
-        self._is_address_confirmed = False
+        self._is_reached = False  # whether a ping has arrived on an inbound link since the start
 
     # What depends on the kind of cluster.
 
@@ -299,7 +298,7 @@ class BusPeers(ABC):
         machine = self._machine
         kind = packet.type
         if kind != message.PONG:
-            self._learn_own_address(link, kind, sender)
+            self._learn_own_address(link, kind == message.MEET)
             if sender is None and kind == message.MEET:
                 ip = packet.ip or link.peer
                 fresh = self.begin_handshake(ip, packet.port, packet.bus_port, HANDSHAKE)
@@ -331,21 +330,21 @@ class BusPeers(ABC):
         self._learn_role(sender, packet)
         self._learn_from_ping(sender, packet)
 
-    def _learn_own_address(self, link: ClusterLink, kind: int, sender: ClusterNode | None) -> None:
+    def _learn_own_address(self, link: ClusterLink, is_meet: bool) -> None:
         """Learn this node's address from an inbound link.
 
-        A known address changes with a MEET, with the first ping of a member after a start, or if
-        another node now has it. (Redis waits for a MEET. So a node that restarts at a new address
-        goes on giving the old one to its clients.)
+        A known address changes with a MEET, with the first ping after a start, or if another node
+        now has it. (Redis waits for a MEET. So a node that restarts at a new address goes on giving
+        the old one to its clients.)
         """
-        is_first_ping = sender is not None and not self._is_address_confirmed
-        self._is_address_confirmed |= is_first_ping
+        may_change = is_meet or (link.inbound and not self._is_reached)
+        self._is_reached |= link.inbound
         myself = self._machine.myself
         if self._settings.announce_ip or not link.local or myself.ip == link.local:
             return
         others = (node for node in self._state.others() if not node.in_handshake)
         is_taken = any(node.address == myself.address for node in others)
-        if kind == message.MEET or is_first_ping or is_taken or not myself.ip:
+        if may_change or not myself.ip or is_taken:
             myself.ip = link.local
             self._machine.log("warning", f"IP address for this node updated to {myself.ip}")
             self._machine.save()

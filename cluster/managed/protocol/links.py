@@ -70,7 +70,6 @@ class ManagedPeers(BusPeers):
         self._view = catalog.view
         self._shard = shard
         self._moves = moves
-        self._is_reached = False  # whether another node has pinged this node since it started
         self._sampled_at = 0  # when the last random ping was sent
         self._refused_at = 0  # when the refusal of a node was last logged
         self._fully_linked_since = 0
@@ -249,11 +248,6 @@ class ManagedPeers(BusPeers):
         )
 
     # Receiving pings.
-
-    def _learn_own_address(self, link: ClusterLink, may_change: bool) -> None:
-        # The catalog has the address that a node reports for itself, which a restart may change.
-        super()._learn_own_address(link, may_change or (link.inbound and not self._is_reached))
-        self._is_reached |= link.inbound
 
     def _learn_from_ping(self, sender: ClusterNode, packet: Packet) -> None:
         if packet.config_epoch > sender.config_epoch:

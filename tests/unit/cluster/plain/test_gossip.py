@@ -126,13 +126,10 @@ def test_handshake_expires_after_the_node_timeout_or_one_second(timeout: int) ->
     assert len(stage.machine.state.nodes) == 1
 
 
-def test_a_node_that_starts_at_a_new_address_learns_it_from_a_member() -> None:
+def test_a_node_that_starts_at_a_new_address_learns_it_from_the_first_ping() -> None:
     stage = Stage("am")
-    stage.add("n")
     stage.machine.myself.ip = "10.0.9.9"
     stage.machine.save()
-    stage.hear("n")
-    assert stage.machine.myself.ip == "10.0.9.9"
     stage.hear("a")
     assert stage.machine.myself.ip == "10.0.0.200"
 
