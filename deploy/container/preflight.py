@@ -15,7 +15,6 @@ from typing import Final
 from sentrio.cluster.router.composition import compose as compose_router
 from sentrio.node.config import ConfigError, ConfigFileError, make_config
 from sentrio.node.server.process import CannotStart
-from sentrio.node.server.tls import Tls
 from sentrio.node.system.clock import choose_clock
 from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.node.system.log import Log
@@ -31,7 +30,10 @@ ROUTER_OPTIONS: Final = ("--cluster", "localhost:6379")
 
 
 def list_tls_options() -> list[str]:
-    """Return the options that name the certificates. An upgrade that turns TLS on may have none."""
+    """Return the options that name the certificates, or [] if there are no certificates.
+
+    During the upgrade that turns TLS on, the Secret with the certificates may not exist yet.
+    """
     folder = os.environ.get("TLS")
     if not folder or not Path(folder, "tls.crt").exists():
         return []
@@ -55,9 +57,9 @@ def check(words: Sequence[str]) -> None:
         config = make_config()
         try:
             read_configuration(config, [*options, *tls_options], log, refuse_statement)
-            compose(config, log, clock, SystemNetwork(), SYSTEM_FILES)
+            server = compose(config, log, clock, SystemNetwork(), SYSTEM_FILES)
             if tls_options:
-                Tls(config, log, SystemNetwork()).configure()
+                server.tls.configure()
         except (CannotStart, ConfigFileError, ConfigError) as error:
             sys.exit(f"{error}\nThe {name} would not start. Correct this, and upgrade again.")
 

@@ -37,7 +37,7 @@ def list_branches(code: CodeType) -> Iterator[bytes]:
             yield identify_branch(code, offset, "left")
             yield identify_branch(code, offset, "right")
     for constant in code.co_consts:
-        # Python writes such a function for each set of annotations, and almost never calls it.
+        # Python 3.14 generates `__annotate__` functions, whose branches are not in our sources.
         if isinstance(constant, CodeType) and constant.co_name != "__annotate__":
             yield from list_branches(constant)
 

@@ -147,6 +147,12 @@ def test_wrong_values_are_refused(values: Object, complaint: str) -> None:
         render(**values)
 
 
+@pytest.mark.parametrize("release", ["my.cache", "1cache"])
+def test_a_release_name_must_suit_a_service(release: str) -> None:
+    with pytest.raises(RuntimeError, match="cannot be the name of a Service"):
+        run_program("helm", "template", release, CHART)
+
+
 def test_right_values_are_accepted() -> None:
     assert (CHART / "directives.txt").read_text() == write_names(), "run python -m docgen.pages"
     render(enabled=True)

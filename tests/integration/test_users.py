@@ -126,7 +126,7 @@ def test_programs_for_clusters(tmp_path: Path) -> None:
         assert client("AUTH", "admin" if port in nodes else "operator", PASSWORD) == OK
         return client
 
-    # With a router, the user would need all rights, and the test could not notice a missing one.
+    # Start no router: its user needs all rights, which would hide a right that sentinels lack.
     run("up", *words, "--router", "no", "--user", "operator", "--aclfile", str(users))
     try:
         for sentinel in sentinels:

@@ -52,7 +52,7 @@ TESTS: Final = (
     ),
     "tests/differential/test_lua_libraries.py",
     "tests/integration/test_hostile_bytes.py",
-    # The tests of the C code itself, and those of the sockets that depend on it.
+    # The tests of the C code, and the tests that send malformed requests to a real server.
     "-k",
     "(needs_c or test_hostile_bytes) and not slow",
 )
