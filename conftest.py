@@ -21,6 +21,7 @@ pytest_plugins = [
     "tests.plugins.implementations",
     "tests.plugins.hash_seed",
     "tests.plugins.kubernetes",
+    "tests.plugins.optional_search",
     "tests.plugins.pace",
     "tests.plugins.router_workers",
     "tests.plugins.second_run",

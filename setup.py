@@ -4,7 +4,7 @@ The package's metadata is in pyproject.toml. What is built depends on the instal
 
 - A regular installation builds both.
 - An editable installation builds only the C extensions, so that changes to Python code take effect
-  at once.
+  at once. So does ``SENTRIO_COMPILE=0``, with which `./run` starts without waiting for mypyc.
 - Without a C compiler, nothing is built. pip hides the warnings of a build, so the reason is
   installed for the program to show (`sentrio/node/system/compilation.py`). ``SENTRIO_COMPILE=1``
   makes a missing compiler an error.
@@ -223,7 +223,10 @@ class ParallelBuild(build_ext):
         if ext.name == LIBRARY:
             jobs = plan_core(ext.sources)
         else:
-            jobs = [(source, ["-O3"]) for source in ext.sources]
+            # Beside an interpreted core, -O3 would gain little, and delay the first start.
+            is_hurried = os.environ.get("SENTRIO_COMPILE") == "0" and not self.inplace
+            options = ["-O2", "-g0"] if is_hurried else ["-O3"]
+            jobs = [(source, options) for source in ext.sources]
         with ThreadPoolExecutor(os.cpu_count()) as pool:
             for objects in pool.map(compile_one, jobs):
                 ext.extra_objects += objects
@@ -253,7 +256,7 @@ class BuildCore(build_ext):
             reason.write_text(f"{error}\n")
             return
         try:
-            if self.inplace:
+            if self.inplace or os.environ.get("SENTRIO_COMPILE") == "0":
                 self._build(own_extensions())
             else:
                 self._compile()

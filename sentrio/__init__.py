@@ -7,9 +7,11 @@ and editors.
 
 from __future__ import annotations
 
+import fcntl
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from importlib import import_module
 from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec
 from types import ModuleType
@@ -80,6 +82,18 @@ def _find_core() -> bool:
     sys.meta_path.insert(0, CoreFinder(path))
     return True
 
+
+def _lock_installation() -> None:
+    """Keep `./run` from replacing the installed code until this process has ended.
+
+    Servers import modules and start processes long after their own start. Only the virtual
+    environment of `./run` has the lock file.
+    """
+    with suppress(OSError):
+        fcntl.flock(os.open(f"{sys.prefix}/.sentrio-in-use", os.O_RDONLY), fcntl.LOCK_SH)
+
+
+_lock_installation()
 
 IS_PURE: Final = os.environ.get("SENTRIO_PURE") == "1"
 """Whether to ignore all compiled code. See `sentrio.node.system.compilation`."""

@@ -6,6 +6,7 @@ The choice is made only here. Every module with a fallback checks :data:`USE_C`.
 | ----------------------------- | ----------- | ---------- |
 | a wheel, or ``pip install .`` | compiled    | c          |
 | ``pip install -e .``          | interpreted | c          |
+| the first ``./run``           | interpreted | c          |
 | without a C compiler          | interpreted | python     |
 | any, with ``SENTRIO_PURE=1``  | interpreted | python     |
 

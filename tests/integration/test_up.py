@@ -599,3 +599,16 @@ def test_up_exits_with_its_terminal_unless_in_the_background(tmp_path: Path) -> 
     assert len(listeners(port)) == NODES + SENTINELS
     assert sentrio("down", "--dir", str(folder)).returncode == 0
     assert listeners(port) == []
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
+def test_a_background_job_is_shown_and_ends_with_up(tmp_path: Path, number: int) -> None:
+    ended = tmp_path / "ended"
+    job = f"sh -c 'echo The job has begun; cat; touch {ended}'"
+    port = free_port_range(NODES)
+    with up(port, tmp_path / "cluster", *SMALL, "--background-job", job) as running:
+        running.wait_for("The job has begun")
+        assert "background" not in (tmp_path / "cluster/options.json").read_text()
+        assert not ended.exists()
+        running.end(number)
+    wait_until(lambda: ended.exists() and not listeners(port), "the end of all processes", LIMIT)

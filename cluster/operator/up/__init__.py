@@ -13,5 +13,5 @@ control socket.
 
 **Display.** :mod:`.foreground` is the part of `sentrio up` that stays in the terminal. It shows the
 supervisor's events, and stops the cluster on exit. In an interactive terminal, it shows the live
-view of `sentrio top`.
+view of `sentrio top`. It also runs the :mod:`.background_job` of `./run`.
 """

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import json
+import shlex
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -218,6 +219,7 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     metavar="PORT|all",
     help="In a running cluster, start a node or sentinel that was killed, or all of them.",
 )
+@click.option("--background-job", default="", hidden=True)
 @click.argument("directives", nargs=-1, type=click.UNPROCESSED, callback=parse_directives)
 @click.pass_context
 def up(
@@ -228,6 +230,7 @@ def up(
     is_json: bool,
     start: str,
     unset: tuple[str, ...],
+    background_job: str,
     **options: Any,
 ) -> None:
     """Run a whole cluster on this machine until Ctrl-C.
@@ -285,7 +288,8 @@ def up(
             log(f"It runs in the background. {describe_next_steps(folder)}")
             show(document)
             return
-        foreground = Foreground(pid, connected, plan, folder, log, show)
+        job = shlex.split(background_job)
+        foreground = Foreground(pid, connected, plan, folder, log, show, job)
         if is_interactive() and not is_json:
             foreground.show_table()
         else:

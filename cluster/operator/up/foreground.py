@@ -7,7 +7,7 @@ import datetime as dt
 import os
 import signal
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -24,6 +24,7 @@ from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
 from sentrio.cluster.operator.observer.survey import LogEvent
+from sentrio.cluster.operator.up.background_job import run_background_job
 from sentrio.cluster.operator.up.supervisor import REPLY_TIMEOUT_SECONDS
 
 
@@ -58,7 +59,7 @@ class Foreground:
     """Shows a cluster until it stops.
 
     ``log`` prints an event. ``on_ready`` is called with a description of the cluster when it is
-    ready.
+    ready. The command ``background_job``, if any, starts then too.
     """
 
     def __init__(
@@ -69,12 +70,14 @@ class Foreground:
         folder: Path,
         log: EventCallback,
         on_ready: Callable[[Any], None],
+        background_job: Sequence[str],
     ) -> None:
         self._pid = pid
         self._connected = connected
         self._folder = folder
         self._log = log
         self._on_ready = on_ready
+        self._background_job = background_job
         self._processes = SupervisedProcesses(folder)
         self._observer = DeploymentObserver(
             open_local_network(folder, plan.tls),
@@ -125,7 +128,7 @@ class Foreground:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._observe, observe)
-            nursery.start_soon(self._await_ready)
+            nursery.start_soon(self._await_ready, log)
             await await_end(self._connected, pass_on)
             nursery.cancel_scope.cancel()
 
@@ -143,10 +146,12 @@ class Foreground:
             await self._processes.formed.wait()
             await observe()
 
-    async def _await_ready(self) -> None:
+    async def _await_ready(self, log: EventCallback) -> None:
         with contextlib.suppress(*EXPECTED_ERRORS):
             description = await ask(self._folder, "ready")
             # Report readiness only after the nodes have been polled once. A failover's duration can
             # be measured only if the nodes' state before the failover is known.
             await self._observer.has_surveyed.wait()
             self._on_ready(description)
+            if self._background_job:
+                await run_background_job(self._background_job, log)

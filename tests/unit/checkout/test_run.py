@@ -11,44 +11,52 @@ import shutil
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from sentrio.node.system.parent import is_running
 from sentrio.testing import scale_timeout, wait_until
 from tests.support.checkout.installation import ROOT
 
+pytestmark = pytest.mark.slow
+
 UV = """#!/bin/sh
-for last; do :; done
-case $1:$last in
-    venv:*) step=venv ;;
-    build:*) step=build ;;
-    pip:*.whl) step=install ;;
-    pip:--editable=.) step=editable ;;
+for word; do output=$last last=$word; done
+case $* in
+    venv*) step=venv ;;
+    build*) step=mypyc ;;
+    'pip compile'*)
+        # LACKING is a package that has no wheel for Python 3.14 on Macs with ARM processors.
+        case $* in *aarch64-apple*3.14*--only-binary*) ! grep "^$LACKING[<>=]" >&2 ;; esac
+        exit
+        ;;
+    *.whl) step=compiled ;;
+    *--editable=.) step=editable ;;
+    *--no-deps*) step=interpreted ;;
+    *--only-binary*faiss*) step=search ;;
     *) step=dependencies ;;
 esac
-[ $step = install ] || echo $step >>calls
+echo $$ >pid
+echo $step >>calls
 [ $step = venv ] || cat "$UV_CONSTRAINT" "$UV_BUILD_CONSTRAINT" >/dev/null || exit 1
-[ "$step" != "$HANG" ] || exec sleep 60
+[ "$step" != "$HANG" ] || read -r _ <resume
 [ "$step" != "$FAIL" ] || { echo "$MESSAGE"; exit 1; }
-packages=.venv/lib/python3.11/site-packages
-case $step in
-    venv)
-        mkdir -p .venv/bin $packages
-        touch .venv/bin/python
-        ;;
-    build)
-        mkdir build/wheel && ls "$last" "$last/sentrio" >build/wheel/sentrio.whl
-        ;;
-    install | editable)
-        printf '#!/bin/sh\\necho sentrio "$@"\\n' >.venv/bin/sentrio
-        chmod +x .venv/bin/sentrio
-        rm -f $packages/*
-        [ $step = install ] || { mkdir -p node/native && touch node/native/containers.so; }
-        [ $step = install ] || touch $packages/__editable__.sentrio-0.pth
-        ;;
+write_program() {
+    printf '#!/bin/sh\\necho %s "$@"\\n' "$1" >".venv/bin/$1"
+    chmod +x ".venv/bin/$1"
+}
+case $step:$SENTRIO_COMPILE in
+    venv:*) mkdir -p .venv/bin .venv/lib/python3.11/site-packages && write_program python ;;
+    mypyc:1) mkdir "$output" && ls "$last" "$last/sentrio" >"$output/sentrio.whl" ;;
+    compiled:* | interpreted:0) write_program sentrio ;;
+    editable:0) write_program sentrio && mkdir -p node/native && touch node/native/containers.so ;;
 esac
 """
+DEPENDENCIES = ["venv", "dependencies", "search"]
+INTERPRETED = "Running the slower, interpreted core. `./run install` compiles it now.\n"
 
 
 class Checkout:
@@ -60,6 +68,7 @@ class Checkout:
         for name in ("run", "pyproject.toml", "constraints.txt", ".dockerignore"):
             shutil.copy(ROOT / name, self.root)
         self.write("server.py", "")
+        os.mkfifo(self.root / "resume")
         (folder / "uv").write_text(UV)
         (folder / "uv").chmod(0o755)
         self._variables = {"PATH": f"{folder}{os.pathsep}{os.environ['PATH']}"}
@@ -71,6 +80,7 @@ class Checkout:
         return subprocess.Popen(
             [sys.executable, self.root / "run", *words],
             env=self._variables | variables,
+            stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
@@ -81,9 +91,37 @@ class Checkout:
         calls = self.root / "calls"
         calls.write_text("")
         process = self.start(*words, **variables)
-        self.stdout, self.stderr = process.communicate(timeout=scale_timeout(60))
-        self.code = process.returncode
+        self.finish(process)
         return calls.read_text().split()
+
+    def finish(self, process: subprocess.Popen[str]) -> None:
+        self.code = process.wait(scale_timeout(60))
+        self.stdout, self.stderr = process.communicate()
+
+    def start_until(self, step: str, *words: str) -> subprocess.Popen[str]:
+        """Start the script, and return when the installer hangs at a step, until `resume`."""
+        calls = self.root / "calls"
+        calls.write_text("")
+        process = self.start(*words, HANG=step)
+        wait_until(lambda: step in calls.read_text(), f"the step {step}")
+        return process
+
+    def resume(self) -> None:
+        (self.root / "resume").write_text("\n")
+
+    @contextmanager
+    def run_server(self) -> Iterator[None]:
+        """Run a process that has imported the real Sentrio, as if from this checkout's .venv."""
+        code = "import sys; sys.prefix = sys.argv[1]; import sentrio; print(); sys.stdin.read()"
+        with subprocess.Popen(
+            [sys.executable, "-u", "-c", code, self.root / ".venv"],
+            cwd=ROOT,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        ) as server:
+            assert server.stdout is not None
+            assert server.stdout.readline()
+            yield
 
 
 @pytest.fixture
@@ -91,19 +129,137 @@ def checkout(tmp_path: Path) -> Checkout:
     return Checkout(tmp_path)
 
 
-def test_run_installs_once_and_passes_arguments_on(checkout: Checkout) -> None:
-    assert checkout.run() == ["venv", "dependencies", "build"]
-    assert checkout.stdout == "sentrio up\n"
-    assert "Building Sentrio" in checkout.stderr
+def test_the_first_start_does_not_wait_for_mypyc(checkout: Checkout) -> None:
+    assert checkout.run() == [*DEPENDENCIES, "interpreted"]
     assert checkout.run("up", "--shards", "5") == []
-    assert (checkout.stdout, checkout.stderr) == ("sentrio up --shards 5\n", "")
+    assert checkout.stdout.startswith("sentrio up --background-job ")
+    assert checkout.stdout.endswith(" install --when-idle --shards 5\n")
+    assert checkout.stderr == INTERPRETED
+    assert checkout.run("test") == ["dependencies"]
+    assert "pytest" in checkout.stdout
+
+
+def test_the_next_start_uses_what_was_compiled_in_idle_time(checkout: Checkout) -> None:
+    checkout.run()
+    assert checkout.run("install", "--when-idle") == ["mypyc"]
+    assert "The compiled core is ready" in checkout.stdout
+    assert checkout.run() == ["compiled"]
+    assert checkout.run() == []
+    assert (checkout.stdout, checkout.stderr) == ("sentrio up\n", "Running the compiled core.\n")
+
+
+def test_the_idle_build_holds_up_nothing_and_ends_with_its_input(checkout: Checkout) -> None:
+    checkout.run()
+    build = checkout.start_until("mypyc", "install", "--when-idle")
+    compiler = int((checkout.root / "pid").read_text())
+    assert os.getpriority(os.PRIO_PROCESS, compiler) >= 19
+    assert checkout.run("test") == ["dependencies"]
+    assert "ready" not in build.communicate(timeout=scale_timeout(60))[0]
+    assert not is_running(compiler)
+    assert checkout.run() == []
+
+
+def test_a_failed_idle_build_harms_nothing(checkout: Checkout) -> None:
+    checkout.run()
+    checkout.run("install", "--when-idle", FAIL="mypyc", MESSAGE="out of memory")
+    assert "compiling failed (build/compile.log)" in checkout.stdout
+    assert (checkout.root / "build/compile.log").read_text() == "out of memory\n"
+    assert checkout.run() == []
+    assert "--background-job" in checkout.stdout
+
+
+def test_a_wheel_whose_sources_changed_during_the_build_is_not_used(checkout: Checkout) -> None:
+    checkout.run()
+    build = checkout.start_until("mypyc", "install", "--when-idle")
+    checkout.write("server.py", "changed")
+    checkout.resume()
+    checkout.finish(build)
+    assert checkout.run() == ["interpreted"]
+    assert not (checkout.root / "build/wheel").exists()
+
+
+def test_the_compiled_core_is_not_installed_under_a_running_server(checkout: Checkout) -> None:
+    checkout.run()
+    with checkout.run_server():
+        assert checkout.run("install") == ["search", "mypyc"]
+        assert checkout.stderr.endswith("stop the running Sentrio, and then: ./run\n")
+        assert "compiled" not in checkout.run("test")
+        assert checkout.code == 0
+        assert checkout.run("top") == []
+        assert (checkout.stdout, checkout.stderr) == ("sentrio top\n", "")
+        assert "compiled" not in checkout.run("bench", "cpu")
+        assert checkout.code == 1
+    assert checkout.run() == ["compiled"]
+
+
+@pytest.mark.parametrize("changed", ["sentrio/server.py", "constraints.txt"])
+def test_new_code_is_not_installed_under_a_running_server(checkout: Checkout, changed: str) -> None:
+    checkout.run()
+    with checkout.run_server():
+        (checkout.root / changed).write_text("# changed")
+        assert checkout.run("down") == []
+        assert checkout.stdout == "sentrio down\n"
+        assert "The checkout has changed" in checkout.stderr
+        assert checkout.run("test") == []
+        assert (checkout.code, checkout.stdout) == (1, "")
+    assert "interpreted" in checkout.run()
+
+
+@pytest.mark.parametrize(("words", "setting"), [("bench cpu", ""), ("test", "1")])
+def test_benchmarks_and_ci_wait_for_the_compiled_core(
+    checkout: Checkout, words: str, setting: str
+) -> None:
+    checkout.run("install", "-e")
+    assert checkout.run(*words.split(), SENTRIO_COMPILE=setting)[-2:] == ["mypyc", "compiled"]
+    assert checkout.run(*words.split(), SENTRIO_COMPILE=setting) == []
+
+
+def test_sentrio_starts_without_the_packages_of_search(checkout: Checkout) -> None:
+    assert checkout.run(FAIL="search", MESSAGE="no wheel") == [*DEPENDENCIES, "interpreted"]
+    assert checkout.stdout.startswith("sentrio up")
+    assert "Going on without search" in checkout.stderr
+    assert checkout.run() == []
+    assert checkout.run("install") == ["search", "mypyc", "compiled"]
+
+
+@pytest.mark.parametrize(
+    ("package", "code", "verdict"),
+    [("lupa", 1, "a required wheel is missing"), ("faiss-cpu", 0, "ok, but without search")],
+)
+def test_lock_reports_missing_wheels(
+    checkout: Checkout, package: str, code: int, verdict: str
+) -> None:
+    checkout.run("lock", LACKING=package)
+    assert checkout.code == code
+    assert f"Python 3.14 on aarch64-apple-darwin: {verdict}\n" in checkout.stdout
+    assert checkout.stdout.count(": ok\n") == 15
+
+
+@pytest.mark.parametrize("minor", [10, 15])
+def test_an_unsupported_python_is_replaced_or_explained(
+    checkout: Checkout, tmp_path: Path, minor: int
+) -> None:
+    code = f"import pkgutil, runpy, sys; sys.version_info = 3, {minor}; runpy.run_path(sys.argv[1])"
+
+    def run() -> str:
+        command = [sys.executable, "-c", code, str(checkout.root / "run")]
+        variables = {"PATH": str(tmp_path)}
+        done = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+        return done.stdout + done.stderr
+
+    assert run().startswith(f"Sentrio needs Python 3.11 to 3.14, not 3.{minor}. To fix: ")
+    assert not (checkout.root / ".venv").exists()
+    for name, text in {"python3.14": "exit 1", "python3.13": "echo supported"}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    assert run().endswith("supported\n")
 
 
 @pytest.mark.parametrize(
     ("words", "expected"), [("--port 7100", "up --port 7100"), ("--version", "--version")]
 )
 def test_options_without_a_command_go_to_up(checkout: Checkout, words: str, expected: str) -> None:
-    checkout.run(*words.split())
+    checkout.run(*words.split(), SENTRIO_COMPILE="1")
     assert checkout.stdout == f"sentrio {expected}\n"
 
 
@@ -113,35 +269,35 @@ def test_only_changed_sources_are_installed_again(checkout: Checkout) -> None:
     checkout.write("notes.txt", "no source")
     assert checkout.run() == []
     checkout.write("server.py", "changed")
-    assert checkout.run() == ["build"]
+    assert checkout.run() == ["interpreted"]
     (checkout.root / "sentrio/server.py").rename(checkout.root / "sentrio/renamed.py")
-    assert checkout.run() == ["build"]
+    assert checkout.run() == ["interpreted"]
     config = checkout.root / "pyproject.toml"
     config.write_text(config.read_text().replace('"trio>=', '"trio>'))
-    assert checkout.run() == ["dependencies", "build"]
+    assert checkout.run() == ["dependencies", "interpreted"]
 
 
 def test_a_changed_lock_is_installed(checkout: Checkout) -> None:
     checkout.run()
     (checkout.root / "constraints.txt").write_text("trio==0.26.0\n")
-    assert checkout.run() == ["dependencies", "build"]
+    assert checkout.run() == ["dependencies", "search", "interpreted"]
 
 
 def test_the_build_gets_only_the_files_of_the_image(checkout: Checkout) -> None:
     checkout.write("stale.so", "")
-    checkout.run()
+    checkout.run("install")
     given = (checkout.root / "build/wheel/sentrio.whl").read_text().split()
     assert {"pyproject.toml", "server.py"} <= {*given}
     assert not {"run", "stale.so"} & {*given}
 
 
 def test_an_editable_install_is_built_again_only_for_c(checkout: Checkout) -> None:
-    assert checkout.run("install", "-e") == ["venv", "dependencies", "editable"]
+    assert checkout.run("install", "-e") == [*DEPENDENCIES, "editable"]
     checkout.write("server.py", "changed")
     assert checkout.run() == []
     checkout.write("table.c", "changed")
     assert checkout.run() == ["editable"]
-    assert checkout.run("install") == ["build"]
+    assert checkout.run("install") == ["search", "mypyc", "compiled"]
     assert not list(checkout.root.glob("node/*/*.so"))
     assert checkout.run() == []
 
@@ -158,11 +314,11 @@ def test_a_failed_editable_build_is_repeated_after_the_change_is_undone(checkout
 def test_a_pure_build_is_not_taken_for_a_full_one(checkout: Checkout) -> None:
     checkout.run(SENTRIO_PURE="1")
     assert checkout.run(SENTRIO_PURE="1") == []
-    assert checkout.run() == ["build"]
+    assert checkout.run() == ["interpreted"]
     assert checkout.run(SENTRIO_PURE="1") == []
 
 
-@pytest.mark.parametrize("step", ["venv", "dependencies", "build"])
+@pytest.mark.parametrize("step", ["venv", "dependencies", "interpreted"])
 def test_without_a_network_nothing_is_left(checkout: Checkout, step: str) -> None:
     checkout.run(FAIL=step, MESSAGE="Caused by: error sending request for url")
     assert checkout.code == 1
@@ -173,18 +329,15 @@ def test_without_a_network_nothing_is_left(checkout: Checkout, step: str) -> Non
 def test_a_failed_build_keeps_the_installation_and_is_tried_again(checkout: Checkout) -> None:
     checkout.run()
     checkout.write("server.py", "changed")
-    checkout.run(FAIL="build", MESSAGE="server.py:1: error")
+    checkout.run(FAIL="interpreted", MESSAGE="server.py:1: error")
     assert (checkout.code, checkout.stdout) == (1, "")
     assert "server.py:1: error" in checkout.stderr
-    assert checkout.run() == ["build"]
+    assert checkout.run() == ["interpreted"]
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupt_leaves_nothing(checkout: Checkout, number: int) -> None:
-    calls = checkout.root / "calls"
-    calls.touch()
-    process = checkout.start(HANG="build")
-    wait_until(lambda: "build" in calls.read_text(), "the build")
+    process = checkout.start_until("interpreted")
     process.send_signal(number)
     assert "Traceback" not in process.communicate(timeout=scale_timeout(30))[1]
     assert process.returncode == 130
@@ -193,8 +346,8 @@ def test_an_interrupt_leaves_nothing(checkout: Checkout, number: int) -> None:
 
 def test_concurrent_runs_install_once(checkout: Checkout) -> None:
     for process in [checkout.start(), checkout.start()]:
-        assert process.communicate(timeout=scale_timeout(60))[0] == "sentrio up\n"
-    assert (checkout.root / "calls").read_text().split() == ["venv", "dependencies", "build"]
+        assert process.communicate(timeout=scale_timeout(60))[0].startswith("sentrio up")
+    assert (checkout.root / "calls").read_text().split() == [*DEPENDENCIES, "interpreted"]
 
 
 def test_a_moved_environment_is_refused_and_kept(checkout: Checkout) -> None:
