@@ -165,7 +165,7 @@ def send_load(
 ) -> Figures:
     """Send ``count`` requests with redis-benchmark, and return their figures."""
     before = processor_seconds([server])
-    row = _benchmark(server.port, workload, setting, count, options)
+    row = run_redis_benchmark(server.port, workload, setting, count, options)
     spent = processor_seconds([server]) - before
     return Figures(
         rate=float(row["rps"]),
@@ -200,9 +200,10 @@ def start_load(port: int, arguments: list[str], clients: int, keys: int) -> subp
     )
 
 
-def _benchmark(
+def run_redis_benchmark(
     port: int, workload: Workload, setting: Setting, count: int, options: Sequence[str]
 ) -> dict[str, str]:
+    """Return the columns that `redis-benchmark --csv` prints, by name. Raises RuntimeError."""
     program = find_program("redis-benchmark")
     arguments = ["-p", str(port), *options, "-n", str(count), "-r", str(KEYSPACE), "--csv"]
     arguments += ["-c", str(setting.clients), "-P", str(setting.pipeline), *workload.arguments]

@@ -26,7 +26,7 @@ MODULES: Final = PUBLISHED | {
     "aggregation": "bench.aggregation",
     "archive": "bench.archive",
     "async-failover": "bench.async_failover",
-    "capacity": "bench.cross_shard.capacity",
+    "cluster-throughput": "bench.cluster_throughput",
     "console": "bench.console",
     "cross-shard-cost": "bench.cross_shard.cost",
     "durability": "bench.durability",
