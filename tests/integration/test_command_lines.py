@@ -32,6 +32,7 @@ EXAMPLES: Final = sorted(list_examples(), key=lambda line: line.page == "sentrio
 SANDBOXED: Final = [page for page in PAGES if page not in (PRODUCTION_GUIDE, KUBERNETES_GUIDE)]
 LINES: Final = [*(line for page in SANDBOXED for line in list_command_lines(page)), *EXAMPLES]
 
+TUTORIALS: Final = [page.stem for page in PAGES if page.parent.name == "tutorial"]
 TOOL_PAGES: Final = [
     *dict.fromkeys(each.page for each in EXAMPLES if each.page.startswith("sentrio cluster "))
 ]
@@ -199,7 +200,7 @@ def _sandbox() -> None:
 
 
 @pytest.mark.timeout(scale_timeout(LIMIT + 30))
-@pytest.mark.long_except("README", "getting-started", "install", "modules", "sentinel", "testing")
+@pytest.mark.long_except("README", *TUTORIALS, "install", "modules", "sentinel", "testing")
 @pytest.mark.parametrize("pages", list_groups(), ids=lambda pages: Path(pages[0]).stem)
 def test_command_lines(pages: tuple[str, ...], tmp_path: Path) -> None:
     steps: list[CommandLine | str] = []

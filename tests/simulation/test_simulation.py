@@ -68,8 +68,6 @@ FIRST_SEEDS = {
     "series": 4,
     "shop": 3,  # with protected-control
 }
-# These vary the faults or the data of a workload that other worlds run too.
-VARIANTS = ("backups", "failovers", "kills", "power-cuts", "rejoins", "series")
 MAX_SEEDS = 150
 MAX_OUTPUT = 20_000
 
@@ -94,7 +92,7 @@ def simulate(world: str, seeds: int) -> list[str]:
 
 @pytest.mark.quick("replication")
 @pytest.mark.timeout(scale_timeout(900))
-@pytest.mark.parametrize("world", [long(each) if each in VARIANTS else each for each in WORLDS])
+@pytest.mark.parametrize("world", WORLDS)
 def test_each_world_keeps_its_invariants(world: str) -> None:
     simulate(world, SEEDS.get(world, 1))
 
