@@ -24,7 +24,7 @@ def describe(machine: SyncMachine, state: SyncState, now: int) -> Fields:
         ("sync_members", ",".join(member.name for member in members)),
         ("sync_replicas", max(0, len(members) - 1)),
         ("sync_sentinels", len(machine.settings.sentinels if record is None else record.voters)),
-        ("sync_sentinels_ok", machine.count_voters(now)),
+        ("sync_sentinels_ok", machine.count_responsive_voters(now)),
     ]
     if machine.settings.is_cache:
         fields.append(("sync_cache", 1))

@@ -169,6 +169,8 @@ class SyncMachine:
         self._master_changed_at = now
         self._learned_at = now - DECISION_TIMEOUT_MS
         self._polled_at = now - REPLICA_POLL_MS
+        # The voter ID and the time of each sentinel's last up-to-date answer, by its address.
+        self._last_answers: dict[str, tuple[str, int]] = {}
         self._proposer = self._make_proposer()
         if settings.is_cache:
             state.min_offset = 0  # a cache does not load what an earlier run has synced
@@ -299,10 +301,19 @@ class SyncMachine:
         return list_missing(self.record, self._list_reports())
 
     def count_voters(self, now: int) -> int:
-        """Return how many of the sentinels that store the in-sync set have answered recently."""
-        interval = self._poll_interval()
-        delay = min(interval + STALL_MS, MAX_POLL_DELAY_MS)
-        return self._proposer.count_voters(now - interval - delay)
+        """Return how many of the voting sentinels have recently answered in the current epoch."""
+        return self._proposer.count_voters(now - _max_answer_age(self._poll_interval()))
+
+    def count_responsive_voters(self, now: int) -> int:
+        """Like :meth:`count_voters`, but a new epoch with the same voters does not reset the count.
+
+        INFO reports this count, so that a change of the in-sync set raises no false alarm.
+        """
+        # Polling speeds up during a change, which must not make the last answers look overdue.
+        since = now - _max_answer_age(max(self._poll_interval(), MASTER_POLL_MS))
+        answers = filter(None, map(self._last_answers.get, self.settings.sentinels))
+        answered = {voter for voter, at in answers if at >= since}
+        return len(answered if self.record is None else answered.intersection(self.record.voters))
 
     def has_quorum(self, now: int) -> bool:
         """Return whether most voting sentinels have recently answered, or decided on a change."""
@@ -348,6 +359,8 @@ class SyncMachine:
         """Process the response of the sentinel at this address."""
         self._enter(now)
         if response.shard == self.shard:
+            if response.vote.epoch == (0 if self.record is None else self.record.epoch):
+                self._last_answers[sentinel] = (response.voter, now)
             decided = self._proposer.receive(sentinel, response, now)
             if decided is not None:
                 self._learn(decided)
@@ -594,6 +607,8 @@ class SyncMachine:
         self._learned_at = self._now
         self._proposer = self._make_proposer()
         self._polled_at = self._now - REPLICA_POLL_MS  # pass the record to the sentinels now
+        if old is not None and old.voters != record.voters:
+            self._last_answers.clear()  # a new voter counts only once it has stored this record
         if old is None or old.master_epoch != record.master_epoch:
             self._master_changed_at = self._now
         if not (self._is_alone() and record.members[0].node == self.state.node):
@@ -879,3 +894,8 @@ class SyncMachine:
             self.in_sync.proposed = record
             self._update_commit(self.in_sync)
         return True
+
+
+def _max_answer_age(poll_interval: int) -> int:
+    """Return the milliseconds without an answer after which a sentinel counts as silent."""
+    return poll_interval + min(poll_interval + STALL_MS, MAX_POLL_DELAY_MS)

@@ -290,3 +290,19 @@ def test_replaying_a_long_write_earns_no_probation() -> None:
 def test_required_replica_has_time_to_replay_a_long_write() -> None:
     shard = Scenario.start_in_sync("ab", NO_AOF)
     assert replay_long_write(shard, 2) == ["a acknowledges 1"]
+
+
+def test_a_change_of_the_members_does_not_look_like_lost_sentinels() -> None:
+    shard = Scenario.start_in_sync("ab")
+    shard.run(3)
+    master = shard["a"]
+    shard["b"].kill()
+    shard.write("a")
+    events = []
+    for _ in range(20_000):
+        events += shard.run(0.0001)
+        assert master.machine.count_responsive_voters(master.now()) == 3
+    assert "record a" in events
+    shard.voters["s1"].kill()
+    shard.run(10)
+    assert master.machine.count_responsive_voters(master.now()) == 2
