@@ -219,7 +219,12 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     metavar="PORT|all",
     help="In a running cluster, start a node or sentinel that was killed, or all of them.",
 )
-@click.option("--background-job", default="", hidden=True)
+@click.option(
+    "--background-job",
+    default="",
+    hidden=True,
+    help="A command that runs beside a cluster in the foreground. Only `./run` uses it.",
+)
 @click.argument("directives", nargs=-1, type=click.UNPROCESSED, callback=parse_directives)
 @click.pass_context
 def up(

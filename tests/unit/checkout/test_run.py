@@ -42,6 +42,7 @@ esac
 echo $$ >pid
 echo $step >>calls
 [ $step = venv ] || cat "$UV_CONSTRAINT" "$UV_BUILD_CONSTRAINT" >/dev/null || exit 1
+case $* in *--no-build-isolation*) [ -z "$PIP_BUILD_CONSTRAINT" ] || exit 1 ;; esac # as in pip
 [ "$step" != "$HANG" ] || read -r _ <resume
 [ "$step" != "$FAIL" ] || { echo "$MESSAGE"; exit 1; }
 write_program() {
