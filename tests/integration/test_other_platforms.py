@@ -68,7 +68,9 @@ def cross_compile(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CrossCompi
 
 def test_the_extensions_compile_for_macos_on_arm(cross_compile: CrossCompile) -> None:
     python = fetch(f"osx-arm64/python={PYTHON}")
-    objects = cross_compile(python, ".o", "--target=aarch64-macos.14.0", "-c")
+    # On macOS, -fno-plt has no effect, and the compiler warns of that.
+    options = ("--target=aarch64-macos.14.0", "-c", "-Wno-unused-command-line-argument")
+    objects = cross_compile(python, ".o", *options)
     assert [path.read_bytes()[:8] for path in objects] == [MACH_O_FOR_ARM] * len(C_MODULES)
 
 

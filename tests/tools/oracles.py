@@ -66,6 +66,7 @@ async def fetch(package: str) -> None:
     A package for another platform has its name in front, as in ``osx-arm64/python=3.12``.
     """
     import rattler
+    from rattler.package_streaming import download_and_extract
 
     prefix = locate(package).parents[1]
     other, _, wanted = package.rpartition("/")
@@ -78,7 +79,12 @@ async def fetch(package: str) -> None:
         records = await rattler.solve(
             ["conda-forge"], [wanted], platforms=[platform, "noarch"], virtual_packages=system
         )
-        await rattler.install(records, prefix, platform=platform, show_progress=False)
+        if other.startswith("osx"):
+            # Installing would need Apple's `codesign`, so only the package itself is unpacked.
+            (record,) = (each for each in records if each.name.normalized == locate(package).name)
+            await download_and_extract(rattler.Client(), record.url, prefix)
+        else:
+            await rattler.install(records, prefix, platform=platform, show_progress=False)
     except BaseException:
         shutil.rmtree(prefix, ignore_errors=True)
         raise
