@@ -57,6 +57,9 @@ STAGES: Final = {
     "Faults": "end_servers",
     # The tutorial restarts and resizes one cluster, which the function would replace each time.
     "Open the shop": "unset -f sentrio",
+    "Start with a new cluster": "unset -f sentrio",
+    "One sentinel is not enough": """
+        wait_for eval "redis-cli -p 27000 SENTINEL CKQUORUM sentrio | grep 'NOQUORUM 1'" """,
     "Shell completion": "mkdir -p ~/.config/fish",
     "sentrio migrate": """
         start_redis 127.0.0.1 6379
@@ -174,6 +177,8 @@ CHANGES: Final = {
     "s3://backups/shop": ("archive", "It needs an object store. test_archive_store.py has one."),
     "'2030-01-31 12:00:00'": ("latest", "The archive has only just begun."),
     "/srv/test": ("srv/test", "The sandbox has no root folder of its own."),
+    "docker compose": ("docker-compose", "Both spellings have the same stand-in."),
+    "kill-masters": ("kill-masters --help", "test_compose.py runs it on a container engine."),
     "check-cluster": ("check-cluster --help", "It needs a Docker engine."),
 }
 

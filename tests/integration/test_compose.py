@@ -23,6 +23,7 @@ from sentrio.testing import scale_timeout, wait_until
 from tests.conftest import require_program
 from tests.support.checkout.installation import ROOT
 from tests.support.checkout.lock import read_lock
+from tests.support.checkout.pages import list_command_lines, matches
 from tests.support.clients.wire import Client
 from tests.support.machines.containers import read_compose
 from tests.tools.engines import Docker, NoEngine, open_engine
@@ -31,6 +32,7 @@ PROJECT = "sentrio-under-test"
 IMAGE = "sentrio:under-test"
 LABEL = "label=com.docker.compose"
 WHEEL_FOLDER = "build/wheel"
+README = ROOT / "README.md"
 LIMIT = 240.0
 KEYS = 300
 
@@ -211,6 +213,9 @@ def test_the_services_keep_all_data_while_masters_are_killed(stack: Stack) -> No
     report = stack.run(
         "deploy/chaos/kill-masters", PROJECT=PROJECT, ROUNDS="1", EVERY="1 1", DOWN=down
     )
+    (shown,) = (each for each in list_command_lines(README) if "kill-masters" in each.text)
+    assert matches(shown.output, report), report
+    print(report)
     (victim,) = re.findall(rf"kill -9 {PROJECT}-node-(\d)", report)
     port = 7000 + int(victim)
     stack.await_health()

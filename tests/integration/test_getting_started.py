@@ -53,11 +53,10 @@ def test_the_sentinel_example_reaches_all_masters(sentrio_cluster: Cluster) -> N
     check_program(str(FIRST_PORT + SENTINEL_PORT_OFFSET), str(sentinel.port))
 
 
-def test_no_command_of_the_tutorial_needs_redis_programs() -> None:
+def test_only_the_tutorial_on_redirects_needs_redis_programs() -> None:
     pages = PAGE.parent.glob("*.md")
     lines = [line for page in pages for line in list_command_lines(page)]
-    assert lines
-    assert [str(line) for line in lines if "redis-" in line.text] == []
+    assert {line.page for line in lines if "redis-" in line.text} == {"docs/tutorial/cluster.md"}
 
 
 def check_program(old: str, new: str) -> None:

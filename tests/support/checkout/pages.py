@@ -38,6 +38,7 @@ _PARTS: Final = re.compile(r"^#+ ([^\n]*)$|^ *```(\w*)\n(.*?)^ *```$", re.MULTIL
 _INSTALLATION: Final = re.compile(r"\b(pip|pipx|uv|venv|activate|brew|apt|apt-get)\b|^\./run")
 _RUN: Final = re.compile(r"^\./run(?! (test|check|docs|bench|sanitize|fuzz|install)\b)")
 
+_NUMBER: Final = re.compile("(?:[0-9a-f]{8,}|[0-9]+)")
 _PROMPT: Final = re.compile(r"[\d.]+:\d+> ")
 
 
@@ -229,14 +230,14 @@ def run_in_sandbox(
 def matches(shown: str, printed: str) -> bool:
     """Return whether a command has printed what its page shows.
 
-    Numbers may differ, and so may the width of columns. A line `...` stands for any lines.
+    Numbers, IDs and the width of columns may differ. A line `...` stands for any lines.
     """
     pattern = ""
     for line in shown.splitlines():
         if line == "...":
             pattern += r"(?:.*\n)*"
         else:
-            words = [re.sub(r"\d+", r"\\d+", re.escape(word)) for word in line.split()]
+            words = [_NUMBER.sub(_NUMBER.pattern, re.escape(word)) for word in line.split()]
             pattern += r" *" + r" +".join(words) + r" *\n"
     return re.fullmatch(pattern, printed) is not None
 
