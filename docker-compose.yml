@@ -183,7 +183,7 @@ services:
     <<: *server
     mem_limit: 384m
     hostname: router
-    command: router --port 6379
+    command: router --port 6379 --router-workers ${ROUTER_WORKERS:-1}
     environment:
       <<: *access
       NODES: *nodes

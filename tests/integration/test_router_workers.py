@@ -94,6 +94,13 @@ def test_workers_share_the_clients_and_count_as_one_router(cluster: Cluster) -> 
         wait_until(lambda: "connected_clients:12" in repr(clients[1].pipeline(requests)), "EXEC")
 
 
+def test_every_second_connection_does_not_go_to_the_same_worker(cluster: Cluster) -> None:
+    router = RouterProcess(cluster.nodes, *WORKERS)
+    with router, connect_to_each(router), ExitStack() as stack:
+        workers = [client_id(stack.enter_context(Client(router))) >> 32 for _ in range(200)]
+    assert max(Counter(workers[::2]).values()) < 80
+
+
 def test_commands_reach_the_clients_of_another_worker(cluster: Cluster) -> None:
     with RouterProcess(cluster.nodes, *WORKERS) as router, connect_to_each(router) as (one, other):
         target = client_id(other)

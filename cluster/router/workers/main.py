@@ -2,6 +2,9 @@
 
 Each connection goes to the worker that has the fewest. SO_REUSEPORT would spread a small pool of
 connections unevenly, reset those in the queue of a worker that exits, and not serve Unix sockets.
+
+Ties are broken at random. Applications open their connections in patterns, such as a busy one and
+then a quiet one, so taking turns could give all the busy ones to the same worker.
 """
 
 from __future__ import annotations
@@ -44,8 +47,7 @@ class MainProcess(Siblings):
     def __init__(self, server: Server, table: WorkerTable, spawner: WorkerSpawner) -> None:
         super().__init__(server, table, MAIN)
         self._spawner = spawner
-        # How many clients each worker has been given. The worker that got the last one comes last.
-        self._given: dict[int, int] = {}
+        self._given: dict[int, int] = {}  # how many clients each worker has been given
         self._failed: set[int] = set()  # the workers that have ever been replaced
         self._silent: set[int] = set()  # the workers that have not answered the last ping
         self._waiting: deque[tuple[bytes, socket.socket]] = deque()  # while all inboxes are full
@@ -153,10 +155,11 @@ class MainProcess(Siblings):
     def _try_pass(self, kind: bytes, sock: socket.socket) -> bool:
         table, given = self.table, self._given
         usable = [each for each in given if table.is_ready[each] or each not in self._failed]
-        usable = [each for each in usable if each not in self._silent]
-        for number in sorted(usable or given, key=lambda each: given[each] - table.released[each]):
+        usable = [each for each in usable if each not in self._silent] or list(given)
+        self.engine.keyspace.random.shuffle(usable)
+        for number in sorted(usable, key=lambda each: given[each] - table.released[each]):
             if table.try_pass(number, kind, sock):
-                given[number] = given.pop(number) + 1
+                given[number] += 1
                 return True
         return False
 

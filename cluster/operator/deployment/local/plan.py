@@ -235,7 +235,6 @@ class ClusterPlan:
             *("--cluster", ",".join(map(str, self.addresses))),
             *("--tls-port" if self.tls else "--port", str(self.router), "--bind", LOOPBACK),
             *("--pidfile", ROUTER_PID_NAME),
-            *("--router-workers", "0" if self.shards > 1 else "1"),
             *(TLS_ARGUMENTS if self.tls else ()),
             *self._login_words("--masteruser", "--masterauth"),
             *self.secret_words,

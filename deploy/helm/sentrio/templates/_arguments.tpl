@@ -31,8 +31,8 @@
 
 {{/* The directives of a router, as arguments. */}}
 {{- define "sentrio.routerArguments" -}}
-{{- $databases := dict "databases" (get .Values.nodes.config "cluster-databases" | default 1) }}
-{{- include "sentrio.directives" (list . "routers" (merge (dict) .Values.routers.config $databases)) }}
+{{- $defaults := dict "router-workers" "0" "databases" (get .Values.nodes.config "cluster-databases" | default 1) }}
+{{- include "sentrio.directives" (list . "routers" (merge (dict) .Values.routers.config $defaults)) }}
 {{- include "sentrio.loadModules" . }}
 {{- end }}
 
