@@ -14,7 +14,8 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-URL = os.environ.get("REDIS_URL", "redis://127.0.0.1:6379")
+# There is no default, because port 6379 may belong to a Redis with data of its own.
+URL = os.environ.get("REDIS_URL") or sys.exit("First run: export REDIS_URL=$(sentrio up --url)")
 SESSION_SECONDS = 30 * 60
 
 # Retries are off, so that the client cannot hide an error from us.
@@ -64,7 +65,7 @@ def count_sales_and_jobs() -> tuple[int, int]:
 
 @click.group()
 def main() -> None:
-    """Run a small shop against the server at REDIS_URL (by default, port 6379)."""
+    """Run a small shop against the server at REDIS_URL."""
 
 
 @main.command()
@@ -134,4 +135,4 @@ if __name__ == "__main__":
     try:
         main()
     except redis.ConnectionError as error:
-        sys.exit(f"No connection to {URL}: {error} Run `sentrio up --wait`, or set REDIS_URL.")
+        sys.exit(f"No connection to {URL}: {error} Run `sentrio up --wait`, and set REDIS_URL.")

@@ -40,7 +40,7 @@ def test_tour(sentrio_cluster: Cluster) -> None:
             check=False,
         )
         assert done.stdout == "".join(replies), done.stderr
-    check_program("redis.Redis(", f"redis.Redis(port={router.port}, ")
+    check_program('os.environ["REDIS_URL"]', repr(f"redis://127.0.0.1:{router.port}"))
 
 
 def test_the_sentinel_example_reaches_all_masters(sentrio_cluster: Cluster) -> None:

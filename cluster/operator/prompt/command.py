@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import click
 import trio
@@ -18,6 +18,7 @@ from sentrio.cluster.operator.deployment.errors import (
     EXIT_DONE,
     EXIT_INTERRUPTED,
     EXIT_PROBLEMS,
+    Refused,
     run_reporting_errors,
 )
 from sentrio.cluster.operator.deployment.local.plan import ROUTER_PORT
@@ -27,8 +28,11 @@ from sentrio.cluster.operator.prompt.session import parse_line
 from sentrio.help import CliCommand
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.errors import Unreachable, WrongPassword
+from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.client.url import ServerUrl
+
+DEFAULT_SERVER: Final = Address(LOOPBACK, ROUTER_PORT)
 
 
 @click.command(
@@ -46,7 +50,8 @@ from sentrio.node.client.url import ServerUrl
         1: "The server has replied with an error.",
         2: "The command line is wrong.",
         3: "The server cannot be reached, or refuses the password.",
-        4: "A line has unbalanced quotes, or a command that is not supported.",
+        4: "A line has unbalanced quotes or an unsupported command, or no server was named and "
+        "the one on port 6379 is not Sentrio.",
         EXIT_INTERRUPTED: "Ctrl-C has stopped a command.",
     },
 )
@@ -86,15 +91,15 @@ def cli(
     """Send commands to a server or a cluster, at a prompt or from a script.
 
     Without COMMAND, it opens a prompt with completion and help, or runs each line of its input. The
-    server defaults to SENTRIO_URL, or else to the router of `sentrio up`, or else to port 6379.
-    Redirects are followed. Only the prompt asks before a destructive command, such as FLUSHALL.
-    For modes such as --scan, --pipe and --bigkeys, use redis-cli.
+    server defaults to SENTRIO_URL, or else to the router of `sentrio up`, or else to a Sentrio
+    server on port 6379. Redirects are followed. Only the prompt asks before a destructive command,
+    such as FLUSHALL. For modes such as --scan, --pipe and --bigkeys, use redis-cli.
     """
     if host:
         if server is not None and server.host:
             raise click.UsageError("-h and -u both name a host. Leave out one of them.")
         server = Address(host, ROUTER_PORT if server is None else server.port)
-    entries = choose_entries(server, options, Address(LOOPBACK, ROUTER_PORT), prefers_router=True)
+    entries = choose_entries(server, options, DEFAULT_SERVER, prefers_router=True)
     network = take_network(options)
     if options["askpass"]:
         options["password"] = click.prompt("Password", hide_input=True, err=True)
@@ -106,16 +111,19 @@ def cli(
     is_raw = not sys.stdout.isatty() if raw is None else raw
     pools = [NodePool(network, entry, credentials, options["timeout"]) for entry in entries]
     clients = [PromptClient(pool, database, is_raw) for pool in pools]
+    work = partial(_work, clients, words, is_guess=entries[0] is DEFAULT_SERVER)
     try:
-        code = run_reporting_errors(partial(_work, clients, words), partial(click.echo, err=True))
+        code = run_reporting_errors(work, partial(click.echo, err=True))
     except KeyboardInterrupt:
         code = EXIT_INTERRUPTED
     click.get_current_context().exit(code)
 
 
-def _work(clients: Sequence[PromptClient], words: Sequence[str]) -> int:
+def _work(clients: Sequence[PromptClient], words: Sequence[str], *, is_guess: bool) -> int:
     client = trio.run(_connect, clients)
     try:
+        if is_guess:
+            trio.run(_require_sentrio, client)
         if words:
             return trio.run(_run_all, client, [list(map(os.fsencode, words))])
         if not is_interactive():
@@ -142,6 +150,20 @@ async def _connect(clients: Sequence[PromptClient]) -> PromptClient:
         else:
             return client
     raise Unreachable(f"{errors[0]}. Start a cluster with `sentrio up`, or name a server with -u.")
+
+
+async def _require_sentrio(client: PromptClient) -> None:
+    """Raise Refused unless the default server is Sentrio.
+
+    Otherwise a FLUSHALL for `sentrio up`, typed in the wrong directory, could empty a Redis.
+    """
+    (reply,) = await client.connection.pipeline([["INFO", "server"]])
+    if "sentrio_version" not in parse_info(reply):
+        raise Refused(
+            f"This directory has no cluster, and the server at {DEFAULT_SERVER} does not identify "
+            "itself as Sentrio. Change to the directory of `sentrio up`, or add "
+            f"-p {DEFAULT_SERVER.port} if you mean that server."
+        )
 
 
 def _read_requests() -> Iterator[list[bytes]]:

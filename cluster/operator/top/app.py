@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import signal
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import ClassVar, Final, TypeVar
 
 from rich.text import Text
@@ -60,6 +60,7 @@ class Top(App[int]):
     ``work`` is a trio function that runs alongside the display. It receives the app, and calls
     :meth:`observe`, or :meth:`show` and :meth:`show_event`. If it raises, the error is stored in
     ``failure``. ``on_leave`` is called when the operator quits; by default, it cancels ``work``.
+    ``notices`` stay on the screen, unlike events.
     """
 
     TITLE = "sentrio top"
@@ -78,6 +79,7 @@ class Top(App[int]):
         work: Callable[[Top], Awaitable[int]],
         owner: ProcessOwner | None = None,
         on_leave: Callable[[], None] | None = None,
+        notices: Sequence[str] = (),
     ) -> None:
         super().__init__(driver_class=TolerantDriver, ansi_color=True)
         self.theme = "ansi-dark"
@@ -89,6 +91,7 @@ class Top(App[int]):
         self.failure: BaseException | None = None
         self._work = work
         self._owner = owner
+        self._notices = notices
         self._guest: TrioGuest | None = None
         self._observer: DeploymentObserver | None = None
         self._events: list[LogEvent] = []
@@ -99,6 +102,7 @@ class Top(App[int]):
         yield Static(id="title")
         yield Static(id="header")
         yield SelectionList(id="nodes")
+        yield Static(id="notices")
         yield Static(id="failovers")
         yield Static(id="events")
         yield Footer(show_command_palette=False, compact=True)
@@ -166,6 +170,7 @@ class Top(App[int]):
         self._first("#nodes", SelectionList).show(rows)
         is_known = bool(self.survey.nodes)
         self._put("title", draw_title(self.survey, width) if is_known else Text("Starting", "bold"))
+        self._put("notices", Text("\n".join(self._notices), "yellow"))
         lines = [draw_failover(failover) for failover in self.survey.failovers[:FAILOVERS_SHOWN]]
         self._put("failovers", Text("\n").join([Text("failovers", "dim"), *lines] if lines else []))
 

@@ -24,7 +24,12 @@ from sentrio.cluster.operator.deployment.errors import (
     get_exit_code,
     run_reporting_errors,
 )
-from sentrio.cluster.operator.deployment.local.control import EventCallback, NotRunning, ask
+from sentrio.cluster.operator.deployment.local.control import (
+    EventCallback,
+    NotRunning,
+    ask,
+    fetch_plan,
+)
 from sentrio.cluster.operator.deployment.local.folder import (
     RESIZING,
     FolderInUse,
@@ -214,6 +219,11 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     "nothing else.",
 )
 @click.option(
+    "--url",
+    is_flag=True,
+    help="Print the URL of the running cluster's router, without a password, and do nothing else.",
+)
+@click.option(
     "--start",
     default="",
     metavar="PORT|all",
@@ -233,6 +243,7 @@ def up(
     folder: Path,
     wait: bool,
     is_json: bool,
+    url: bool,
     start: str,
     unset: tuple[str, ...],
     background_job: str,
@@ -243,6 +254,9 @@ def up(
     All other options are directives for every node: `sentrio up --maxmemory 1gb`. The folder
     remembers options and directives until they are given again, or named with --unset.
     """
+    if url:
+        report = partial(click.echo, err=True)
+        context.exit(run_reporting_errors(partial(trio.run, print_url, folder), report))
     given = find_given(context, options)
     if unset:
         given["unset"] = unset
@@ -343,6 +357,16 @@ def down(context: click.Context, folder: Path) -> None:
     context.exit(run_reporting_errors(work, partial(click.echo, err=True)))
 
 
+async def print_url(folder: Path) -> int:
+    """Print the URL of a running cluster's router, and return the exit code. Raises ToolError."""
+    require_cluster(folder)
+    plan = await fetch_plan(folder)
+    if not plan.router:
+        raise Refused(f"The cluster in {folder} has no router. Restart it with --router auto.")
+    click.echo(plan.make_url(plan.router))
+    return EXIT_DONE
+
+
 async def restart_exited(folder: Path, name: str, log: EventCallback) -> None:
     """Start processes of a running cluster that have ended. Raises ToolError."""
     require_cluster(folder)
@@ -393,6 +417,8 @@ async def query_running(
     log(f"For a prompt: sentrio cli{describe_folder(folder)}")
     if document["console"]:
         log(f"In a browser: {document['console']}")
+    for conflict in (await fetch_plan(folder)).port_conflicts:
+        log(f"Warning: {conflict}")
     log(describe_next_steps(folder))
     return document
 

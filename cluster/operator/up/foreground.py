@@ -75,6 +75,7 @@ class Foreground:
         self._pid = pid
         self._connected = connected
         self._folder = folder
+        self._port_conflicts = plan.port_conflicts
         self._log = log
         self._on_ready = on_ready
         self._background_job = background_job
@@ -111,7 +112,8 @@ class Foreground:
 
         # Signals need no forwarding here, because the view handles them itself. It calls `on_leave`
         # both on a signal and when the user quits.
-        run_app(Top(work, self._processes, on_leave=partial(os.kill, self._pid, signal.SIGINT)))
+        on_leave = partial(os.kill, self._pid, signal.SIGINT)
+        run_app(Top(work, self._processes, on_leave, self._port_conflicts))
         self._log(last)
 
     async def _run_until_stopped(

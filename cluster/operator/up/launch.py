@@ -32,7 +32,7 @@ from sentrio.cluster.operator.deployment.local.plan import (
     ClusterPlan,
 )
 from sentrio.cluster.operator.deployment.renewal import FOLLOW_VARIABLE
-from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports
+from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports, describe_conflict
 from sentrio.cluster.operator.up.requests import FOLLOWING_REQUESTS, ControlHandlers
 from sentrio.cluster.operator.up.saved_options import (
     check_protections,
@@ -70,11 +70,7 @@ def launch(
         check_sentinels(folder, plan)
         claims.enter_context(claim_ports(LOOPBACK, plan.ports))
         claims.enter_context(claim_ports(LOOPBACK, plan.metrics_ports, "--metrics-port"))
-        plan = replace(
-            plan,
-            router=_claim_optional_port(claims, plan.router, ROUTER_PORT, "--router"),
-            console=_claim_optional_port(claims, plan.console, CONSOLE_PORT, "--console"),
-        )
+        plan = _claim_optional_ports(claims, plan)
         listener = claims.enter_context(listen(folder))
         plan = add_cluster_secret(plan, folder)
         if plan.tls:
@@ -101,13 +97,22 @@ def launch(
             os._exit(code)
 
 
-def _claim_optional_port(claims: contextlib.ExitStack, port: int, first: int, option: str) -> int:
-    """Claim and return a port; for ANY_PORT, the next free one from ``first``. Raises Refused."""
-    if port == ANY_PORT:
-        return claims.enter_context(claim_next_port(LOOPBACK, first))
-    if port:
-        claims.enter_context(claim_ports(LOOPBACK, [port], option))
-    return port
+def _claim_optional_ports(claims: contextlib.ExitStack, plan: ClusterPlan) -> ClusterPlan:
+    """Claim the ports of the router and the console, and put them in the plan. Raises Refused."""
+    conflicts = []
+
+    def claim(server: str, port: int, default: int) -> int:
+        if port == ANY_PORT:
+            port = claims.enter_context(claim_next_port(LOOPBACK, default))
+            if port != default:
+                conflicts.append(describe_conflict(server, default, port))
+        elif port:
+            claims.enter_context(claim_ports(LOOPBACK, [port], f"--{server}"))
+        return port
+
+    router = claim("router", plan.router, ROUTER_PORT)
+    console = claim("console", plan.console, CONSOLE_PORT)
+    return replace(plan, router=router, console=console, port_conflicts=tuple(conflicts))
 
 
 def _detach(log: Path) -> None:

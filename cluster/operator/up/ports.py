@@ -20,6 +20,7 @@ from sentrio.node.protocol.ports import MAX_PORT
 
 PORT_STEP: Final = 100
 """The step between the port ranges that are tried when looking for a free one."""
+CONNECT_TIMEOUT_SECONDS: Final = 0.5
 _LISTENING: Final = "0A"
 
 
@@ -44,10 +45,30 @@ def claim_next_port(host: str, port: int) -> Iterator[int]:
     """Claim and yield the first free port at or above ``port``. Raises Refused."""
     for number in range(port, MAX_PORT + 1):
         with contextlib.ExitStack() as claims:
-            if _claim(claims, number) and is_free(host, number):
+            if _claim(claims, number) and is_free(host, number) and not _is_served(host, number):
                 yield number
                 return
     raise Refused(f"No port from {port} on is free.")
+
+
+def _is_served(host: str, port: int) -> bool:
+    """Return whether a port that can be bound still leads clients to another program.
+
+    Clients of `localhost` try IPv6 first, and macOS lets us bind beside a wildcard listener.
+    """
+    for address in (host, "::1"):
+        with contextlib.suppress(OSError):
+            socket.create_connection((address, port), CONNECT_TIMEOUT_SECONDS).close()
+            return True
+    return False
+
+
+def describe_conflict(server: str, default: int, chosen: int) -> str:
+    """Return the warning that ``server``, such as `router`, could not get its default port."""
+    return (
+        f"Port {default} is in use by {find_listener(default) or 'another program'}, and does not "
+        f"lead to this cluster. Use port {chosen} for its {server}."
+    )
 
 
 def _claim(claims: contextlib.ExitStack, port: int) -> bool:

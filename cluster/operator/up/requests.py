@@ -90,6 +90,7 @@ class ControlHandlers:
             "sentinels": [_describe(sentinel) for sentinel in self._supervisor.sentinels],
             "router": self._describe_router(),
             "console": plan.console_url if self._supervisor.has_console else None,
+            "port_conflicts": plan.port_conflicts,
         }
 
     def _describe_router(self) -> dict[str, Any] | None:

@@ -384,6 +384,8 @@ class ClusterSupervisor:
         for console in self._consoles:
             if await await_console(console):
                 self.log(f"In a browser: {plan.console_url}")
+        for conflict in plan.port_conflicts:
+            self.log(f"Warning: {conflict}")
         self.settled.set()
         await self._all_nodes_exited.wait()
         raise Failed("All nodes have exited.")

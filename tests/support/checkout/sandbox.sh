@@ -108,8 +108,8 @@ sentrio() {
     case $1 in
         up)
             [[ $* == up ]] && redis-cli -p 7000 PING && return
-            if [[ $* == *--start* ]]; then
-                kill_node "${!#}"
+            if [[ $* == *--start* || $* == *--url* ]]; then
+                [[ $* == *--url* ]] || kill_node "${!#}"
                 command sentrio "$@"
                 return
             fi

@@ -62,6 +62,7 @@ class ClusterPlan:
     - ``directives`` are added to every node's command line. The router gets the routing directives.
     - ``secret`` is the value of --password.
     - ``cluster_secret`` is generated when a cluster with a password starts.
+    - ``port_conflicts`` has a warning for each default port that was in use at the start.
     """
 
     shards: int
@@ -78,6 +79,7 @@ class ClusterPlan:
     directives: tuple[str, ...] = ()
     cluster_secret: str = ""
     archive: str = ""
+    port_conflicts: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         each = "1 replica" if self.replicas == 1 else f"{self.replicas or 'no'} replicas"
