@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -27,6 +26,7 @@ SEED = 2171
 FAULTS = 6
 # Separate namespaces for the network and for mounts. Needs root, or the right to map to root.
 APART = ("unshare", "--map-root-user", "--net", "--mount")
+WITHOUT_PROC = ("unshare", "--mount", "sh", "-c", 'mount -t tmpfs tmpfs /proc && exec "$@"', "sh")
 PREPARE = f"""
 ip link set lo up
 iptables -w -A INPUT -p tcp --dport 1 {" ".join(LOSS)} -j DROP
@@ -37,10 +37,7 @@ for folder in $FOLDERS; do
 done
 """
 
-pytestmark = [
-    pytest.mark.timeout(scale_timeout(400)),
-    pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"),
-]
+pytestmark = pytest.mark.timeout(scale_timeout(400))
 
 
 def chaos(folder: Path, *words: str, before: Sequence[str] = ()) -> tuple[int, Any, str]:
@@ -116,6 +113,7 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
         if not run.obstacle:
             inside = ["nsenter", "--user", "--net", "--mount", "--preserve-credentials"]
             inside += ["--target", str(cluster.process.pid), "--"]
+            inside += WITHOUT_PROC
         code, run.plan, said = chaos(folder, *words, "--dry-run", before=inside)
         assert code == 0, said
         code, run.report, said = chaos(folder, *words, "--svg", str(picture), before=inside)
@@ -168,6 +166,13 @@ def test_cluster_survives_the_faults_and_the_report_lists_them(run: Run) -> None
     assert ET.fromstring(run.picture).tag.endswith("svg")
     assert run.leftovers == ""
     assert "All nodes have stopped" in run.output
+
+
+def test_only_the_clients_of_the_nodes_see_errors(run: Run) -> None:
+    routed, direct = (run.report["clients"][kind] for kind in ("router", "direct"))
+    assert routed["refused"] == routed["unknown"] == routed["failed_reads"] == 0, routed
+    assert direct["refused"]
+    assert routed["writes"] + direct["writes"] == run.report["writes"]
 
 
 def test_a_master_that_is_cut_off_is_replaced(run: Run) -> None:

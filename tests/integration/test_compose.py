@@ -215,7 +215,7 @@ def test_the_services_keep_all_data_while_masters_are_killed(stack: Stack) -> No
     )
     (shown,) = (each for each in list_command_lines(README) if "kill-masters" in each.text)
     assert matches(shown.output, report), report
-    print(report)
+    assert re.search(r"Through the router:\n.*refused: 0; outcome unknown: 0", report), report
     (victim,) = re.findall(rf"kill -9 {PROJECT}-node-(\d)", report)
     port = 7000 + int(victim)
     stack.await_health()

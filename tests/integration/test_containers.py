@@ -304,7 +304,7 @@ def start_chaos(folder: Path, exit_code: int = 0, **variables: str) -> subproces
 case "$*" in
     ps*) for name in node-1 node-2 node-3 node-4 node-5 node-6 form router; do
         echo "$name p_${{name}}_1"; done ;;
-    "exec -i p_router_1 sentrio-container workload --rate 5")
+    "exec -i p_router_1 sentrio-container workload --router router:6379 --rate 5")
         [ {exit_code} != 4 ] || {{ echo "Error: not healthy"; exit 4; }}
         echo clients >> {requests}; echo "Clients are running"; cat
         echo report >> {requests}; echo "Verdict: {exit_code}"; exit {exit_code} ;;

@@ -372,7 +372,7 @@ def test_process_titles_show_role_and_address(start_node: StartServer) -> None:
     name = f"sentrio 127.0.0.1:{node.port}"
     assert title_of(node.pid) == name
     assert Path(f"/proc/{node.pid}/comm").read_text() == "sentrio\n"
-    # The title does not overwrite the environment, which `sentrio chaos` reads.
+    # The title does not overwrite the environment.
     assert b"PATH=" in Path(f"/proc/{node.pid}/environ").read_bytes()
     with Client(node) as client:
         assert client("SET", "a", 1) == OK

@@ -169,5 +169,8 @@ def test_guarded_cluster_of_up(tmp_path: Path) -> None:
         report = json.loads(sentrio("chaos", "--json", *chaos))
         assert [fault["kind"] for fault in report["faults"]] == ["kill"]
         assert len(report["failovers"]) == 1
+        routed, direct = report["clients"]["router"], report["clients"]["direct"]
+        assert routed["refused"] == routed["unknown"] == routed["failed_reads"] == 0
+        assert direct["refused"]
     finally:
         sentrio("down")

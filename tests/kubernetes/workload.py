@@ -93,11 +93,9 @@ def checking_history(release: Release) -> Iterator[None]:
         wait_until(lambda: release.call(master, "KEYS", "chaos:*"), "the workload", 60, interval=1)
         yield
         report = json.loads(process.communicate(timeout=scale_timeout(120))[0])
-    outages = [
-        each["end"] - each["start"] for shard in report["shards"] for each in shard["outages"]
-    ]
+    longest = report["clients"]["router"]["longest"]
     print(
         f"history: {report['writes']} writes, {report['reads']} reads, linearizable: "
-        f"{report['linearizable']}, longest outage {max(outages, default=0):.2f} s"
+        f"{report['linearizable']}, longest wait at the routers {longest:.2f} s"
     )
     assert report["ok"], report

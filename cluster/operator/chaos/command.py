@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 from dataclasses import asdict
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -104,7 +103,7 @@ def parse_entries(_context: click.Context, _option: click.Parameter, text: str) 
     callback=parse_entries,
     default="",
     metavar="HOST:PORT",
-    help="Send the clients' requests through this router, instead of straight to the masters.",
+    help="The router or load balancer for half of the clients. By default, the cluster's router.",
 )
 @click.option(
     "--seed",
@@ -163,7 +162,8 @@ def parse_entries(_context: click.Context, _option: click.Parameter, text: str) 
     type=click.IntRange(min=1),
     default=12,
     show_default=True,
-    help="The number of reading and writing clients. Each shard gets at least one.",
+    help="The number of clients at the nodes, and again at the router. Each shard gets at least "
+    "one.",
 )
 @click.option(
     "--wait-replicas",
@@ -238,13 +238,13 @@ def chaos(
     """Inject faults into a running cluster, and check that its clients lose nothing.
 
     Nodes and sentinels are killed, stopped and cut off according to a random schedule. Every
-    reply is recorded, and the history is checked for lost, duplicated and stale operations.
+    reply is recorded, and the history is checked for lost, duplicated and stale operations. Clients
+    of the router and clients of the nodes are reported separately.
     """
     import trio
 
     from sentrio.cluster.operator.chaos import (
         containers,
-        deployment,
         external,
         processes,
         report,
@@ -260,8 +260,6 @@ def chaos(
         raise click.UsageError("--observe injects no faults. Leave out --compose and --dry-run.")
     if len(routers) > 1:
         raise click.UsageError("--router takes one address.")
-    cluster = partial(deployment.ClusterDeployment, router=routers[0] if routers else None)
-    make_run = partial(run.Chaos, make_deployment=cluster)
     settings = run.ChaosSettings(
         seed=seed,
         seconds=seconds,
@@ -285,14 +283,15 @@ def chaos(
     async def observe() -> int:
         target = external.ExternalTarget(entries)
         await target.find(given, credentials, recovery_timeout)
-        chaos = make_run(target, settings, [], {}, given, credentials, log)
+        router = routers[0] if routers else target.router
+        chaos = run.Chaos(target, settings, [], {}, given, credentials, log, router=router)
         return show(await chaos.run(external.wait_for_end_of_input), is_json, svg)
 
     async def work() -> int:
-        target: ChaosTarget
+        target: containers.ComposeTarget | processes.LocalTarget
         if compose:
-            target = found = containers.ComposeTarget(project)
-            await found.find()
+            target = containers.ComposeTarget(project)
+            await target.find()
         else:
             target = processes.LocalTarget(folder)
         reasons = await target.find_unsupported(kinds)
@@ -317,10 +316,16 @@ def chaos(
                 "The schedule has no faults: none of the kinds is possible here, or --seconds is "
                 "too short"
             )
-        network = given
-        if not compose and not access["tls"] and (await control.ask(folder, "options"))["tls"]:
-            network = certificates.open_local_network(folder, True)
-        chaos = make_run(target, settings, faults, unsupported, network, credentials, log)
+        network, login = given, credentials
+        if isinstance(target, containers.ComposeTarget):
+            router = target.router
+        else:
+            router, plan = await target.find_router(), await control.fetch_plan(folder)
+            login = credentials if any(credentials) else plan.credentials
+            if plan.tls and not access["tls"]:
+                network = certificates.open_local_network(folder, True)
+        router = routers[0] if routers else router
+        chaos = run.Chaos(target, settings, faults, unsupported, network, login, log, router=router)
         return show(await chaos.run(), is_json, svg)
 
     main = observe if entries else work

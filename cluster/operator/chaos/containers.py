@@ -26,7 +26,7 @@ _PUBLISHED: Final = re.compile(r":(\d+)->\d+/tcp")
 
 @dataclass(frozen=True, slots=True)
 class Container:
-    """The container of a node or a sentinel. ``port`` is its published client port."""
+    """The container of a server. ``port`` is its published client port."""
 
     service: str
     name: str
@@ -45,8 +45,8 @@ def list_command(project: str) -> list[str]:
     return ["docker", "ps", "--no-trunc", "--filter", f"label={label}", "--format", PS_FORMAT]
 
 
-def parse_containers(text: str) -> list[Container]:
-    """Parse the output of `docker ps` into nodes and sentinels, sorted by port.
+def parse_containers(text: str, services: str = r"(node|sentinel)-\d+") -> list[Container]:
+    """Parse the output of `docker ps` into the containers of matching services, sorted by port.
 
     Containers without a published port are skipped. The lowest published port is the client port.
     """
@@ -54,7 +54,7 @@ def parse_containers(text: str) -> list[Container]:
     for line in text.splitlines():
         service, name, ports, networks = line.split("\t")
         published = [int(port) for port in _PUBLISHED.findall(ports)]
-        if published and re.fullmatch(r"(node|sentinel)-\d+", service):
+        if published and re.fullmatch(services, service):
             names = tuple(part for part in networks.split(",") if part)
             found.append(Container(service, name, min(published), names))
     return sorted(found, key=lambda container: container.port)
@@ -129,10 +129,12 @@ class ComposeTarget:
         self.size = ClusterSize(0, 0, 0)
         self.entries: Sequence[Address] = []
         self.sentinels: Sequence[Address] = []
+        self.router: Address | None = None
 
     async def find(self) -> None:
         """Find the project's containers. Raises Failed, Refused."""
-        found = parse_containers(await run(list_command(self._project)))
+        listing = await run(list_command(self._project))
+        found = parse_containers(listing)
         nodes = [container for container in found if not container.is_sentinel]
         if not nodes:
             raise Refused(
@@ -145,6 +147,10 @@ class ComposeTarget:
         self.entries = [Address(LOOPBACK, container.port) for container in nodes]
         self.sentinels = [Address(LOOPBACK, c.port) for c in found if c.is_sentinel]
         self.size = count_topology(found)
+        for router in parse_containers(listing, "router"):
+            # An unrelated project may also have a service of this name.
+            if set(router.networks) & set(nodes[0].networks):
+                self.router = Address(LOOPBACK, router.port)
 
     async def find_unsupported(self, kinds: Sequence[str]) -> dict[str, str]:
         found = {}

@@ -46,10 +46,9 @@ class ChaosDeployment(Protocol):
 
 
 class ClusterDeployment:
-    """A cluster of either kind. ``pool`` is used for health checks, and ``router`` for the load."""
+    """A cluster of either kind. ``pool`` is used for health checks."""
 
-    def __init__(self, pool: NodePool, target: ChaosTarget, router: Address | None = None) -> None:
-        self._router = router
+    def __init__(self, pool: NodePool, target: ChaosTarget) -> None:
         self._target = target
         self._health = HealthChecker(pool, target.size, target.entries, target.sentinels)
         self._topology = Topology({})
@@ -66,7 +65,7 @@ class ClusterDeployment:
         return locate(place, self._topology, self._slots, self._target.sentinels)
 
     def make_client(self, pool: NodePool) -> MasterClient:
-        client = ShardClient(pool, self._topology, VIEW_TIMEOUT_SECONDS, self._router)
+        client = ShardClient(pool, self._topology, VIEW_TIMEOUT_SECONDS)
         if len(client.tags) < self._target.size.shards:
             raise Refused(
                 f"The cluster has only {len(client.tags)} masters with slots instead of "

@@ -29,13 +29,13 @@ def fill_disk(pid: int) -> None:
             f"Process {pid} would be killed by its first write, since it does not ignore SIGXFSZ. "
             "Start it with the signal ignored (in Python, with subprocess's restore_signals=False)."
         )
-    _set_file_size_limit(pid, full=True)
+    limit_file_size(pid, full=True)
 
 
 def free_disk(pid: int) -> None:
     """Let the process and its children write again. Do nothing if the process has exited."""
     if pid:  # PID 0 would mean this process
-        _set_file_size_limit(pid, full=False)
+        limit_file_size(pid, full=False)
 
 
 def _handles_sigxfsz(pid: int) -> bool:
@@ -45,14 +45,15 @@ def _handles_sigxfsz(pid: int) -> bool:
     return any(mask >> signal.SIGXFSZ - 1 & 1 for mask in masks)
 
 
-def _set_file_size_limit(pid: int, *, full: bool) -> None:
+def limit_file_size(pid: int, *, full: bool) -> None:
+    """Set or lift the limit of a process that survives SIGXFSZ, as Sentrio's servers do."""
     if sys.platform == "linux":
         with suppress(ProcessLookupError):
             _, hard_limit = resource.prlimit(pid, resource.RLIMIT_FSIZE)
             resource.prlimit(pid, resource.RLIMIT_FSIZE, (0 if full else hard_limit, hard_limit))
             # A child may be writing a snapshot.
             for child in _list_children(pid):
-                _set_file_size_limit(child, full=full)
+                limit_file_size(child, full=full)
 
 
 def _list_children(pid: int) -> Iterator[int]:

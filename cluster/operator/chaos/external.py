@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Final
 
 import trio
@@ -13,8 +13,9 @@ from sentrio.cluster.operator.chaos.health import SURVEY_TIMEOUT_SECONDS, Health
 from sentrio.cluster.operator.chaos.schedule import ClusterSize
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
 from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.routers import find_entry
+from sentrio.cluster.operator.deployment.routers import find_answering, find_entry, find_router
 from sentrio.node.client.address import Address
+from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import Connector
 
@@ -28,13 +29,18 @@ class ExternalTarget:
         self.size = ClusterSize(0, 0, 0)
         self.entries = entries
         self.sentinels: Sequence[Address] = []
+        self.router: Address | None = None
 
     async def find(self, network: Connector, credentials: Credentials, limit: float) -> None:
-        """Learn the cluster's size. Raises Unreachable, or Refused after ``limit`` seconds."""
+        """Learn the cluster's size, and find a router that answers from here.
+
+        Raises Unreachable, or Refused after ``limit`` seconds.
+        """
         pool = NodePool(network, self.entries[0], credentials, SURVEY_TIMEOUT_SECONDS)
         with closing(pool):
             pool.entry = await find_entry(pool, self.entries)
             if pool.entry not in self.entries:  # the given entries are routers, not nodes
+                self.router = (await find_answering(pool, self.entries))[0]
                 self.entries = [each.address for each in (await pool.survey()).in_order()]
             health = HealthChecker(pool, self.size, self.entries, ())
             await health.survey()
@@ -42,6 +48,10 @@ class ExternalTarget:
                 topology = await health.await_healthy(limit)
             except Failed as error:
                 raise Refused(f"No client was started: {error}") from None
+            # A node that has just restarted does not know the routers yet.
+            with suppress(Unreachable):
+                for member in topology.in_order():
+                    self.router = self.router or await find_router(pool, [member.address])
         masters = [master for master in topology.masters() if master.me.slots]
         replicas = min(len(topology.replicas_of(master.id)) for master in masters)
         self.size = ClusterSize(len(masters), replicas, 0)

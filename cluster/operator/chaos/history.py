@@ -5,7 +5,7 @@ All times are in seconds, on the same clock.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -71,6 +71,19 @@ class SecondStats:
 
     good: int = 0
     bad: int = 0
+    latencies: list[float] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class ClientStats:
+    """What the clients of one kind have experienced.
+
+    ``writes`` and ``reads`` count operations by their outcome (see :mod:`.linearizability`).
+    ``latencies`` covers the acknowledged ones, in seconds.
+    """
+
+    writes: Counter[str] = field(default_factory=Counter)
+    reads: Counter[str] = field(default_factory=Counter)
     latencies: list[float] = field(default_factory=list)
 
 

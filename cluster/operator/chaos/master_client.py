@@ -112,3 +112,13 @@ class MasterClient(abc.ABC):
                 # make the next request fail.
                 connection.close()
             return replies
+
+
+class RouterClient(MasterClient):
+    """A client that knows nothing of the cluster, and sends every request to one router."""
+
+    def __init__(self, pool: NodePool, tags: Sequence[str], router: Address) -> None:
+        super().__init__(pool, tags, [router] * len(tags))
+
+    async def refresh(self, start: float) -> None:
+        """Do nothing, because the router follows the masters."""

@@ -1,11 +1,10 @@
-"""Injects faults into the processes of `sentrio up`. Linux only, since it needs /proc."""
+"""Injects faults into the processes of `sentrio up`, whose supervisor finds and signals them."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import shutil
-import signal
 import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -13,7 +12,7 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.chaos.disk import NotPossible, fill_disk, free_disk
+from sentrio.cluster.operator.chaos.disk import free_disk, limit_file_size
 from sentrio.cluster.operator.chaos.schedule import (
     CLOCK,
     FULL,
@@ -27,9 +26,8 @@ from sentrio.cluster.operator.chaos.target import run
 from sentrio.cluster.operator.deployment.errors import (
     EXPECTED_ERRORS,
     Failed,
-    Refused,
 )
-from sentrio.cluster.operator.deployment.local.control import ask
+from sentrio.cluster.operator.deployment.local.control import NotRunning, ask
 from sentrio.cluster.operator.deployment.local.folder import (
     list_sentinel_ports,
     node_home,
@@ -40,6 +38,8 @@ from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 from sentrio.node.system.clock import SHIFT_VARIABLE
 
+IS_LINUX: Final = sys.platform == "linux"
+LINUX_KINDS: Final = (PARTITION, SLOW, FULL)
 CHAIN: Final = "SENTRIO-CHAOS"
 """The iptables chain for this program's rules."""
 DELAY: Final = ("delay", "150ms", "50ms", "distribution", "normal")
@@ -61,14 +61,10 @@ POLL_INTERVAL_SECONDS: Final = 0.1
 class LocalTarget:
     """Injects faults into the cluster that `sentrio up` runs in ``folder``.
 
-    Raises Refused if the folder has no cluster, or the system is not Linux.
+    Raises Refused if the folder has no cluster.
     """
 
     def __init__(self, folder: Path) -> None:
-        if sys.platform != "linux":
-            raise Refused(
-                "Faults for the processes of `sentrio up` need Linux. Elsewhere, use --compose."
-            )
         plan = require_cluster(folder)
         self.entries: Sequence[Address] = plan.addresses
         ports = list_sentinel_ports(folder)
@@ -78,22 +74,28 @@ class LocalTarget:
             address.port: sentinel_home(folder, address) for address in self.sentinels
         }
         self._folder = folder
-        self._stopped: dict[int, int] = {}
         self._full: dict[int, int] = {}  # by port, the PIDs whose disk writes are made to fail
         self._partitioned: set[int] = set()
         self._slow: set[int] = set()
         self._is_lossy = False
-        self._clocks: dict[int, Path] = {}
+        self._clock_file = ""  # from which each process reads a clock offset, in its own folder
         self._has_chain = False
 
+    async def find_router(self) -> Address | None:
+        """Return the router's address, or None if no router is running. Raises ToolError."""
+        router = (await ask(self._folder, "processes"))["router"]
+        return Address(router["host"], router["port"]) if router and not router["ended"] else None
+
     async def find_unsupported(self, kinds: Sequence[str]) -> dict[str, str]:
-        found = {}
-        if CLOCK in kinds and not all(self._find_clock(port) for port in self._homes):
+        found = {kind: "needs Linux" for kind in kinds if kind in LINUX_KINDS and not IS_LINUX}
+        with contextlib.suppress(NotRunning):  # A dry run needs no running cluster.
+            self._clock_file = (await ask(self._folder, "processes")).get("clock_shift_file") or ""
+        if CLOCK in kinds and not self._clock_file:
             found[CLOCK] = (
                 f"needs {SHIFT_VARIABLE}=clock in the environment in which `sentrio up` is started"
             )
         for kind, attempt in ((PARTITION, self._try_partition), (SLOW, self._try_slow)):
-            if kind in kinds:
+            if kind in kinds and kind not in found:
                 try:
                     if os.geteuid() != 0:
                         raise Failed("needs root")
@@ -133,33 +135,33 @@ class LocalTarget:
                 await self.close()
 
     async def begin(self, kind: str, port: int) -> None:
+        pid = await self._find_pid(port)
+        if pid is None:
+            raise Failed("the process is not running")
         if kind == KILL:
-            os.kill(self._find(port), signal.SIGKILL)
+            await ask(self._folder, "kill", str(port))
+            # The supervisor would not restart a process that is still dying.
+            await self._await_exit(port, pid)
         elif kind == STOP:
-            pid = self._find(port)
-            os.kill(pid, signal.SIGSTOP)
-            self._stopped[port] = pid
+            await ask(self._folder, "pause", str(port))
         elif kind == PARTITION:
             self._partitioned.add(port)
             await self._set_chain()
         elif kind == SLOW:
             self._slow.add(port)
             await self._set_slow()
-        elif kind == CLOCK and (clock := self._find_clock(port)) is not None:
-            self._clocks[port] = clock
-            clock.write_text(f"{CLOCK_JUMP_SECONDS}\n")
+        elif kind == CLOCK and self._clock_file:
+            (self._homes[port] / self._clock_file).write_text(f"{CLOCK_JUMP_SECONDS}\n")
         elif kind == FULL and port in {address.port for address in self.entries}:
-            await self._fill_disk(port)
+            await self._fill_disk(port, pid)
         else:
             raise Failed(f"the fault {kind} is not possible here")
 
     async def end(self, kind: str, port: int) -> None:
         if kind == KILL:
-            # Let `sentrio up` do the restart, so that the process stays its child.
             await ask(self._folder, "start", str(port))
         elif kind == STOP:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(self._stopped.pop(port), signal.SIGCONT)
+            await ask(self._folder, "resume", str(port))
         elif kind == PARTITION:
             self._partitioned.discard(port)
             await self._set_chain()
@@ -167,7 +169,7 @@ class LocalTarget:
             self._slow.discard(port)
             await self._set_slow()
         elif kind == CLOCK:
-            self._clocks.pop(port).unlink(missing_ok=True)
+            (self._homes[port] / self._clock_file).unlink(missing_ok=True)
         elif kind == FULL:
             (self._homes[port] / FILL_NAME).unlink(missing_ok=True)
             free_disk(self._full.pop(port, 0))
@@ -180,45 +182,30 @@ class LocalTarget:
                     await run(words)
             self._has_chain = False
 
-    async def _fill_disk(self, port: int) -> None:
+    async def _fill_disk(self, port: int, pid: int) -> None:
         """Fill the node's file system if it is small, or else make only the node's writes fail."""
         if is_small_disk(self._homes[port]):
             await trio.to_thread.run_sync(fill, self._homes[port] / FILL_NAME)
-            return
-        pid = self._find(port)
-        try:
-            fill_disk(pid)
-        except NotPossible as problem:
-            raise Failed(str(problem)) from None
-        self._full[port] = pid
+        else:
+            limit_file_size(pid, full=True)
+            self._full[port] = pid
 
     async def _restart_if_exited(self, port: int) -> None:
         """Restart the node if it exits, now or shortly, because it could not save its data."""
         with trio.move_on_after(EXIT_TIMEOUT_SECONDS):
-            while find_process(self._homes[port], port) is not None:  # noqa: ASYNC110
-                await trio.sleep(POLL_INTERVAL_SECONDS)
+            if pid := await self._find_pid(port):
+                await self._await_exit(port, pid)
             await ask(self._folder, "start", str(port))
 
-    def _find(self, port: int) -> int:
-        pid = find_process(self._homes[port], port)
-        if pid is None:
-            raise Failed("the process is not running")
-        return pid
+    async def _await_exit(self, port: int, pid: int) -> None:
+        while await self._find_pid(port) == pid:  # noqa: ASYNC110
+            await trio.sleep(POLL_INTERVAL_SECONDS)
 
-    def _find_clock(self, port: int) -> Path | None:
-        """Return the file from which the process reads a clock offset, or None if it uses none."""
-        pid = find_process(self._homes[port], port)
-        if pid is None:
-            return None
-        try:
-            variables = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
-        except OSError:
-            return None
-        for variable in variables:
-            name, _, value = variable.decode(errors="replace").partition("=")
-            if name == SHIFT_VARIABLE and value:
-                return self._homes[port] / value
-        return None
+    async def _find_pid(self, port: int) -> int | None:
+        """Return the PID of a node or sentinel, or None if it is not running. Raises ToolError."""
+        found = await ask(self._folder, "processes")
+        processes = (*found["nodes"], *found["sentinels"])
+        return next((each["process_id"] for each in processes if each["port"] == port), None)
 
     async def _set_chain(self) -> None:
         if not self._has_chain:
@@ -246,26 +233,6 @@ class LocalTarget:
         """Return ``ports``, plus the cluster bus port of each node among them."""
         nodes = {address.port for address in self.entries}
         return sorted({*ports, *(port + BUS_PORT_OFFSET for port in ports if port in nodes)})
-
-
-def find_process(home: Path, port: int, proc: Path = Path("/proc")) -> int | None:
-    """Return the PID of a node or sentinel, or None if it is not running.
-
-    The process is recognized by its working directory, ``home``, and by the port in its command
-    line.
-    """
-    for folder in proc.iterdir():
-        if not folder.name.isdigit():
-            continue
-        try:
-            if (folder / "cwd").readlink() != home.resolve():
-                continue
-            words = (folder / "cmdline").read_bytes()
-        except OSError:
-            continue
-        if str(port).encode() in words:
-            return int(folder.name)
-    return None
 
 
 CREATE_CHAIN: Final = (

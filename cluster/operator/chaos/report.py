@@ -7,17 +7,21 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
 from sentrio.cluster.operator.chaos.history import (
+    ClientStats,
     MasterChange,
     SecondStats,
     WriteOutage,
     percentile,
 )
 from sentrio.cluster.operator.chaos.linearizability import (
+    ACKNOWLEDGED,
     ANOMALIES,
     DIRTY,
     DUPLICATED,
     LOST,
+    REFUSED,
     STALE,
+    UNKNOWN,
     Analysis,
     Anomaly,
 )
@@ -88,6 +92,8 @@ class ChaosReport:
     failovers: list[MasterChange]
     outages: dict[int, list[WriteOutage]]
     load: list[SecondStats]
+    direct: ClientStats
+    routed: ClientStats | None  # None if there was no router
     findings: Analysis
     tolerance: Tolerance
     final_problem: str = ""
@@ -112,8 +118,9 @@ class ChaosReport:
             found.append(self.final_problem)
         if self.planned and not self.done:
             found.append("no fault was carried out")
-        if not self.findings.writes:
-            found.append("no write was acknowledged")
+        for stats, server in ((self.routed, "the router"), (self.direct, "the nodes")):
+            if stats is not None and not stats.writes[ACKNOWLEDGED]:
+                found.append(f"no write was acknowledged by {server}")
         return found
 
     def find_cause(self, anomaly: Anomaly) -> FaultRecord | None:
@@ -167,23 +174,17 @@ def format_report(report: ChaosReport) -> list[str]:
     lines.append("")
     for shard, outages in report.outages.items():
         lines.append(_describe_shard(report, shard, outages))
-    latencies = report.latencies()
-    half, tail = (percentile(latencies, share) * 1000 for share in (0.5, 0.99))
-    bad = sum(second.bad for second in report.load)
-    lines.append(
-        f"Operations: {len(latencies)} acknowledged, {bad} not acknowledged; latency p50 "
-        f"{half:.1f} ms, p99 {tail:.1f} ms"
-    )
+    if report.routed is None:
+        lines.append("Through the router: not checked, since none was found. Use --router.")
+    else:
+        lines += ["Through the router:", *_describe_clients(report.routed)]
+    lines += ["Directly at the nodes, without retries:", *_describe_clients(report.direct)]
+    if report.wait_replicas:
+        lines.append(f"A write counts as acknowledged once {report.wait_replicas} replicas have it")
     found = report.findings
     lines.append(
-        f"Writes acknowledged: {found.writes}"
-        + (f" (also by {report.wait_replicas} replicas)" if report.wait_replicas else "")
-        + f"; refused: {found.refused}; outcome unknown: {found.unknown}; lost: "
-        f"{found.count(LOST)}; duplicated: {found.count(DUPLICATED)}"
-    )
-    lines.append(
-        f"Reads: {found.reads}; stale: {found.count(STALE)}; of writes that were rolled back: "
-        f"{found.count(DIRTY)}"
+        f"All clients: writes lost: {found.count(LOST)}; duplicated: {found.count(DUPLICATED)}; "
+        f"stale reads: {found.count(STALE)}; dirty reads: {found.count(DIRTY)}"
     )
     lines.append(f"The history is {'not ' if found.anomalies else ''}linearizable")
     lines += [f"  {line}" for line in report.list_examples()]
@@ -192,6 +193,30 @@ def format_report(report: ChaosReport) -> list[str]:
         lines.append(ASYNCHRONOUS_HINT)
     lines.append("Verdict: " + ("; ".join(problems) if problems else "good"))
     return lines
+
+
+def _summarize_clients(stats: ClientStats) -> dict[str, float]:
+    """Return the counts of one kind of client, and its latencies in seconds."""
+    return {
+        "writes": stats.writes[ACKNOWLEDGED],
+        "refused": stats.writes[REFUSED],
+        "unknown": stats.writes[UNKNOWN],
+        "reads": stats.reads[ACKNOWLEDGED],
+        "failed_reads": stats.reads[REFUSED] + stats.reads[UNKNOWN],
+        "p50": percentile(stats.latencies, 0.5),
+        "p99": percentile(stats.latencies, 0.99),
+        "longest": max(stats.latencies, default=0.0),
+    }
+
+
+def _describe_clients(stats: ClientStats) -> list[str]:
+    figures = _summarize_clients(stats)
+    latencies = (f"{name} {1000 * figures[name]:.1f} ms" for name in ("p50", "p99", "longest"))
+    lines = (
+        "  Writes acknowledged: {writes}; refused: {refused}; outcome unknown: {unknown}",
+        "  Reads answered: {reads}; failed: {failed_reads}",
+    )
+    return [*(line.format_map(figures) for line in lines), f"  Latency: {', '.join(latencies)}"]
 
 
 def _describe_shard(report: ChaosReport, shard: int, outages: Sequence[WriteOutage]) -> str:
@@ -236,6 +261,10 @@ def as_json(report: ChaosReport) -> dict[str, Any]:
             }
             for shard, outages in report.outages.items()
         ],
+        "clients": {
+            "router": _summarize_clients(report.routed) if report.routed else None,
+            "direct": _summarize_clients(report.direct),
+        },
         "operations": {
             "acknowledged": len(latencies),
             "others": sum(second.bad for second in report.load),

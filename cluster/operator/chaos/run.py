@@ -15,7 +15,11 @@ from sentrio.cluster.operator.chaos.deployment import ChaosDeployment, ClusterDe
 from sentrio.cluster.operator.chaos.health import SURVEY_TIMEOUT_SECONDS
 from sentrio.cluster.operator.chaos.history import find_outages
 from sentrio.cluster.operator.chaos.linearizability import analyse
-from sentrio.cluster.operator.chaos.master_client import IndeterminateOperation, NotExecuted
+from sentrio.cluster.operator.chaos.master_client import (
+    IndeterminateOperation,
+    NotExecuted,
+    RouterClient,
+)
 from sentrio.cluster.operator.chaos.report import (
     ChaosReport,
     FaultRecord,
@@ -33,6 +37,8 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import Connector
 
 OPERATION_TIMEOUT_SECONDS: Final = 1.0
+ROUTER_TIMEOUT_SECONDS: Final = 40.0
+"""This outlasts the default `router-timeout`, for which a router holds requests in a failover."""
 STARTED: Final = "Clients are running"
 """The log line that signals the start of the load. Programs that inject their own faults wait for
 this line.
@@ -66,7 +72,7 @@ class Chaos:
     Half of the clients look up the masters at short intervals. The other half stay with a master
     until a request fails, as most client libraries do, and so test what a deposed master still
     answers. If ``second_network`` is given, this second half connects through it, from the other
-    side of any partition.
+    side of any partition. With a ``router``, further clients send their requests there.
     """
 
     def __init__(
@@ -79,6 +85,7 @@ class Chaos:
         credentials: Credentials,
         log: Callable[[str], None],
         *,
+        router: Address | None = None,
         second_network: Connector | None = None,
         make_deployment: Callable[[NodePool, ChaosTarget], ChaosDeployment] = ClusterDeployment,
     ) -> None:
@@ -94,6 +101,8 @@ class Chaos:
             NodePool(each, entry, credentials, OPERATION_TIMEOUT_SECONDS)
             for each in (network, second_network or network)
         ]
+        self._router = router
+        self._router_pool = NodePool(network, entry, credentials, ROUTER_TIMEOUT_SECONDS)
         self._deployment = make_deployment(self._survey_pool, target)
         self._events: list[FaultRecord] = []
         self._start = 0.0
@@ -108,7 +117,7 @@ class Chaos:
         try:
             return await self._run(until or self._inject)
         finally:
-            for pool in (self._survey_pool, *self._client_pools):
+            for pool in (self._survey_pool, self._router_pool, *self._client_pools):
                 pool.close()
             with trio.CancelScope(shield=True):
                 await self._target.close()
@@ -121,6 +130,7 @@ class Chaos:
             raise Refused(f"No fault was injected: {error}") from None
         is_synchronous = self._deployment.is_synchronous
         watcher, lazy = map(self._deployment.make_client, self._client_pools)
+        routed = RouterClient(self._router_pool, lazy.tags, self._router) if self._router else None
         self._start = trio.current_time()
         workload = Workload(
             [watcher, lazy],
@@ -131,6 +141,7 @@ class Chaos:
             probe_interval=settings.probe_interval,
             replicas=settings.wait_replicas,
             start=self._start,
+            router=routed,
         )
         work = trio.CancelScope()
         with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
@@ -171,6 +182,8 @@ class Chaos:
                 for shard, probes in enumerate(workload.probes)
             },
             load=workload.load.seconds(),
+            direct=workload.direct,
+            routed=workload.routed if routed else None,
             findings=analyse(workload.history),
             tolerance=settings.tolerance,
             final_problem=final_problem,
@@ -233,7 +246,7 @@ class Chaos:
                 try:
                     who = self._deployment.locate(place)
                     await self._target.begin(fault.kind, who.port)
-                except (ToolError, Unreachable, ProcessLookupError) as error:
+                except (ToolError, Unreachable) as error:
                     event.problem = "; ".join(filter(None, [event.problem, f"{place}: {error}"]))
                 else:
                     affected.append(who)

@@ -43,18 +43,14 @@ class ShardClient(MasterClient):
 
     Shards are numbered in the order of their initial masters' addresses. Each shard has a hash tag,
     whose slot is in ``slots``, and the shard's master is whichever node owns that slot.
-    ``view_timeout`` is how many seconds a node may take to report its view of the cluster. With a
-    ``router``, all requests go there instead, and the masters are tracked only for the report.
+    ``view_timeout`` is how many seconds a node may take to report its view of the cluster.
     """
 
-    def __init__(
-        self, pool: NodePool, topology: Topology, view_timeout: float, router: Address | None = None
-    ) -> None:
-        self._router = router
+    def __init__(self, pool: NodePool, topology: Topology, view_timeout: float) -> None:
         self._view_timeout = view_timeout
         masters = [member for member in topology.masters() if member.me.slots]
         tags = [find_tag(member.me.slot_set) for member in masters]
-        super().__init__(pool, tags, [router or member.address for member in masters])
+        super().__init__(pool, tags, [member.address for member in masters])
         self.slots = [key_slot(tag.encode()) for tag in self.tags]
         self._known = [(member.me.epoch, member.address) for member in masters]
         self._addresses = {member.address for member in topology.members.values()}
@@ -83,7 +79,7 @@ class ShardClient(MasterClient):
                 self.failovers.append(MasterChange(shard, now, str(address), str(owner)))
             if found[0] >= epoch:
                 self._known[shard] = (found[0], owner)
-                self._owners[shard] = self._router or owner
+                self._owners[shard] = owner
 
     async def _fetch_view(self, address: Address) -> None:
         try:

@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.chaos.history import LoadRecorder
+from sentrio.cluster.operator.chaos.history import ClientStats, LoadRecorder
 from sentrio.cluster.operator.chaos.linearizability import (
     ACKNOWLEDGED,
     REFUSED,
@@ -49,6 +49,9 @@ class Workload:
     ``probe_interval`` seconds, and reads the final data. ``rate`` is the maximum number of
     operations per second of all clients together. ``replicas`` is how many replicas must confirm a
     write (WAIT) before it counts as acknowledged.
+
+    With a ``router``, as many clients again use that. Both kinds share the lists, so each must see
+    the other's writes. ``direct`` and ``routed`` count their operations separately.
     """
 
     def __init__(
@@ -62,17 +65,20 @@ class Workload:
         probe_interval: float,
         replicas: int,
         start: float,
+        router: MasterClient | None = None,
     ) -> None:
         self._tags = routes[0].tags
         self.load = LoadRecorder(0.0)
+        self.direct, self.routed = ClientStats(), ClientStats()
         self.probes: list[list[tuple[float, bool]]] = [[] for _ in self._tags]
         self._lists: list[dict[str, ListHistory]] = [{} for _ in self._tags]
         self._appends = [0] * len(self._tags)  # the number of appends started on each shard
         self._routes = routes
+        self._router = router
         self._run = run
         self._seed = seed
         self._clients = max(clients, len(self._tags))
-        self._period = self._clients / rate
+        self._period = self._clients * (2 if router else 1) / rate
         self._probe_interval = probe_interval
         self._replicas = replicas
         self._start = start
@@ -96,14 +102,17 @@ class Workload:
         """
         async with trio.open_nursery() as nursery:
             for number in range(self._clients):
-                nursery.start_soon(self._run_client, number)
+                lap, turn = divmod(number // len(self._tags), len(self._routes))
+                extra = EXTRA_TIMEOUT_SECONDS * (lap % 2)
+                nursery.start_soon(self._run_client, number, self._routes[turn], extra)
+                if self._router is not None:
+                    nursery.start_soon(self._run_client, self._clients + number, self._router, 0.0)
             for shard in range(len(self._tags)):
                 nursery.start_soon(self._probe, shard)
 
-    async def _run_client(self, number: int) -> None:
-        variant, shard = divmod(number, len(self._tags))
-        route = self._routes[variant % len(self._routes)]
-        extra_timeout = EXTRA_TIMEOUT_SECONDS * (variant // len(self._routes) % 2)
+    async def _run_client(self, number: int, route: MasterClient, extra_timeout: float) -> None:
+        shard = number % len(self._tags)
+        stats = self.routed if route is self._router else self.direct
         source = random.Random(f"{self._seed}:{number}")
         due = trio.current_time() + source.random() * self._period
         while True:
@@ -112,18 +121,24 @@ class Workload:
             # afterwards. The intervals vary, so that the operations of any two clients sometimes
             # overlap.
             due = max(due + self._period * source.uniform(0.5, 1.5), trio.current_time())
-            operate = self._append if source.random() < APPEND_PROBABILITY else self._read
+            is_write = source.random() < APPEND_PROBABILITY
+            operate, counts = (
+                (self._append, stats.writes) if is_write else (self._read, stats.reads)
+            )
             begin = self.now()
             with trio.CancelScope(shield=True):
-                is_acknowledged = await operate(number + 1, route, shard, extra_timeout)
-            self.load.add(begin, self.now(), is_acknowledged)
+                outcome = await operate(number + 1, route, shard, extra_timeout)
+            self.load.add(begin, self.now(), outcome == ACKNOWLEDGED)
+            counts[outcome] += 1
+            if outcome == ACKNOWLEDGED:
+                stats.latencies.append(self.now() - begin)
 
     def _find_list(self, shard: int) -> tuple[str, ListHistory]:
         """Return the key and the history of the list that a shard's clients use now."""
         key = self._key(str(self._appends[shard] // MAX_APPENDS_PER_LIST), shard)
         return key, self._lists[shard].setdefault(key, ListHistory())
 
-    async def _append(self, client: int, route: MasterClient, shard: int, extra: float) -> bool:
+    async def _append(self, client: int, route: MasterClient, shard: int, extra: float) -> str:
         key, history = self._find_list(shard)
         value = sys.intern(f"v{self._appends[shard] % MAX_APPENDS_PER_LIST + 1}")
         self._appends[shard] += 1
@@ -143,17 +158,19 @@ class Workload:
         history.appends.append(
             ListAppend(client, begin, self.now(), server, value, outcome, position)
         )
-        return outcome == ACKNOWLEDGED
+        return outcome
 
-    async def _read(self, client: int, route: MasterClient, shard: int, extra: float) -> bool:
+    async def _read(self, client: int, route: MasterClient, shard: int, extra: float) -> str:
         key, history = self._find_list(shard)
         begin = self.now()
         try:
             address, (values,) = await route.call(shard, [["LRANGE", key, 0, -1]], extra)
-        except (NotExecuted, IndeterminateOperation):
-            return False
+        except NotExecuted:
+            return REFUSED
+        except IndeterminateOperation:
+            return UNKNOWN
         history.reads.append(self._record_read(client, begin, address, values))
-        return True
+        return ACKNOWLEDGED
 
     def _record_read(
         self, client: int, begin: float, server: Address, values: list[bytes]

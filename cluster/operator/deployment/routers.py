@@ -39,11 +39,11 @@ async def find_entry(pool: NodePool, servers: Sequence[Address]) -> Address:
 
     Raises Unreachable.
     """
-    address, nodes = await _find_answering(pool, servers)
+    address, nodes = await find_answering(pool, servers)
     if not nodes:
         return address
     try:
-        return (await _find_answering(pool, nodes))[0]
+        return (await find_answering(pool, nodes))[0]
     except Unreachable as error:
         raise Unreachable(
             f"{address} is a router, and none of its nodes can be reached from here, which this "
@@ -51,7 +51,7 @@ async def find_entry(pool: NodePool, servers: Sequence[Address]) -> Address:
         ) from None
 
 
-async def _find_answering(
+async def find_answering(
     pool: NodePool, servers: Sequence[Address]
 ) -> tuple[Address, list[Address]]:
     """Return the first server to answer, and its nodes if it is a router. Raises Unreachable.

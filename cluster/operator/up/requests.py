@@ -39,6 +39,7 @@ from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.config.credentials import PASSWORD, SECRET
+from sentrio.node.system.clock import SHIFT_VARIABLE
 
 MEMBER_FIELDS: Final = ("id", "role", "master", "slots", "slots_count", "keys", "epoch", "state")
 """The fields that `status` adds to each node. They are None if the node does not answer."""
@@ -91,6 +92,7 @@ class ControlHandlers:
             "router": self._describe_router(),
             "console": plan.console_url if self._supervisor.has_console else None,
             "port_conflicts": plan.port_conflicts,
+            "clock_shift_file": os.environ.get(SHIFT_VARIABLE) or None,
         }
 
     def _describe_router(self) -> dict[str, Any] | None:

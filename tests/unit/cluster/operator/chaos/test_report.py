@@ -9,7 +9,12 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from sentrio.cluster.operator.chaos.history import MasterChange, SecondStats, WriteOutage
+from sentrio.cluster.operator.chaos.history import (
+    ClientStats,
+    MasterChange,
+    SecondStats,
+    WriteOutage,
+)
 from sentrio.cluster.operator.chaos.linearizability import ANOMALIES, Analysis, Anomaly
 from sentrio.cluster.operator.chaos.report import (
     ASYNCHRONOUS_HINT,
@@ -45,6 +50,8 @@ def report() -> ChaosReport:
         failovers=[MasterChange(1, 5.0, "127.0.0.1:7001", "127.0.0.1:7003")],
         outages={0: [], 1: [WriteOutage(4.0, 5.5), WriteOutage(8.0, 8.5)]},
         load=[SecondStats(100, 0, [0.002] * 100), SecondStats(), SecondStats(1, 3, [0.5])],
+        direct=ClientStats(Counter(acknowledged=40, refused=2), Counter(unknown=1), [0.002]),
+        routed=ClientStats(Counter(acknowledged=50), Counter(acknowledged=10), [0.5]),
         findings=Analysis(writes=90, reads=10),
         tolerance=Tolerance(),
     )
@@ -60,7 +67,10 @@ def test_text() -> None:
     assert (
         "Shard 2: writable 90.00 %; outages: 2, 2.0 s in total, longest 1.5 s; failovers: 1"
     ) in text
-    assert "101 acknowledged, 3 not acknowledged; latency p50 2.0 ms" in text
+    assert "the router:\n  Writes acknowledged: 50; refused: 0; outcome unknown: 0" in text
+    assert "retries:\n  Writes acknowledged: 40; refused: 2; outcome unknown: 0" in text
+    assert "Reads answered: 0; failed: 1\n  Latency: p50 2.0 ms" in text
+    assert "router: not checked" in "".join(format_report(replace(report(), routed=None)))
     assert text.endswith("Verdict: good")
 
 
@@ -123,7 +133,10 @@ def test_asynchronous_replication_is_named_but_is_no_excuse() -> None:
 
 def test_run_fails_with_a_broken_cluster_no_writes_or_no_faults() -> None:
     assert replace(report(), final_problem="a slot is gone").problems() == ["a slot is gone"]
-    assert replace(report(), findings=Analysis()).problems() == ["no write was acknowledged"]
+    assert replace(report(), direct=ClientStats(), routed=ClientStats()).problems() == [
+        "no write was acknowledged by the router",
+        "no write was acknowledged by the nodes",
+    ]
     assert replace(report(), events=[MISSED]).problems() == ["no fault was carried out"]
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import AsyncIterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -23,16 +24,18 @@ from sentrio.cluster.operator.chaos.containers import (
 from sentrio.cluster.operator.chaos.processes import (
     CHAIN,
     LocalTarget,
-    find_process,
     is_small_disk,
     partition_commands,
     slow_commands,
 )
 from sentrio.cluster.operator.chaos.schedule import KINDS, ClusterSize
 from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.local.control import ControlServer, listen
+from sentrio.cluster.operator.deployment.local.control import ControlServer, ignore, listen
 from sentrio.cluster.operator.deployment.local.folder import PLAN_NAME
-from sentrio.cluster.operator.up.processes import start, stop
+from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
+from sentrio.cluster.operator.up.processes import ManagedProcess, start, stop
+from sentrio.cluster.operator.up.requests import ControlHandlers
+from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import Address
 from sentrio.node.system.clock import SHIFT_VARIABLE
 from sentrio.testing import scale_timeout
@@ -41,6 +44,8 @@ PS = """\
 sentinel-1\tp_sentinel-1_1\t9121/tcp, 127.0.0.1:26379->26379/tcp\tp_cluster
 node-2\tp_node-2_1\t127.0.0.1:17002->17002/tcp, 127.0.0.1:7002->6379/tcp\tp_cluster
 node-1\tp_node-1_1\t0.0.0.0:7001->7001/tcp, :::7001->7001/tcp, 0.0.0.0:17001->17001/tcp\tp_cluster,q
+router\tp_router_1\t127.0.0.1:6379->6379/tcp\tp_cluster
+router\tweb_router_1\t127.0.0.1:8080->80/tcp\tweb_default
 form\tp_form_1\t\tp_cluster
 prometheus\tp_prometheus_1\t127.0.0.1:9090->9090/tcp\tp_cluster
 """
@@ -129,6 +134,7 @@ esac
     assert target.size == ClusterSize(1, 1, 1)
     assert target.entries == [Address("127.0.0.1", 7001), Address("127.0.0.1", 7002)]
     assert target.sentinels == [Address("127.0.0.1", 26379)]
+    assert target.router == Address("127.0.0.1", 6379)
     unsupported = await target.find_unsupported(KINDS)
     assert set(unsupported) == {"slow", "full", "clock"}
     assert "iproute2" in unsupported["slow"]
@@ -189,56 +195,51 @@ def test_folder_without_a_cluster_is_refused(tmp_path: Path) -> None:
         LocalTarget(tmp_path)
 
 
-linux = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.fixture
+async def nodes(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[list[ManagedProcess]]:
+    """The nodes of a supervisor that serves the folder's control socket. The test adds them."""
+    supervisor = ClusterSupervisor(ClusterPlan(3, 1, 7000), tmp_path, ExitStack(), ignore)
+    server = ControlServer(ControlHandlers(supervisor).handlers)
+
+    async def reap() -> None:
+        while True:
+            supervisor.poll()
+            await trio.sleep(0.01)
+
+    with listen(tmp_path) as listener:
+        nursery.start_soon(server.accept, trio.socket.from_stdlib_socket(listener))
+        nursery.start_soon(reap)
+        try:
+            yield supervisor.nodes
+        finally:
+            await stop(supervisor.nodes)
 
 
-@linux
-async def test_processes_of_a_folder(tmp_path: Path, nursery: trio.Nursery) -> None:
+async def test_the_supervisor_signals_its_processes(
+    tmp_path: Path, nodes: list[ManagedProcess], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sentrio.cluster.operator.chaos.processes.IS_LINUX", False)
     target = LocalTarget(make_folder(tmp_path))
     assert target.size == ClusterSize(3, 1, 3)
     assert len(target.entries) == 6
     assert [address.port for address in target.sentinels] == [27000, 27001, 27002]
-    unsupported = await target.find_unsupported(["clock", "full"])
-    assert set(unsupported) == {"clock"}
+    assert set(KINDS) - set(await target.find_unsupported(KINDS)) == {"kill", "stop"}
+    process = start(["sleep", "600"], tmp_path / "7001", Address("127.0.0.1", 7001))
+    nodes.append(process)
+    for act, is_paused in ((target.begin, True), (target.end, False)):
+        await act("stop", 7001)
+        assert process.is_paused == is_paused
+    await target.begin("kill", 7001)
+    assert process.ended == "killed by SIGKILL"
     with pytest.raises(Failed, match="not running"):
         await target.begin("kill", 7001)
-    home = tmp_path / "7001"
-    words = [sys.executable, "-c", "import time; time.sleep(600)", "--port", "7001"]
-    process = start(words, home, Address("127.0.0.1", 7001))
-    # Another process in the folder, such as an operator's shell, is not mistaken for the node.
-    other = start(["sleep", "600"], home, Address("127.0.0.1", 7002))
-    try:
-        assert find_process(home, 7001) == process.pid
-        await target.begin("stop", 7001)
-        await trio.to_thread.run_sync(os.waitid, os.P_PID, process.pid, os.WSTOPPED)
-        await target.end("stop", 7001)
-        await trio.to_thread.run_sync(os.waitid, os.P_PID, process.pid, os.WCONTINUED)
-        await target.begin("kill", 7001)
-        assert await trio.to_thread.run_sync(process.handle.wait) == -9
-        assert find_process(home, 7001) is None
-        with pytest.raises(Refused, match="not running"):
-            await target.end("kill", 7001)
-        requests: list[Sequence[str]] = []
-
-        async def note(words: Sequence[str]) -> None:
-            requests.append(words)
-
-        with listen(tmp_path) as listener:
-            nursery.start_soon(
-                ControlServer({"start": note}).accept, trio.socket.from_stdlib_socket(listener)
-            )
-            await target.end("kill", 7001)
-        assert requests == [["7001"]]
-    finally:
-        await stop([process, other])
-    with pytest.raises(Failed):
-        await target.begin("clock", 7001)
-    await target.close()
+    await target.end("kill", 7001)
+    assert process.is_alive
 
 
-@linux
+@pytest.mark.skipif(sys.platform != "linux", reason="needs prlimit")
 async def test_full_fault_makes_writes_fail_on_a_large_disk(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, nodes: list[ManagedProcess], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sentrio.cluster.operator.chaos.processes.EXIT_TIMEOUT_SECONDS", 0.0)
     target = LocalTarget(make_folder(tmp_path))
@@ -252,44 +253,31 @@ while True:
         open("refused", "w").close()
     time.sleep(0.01)
 """
-    process = start([sys.executable, "-c", write, "7001"], home, Address("127.0.0.1", 7001))
-    try:
-        for _ in range(2):
-            with trio.fail_after(scale_timeout(10)):
-                while not (home / "file").exists() or not (home / "file").read_text():  # noqa: ASYNC110
-                    await trio.sleep(0.01)
-                await target.begin("full", 7001)
-                while not (home / "refused").exists():  # noqa: ASYNC110
-                    await trio.sleep(0.01)
-            await target.end("full", 7001)
-            (home / "refused").unlink()
-    finally:
-        await stop([process])
+    nodes.append(start([sys.executable, "-c", write], home, Address("127.0.0.1", 7001)))
+    for _ in range(2):
+        with trio.fail_after(scale_timeout(10)):
+            while not (home / "file").exists() or not (home / "file").read_text():  # noqa: ASYNC110
+                await trio.sleep(0.01)
+            await target.begin("full", 7001)
+            while not (home / "refused").exists():  # noqa: ASYNC110
+                await trio.sleep(0.01)
+        await target.end("full", 7001)
+        (home / "refused").unlink()
 
 
-@linux
 async def test_clock_fault_shifts_and_restores_the_clock(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, nodes: list[ManagedProcess], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     target = LocalTarget(make_folder(tmp_path))
+    assert SHIFT_VARIABLE in (await target.find_unsupported(["clock"]))["clock"]
     monkeypatch.setenv(SHIFT_VARIABLE, "clock")
-    ports = [*range(7000, 7006), *range(27000, 27003)]
-    folders = [*map(str, range(7000, 7006)), *(f"sentinel-{port}" for port in ports[6:])]
-    processes = []
-    try:
-        for port, name in zip(ports, folders, strict=True):
-            words = ["sleep", "600", "0", str(port)]
-            processes.append(start(words, tmp_path / name, Address("127.0.0.1", port)))
-        assert await target.find_unsupported(["clock"]) == {}
-        for port, name in ((7001, "7001"), (27002, "sentinel-27002")):
-            await target.begin("clock", port)
-            assert float((tmp_path / name / "clock").read_text()) == 3600
-            await target.end("clock", port)
-            assert not (tmp_path / name / "clock").exists()
-    finally:
-        await stop(processes)
-    reasons = await target.find_unsupported(["clock"])
-    assert SHIFT_VARIABLE in reasons["clock"]
+    assert await target.find_unsupported(["clock"]) == {}
+    for port, name in ((7001, "7001"), (27002, "sentinel-27002")):
+        nodes.append(start(["sleep", "600"], tmp_path / name, Address("127.0.0.1", port)))
+        await target.begin("clock", port)
+        assert float((tmp_path / name / "clock").read_text()) == 3600
+        await target.end("clock", port)
+        assert not (tmp_path / name / "clock").exists()
 
 
 def test_ordinary_or_missing_folder_is_not_a_small_disk(tmp_path: Path) -> None:
