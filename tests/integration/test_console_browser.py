@@ -127,7 +127,8 @@ def test_a_failover_is_watched_live(page: Page, deployment: Deployment) -> None:
         re.compile(rf"{master} →.*Unplanned.*process ended.*{phases}", re.DOTALL)
     )
     # The new master has no replica until the old one is back.
-    expect(failovers.locator("#health")).to_have_text("No failover")
+    expect(failovers.locator("#health")).to_have_text("Degraded")
+    expect(page.locator("#last")).to_contain_text(f"press Start beside {master}")
     press(page, f"Start {master}")
     expect(page.locator("#health")).to_have_text("Healthy")
 

@@ -96,6 +96,15 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
     shell.run("down", code=None)
 
 
+@pytest.mark.long
+def test_killed_processes(shell: Shell) -> None:
+    shell.start(1, *PROTECTED)
+    for port in (shell.nodes[0], shell.sentinels[0], shell.control("processes")["router"]["port"]):
+        shell.kill(port)
+        shell.follow(f"up --start {port}")
+        shell.expect("Healthy")
+
+
 def test_lost_shard(shell: Shell) -> None:
     shell.start(2)
     info = shell.run("cli", "-p", shell.nodes[0], "INFO", "replication")

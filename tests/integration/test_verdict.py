@@ -4,12 +4,26 @@ from __future__ import annotations
 
 import json
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import pytest
+import trio
 
-from sentrio.testing import SENTRIO, Cluster, ClusterNode, scale_timeout, wait_until
+from sentrio.cluster.operator.observer.health import assess
+from sentrio.cluster.operator.observer.observer import DeploymentObserver, observe_once
+from sentrio.node.client.address import Address
+from sentrio.node.client.login import Credentials
+from sentrio.node.system.network import SystemNetwork
+from sentrio.testing import (
+    SENTRIO,
+    Cluster,
+    ClusterNode,
+    Sentinels,
+    ServerProcess,
+    scale_timeout,
+    wait_until,
+)
 from tests.support.deployments.servers import node_command
 
 PASSWORD = "secret"
@@ -103,3 +117,68 @@ def test_sentinels_that_have_lost_their_state(cluster: Cluster) -> None:
         sentinel.file.write_text("\n".join([*lines, ""]))
         sentinel.start()
     expect(cluster, "No failover", "lost their config files")
+
+
+def compare_observers(
+    nodes: Sequence[ServerProcess], *steps: tuple[Callable[[], object], str]
+) -> None:
+    """Check that an observer that has seen everything agrees with a new one, word for word.
+
+    Each step is a change, and the verdict that must follow it.
+    """
+
+    async def enter() -> DeploymentObserver:
+        entry = next(Address(*node.address) for node in nodes if node.is_running)
+        observer = DeploymentObserver(SystemNetwork(), [entry], Credentials("", PASSWORD), 5.0)
+        await observer.enter()
+        return observer
+
+    async def await_agreement(old: DeploymentObserver, word: str) -> None:
+        deadline = trio.current_time() + scale_timeout(LIMIT)
+        while True:
+            new = assess(await observe_once(await enter()))
+            if new.word == word and new == assess(old.survey):
+                return
+            assert trio.current_time() < deadline, f"{word}\n{new}\n{assess(old.survey)}"
+
+    async def watch() -> None:
+        old = await enter()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(old.run)
+            await await_agreement(old, "Healthy")
+            for change, word in steps:
+                change()
+                await await_agreement(old, word)
+            nursery.cancel_scope.cancel()
+
+    trio.run(watch)
+
+
+def test_watching_a_failover_does_not_change_the_verdict(cluster: Cluster) -> None:
+    (master,) = cluster.masters
+    compare_observers(cluster.nodes, (master.kill, "Degraded"), (master.start, "Healthy"))
+
+
+@pytest.mark.long
+def test_watching_other_faults_does_not_change_the_verdict(cluster: Cluster) -> None:
+    (master,), (replica,) = cluster.masters, cluster.replicas
+    compare_observers(
+        cluster.nodes,
+        *((replica.kill, "No failover"), (replica.start, "Healthy")),
+        *((master.kill, "Degraded"), (master.start, "Healthy")),
+        *((replica.kill, "Degraded"), (replica.start, "Healthy")),
+        (cluster.sentinels[0].kill, "Degraded"),
+        *((each.kill, "No failover") for each in cluster.sentinels[1:]),
+        (master.kill, "Down"),
+    )
+
+
+@pytest.mark.long
+def test_watching_does_not_change_the_verdict_outside_a_cluster() -> None:
+    with Sentinels(replicas=2, password=PASSWORD) as group:
+        master, replica = group.master, group.replicas[0]
+        compare_observers(
+            group.nodes,
+            *((replica.kill, "Degraded"), (replica.start, "Healthy")),
+            *((master.kill, "Degraded"), (master.start, "Healthy")),
+        )

@@ -25,6 +25,7 @@ from sentrio.cluster.operator.deployment.errors import (
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.routers import find_entry
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
+from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
@@ -47,6 +48,7 @@ class CommandRunner:
     ) -> None:
         self.display = make_display(options)
         self.display.folder_option = describe_folder(options["up_folder"])
+        self._processes = SupervisedProcesses(options["up_folder"], self.display.folder_option)
         self.entries = choose_entries(entry, options, fallback)
         self.network = take_network(options)
         self._askpass = options.pop("askpass")
@@ -87,7 +89,9 @@ class CommandRunner:
     def create_observer(self) -> DeploymentObserver:
         """Return a :class:`DeploymentObserver` with the entry and login from :meth:`log_in`."""
         pool = self.pool
-        return DeploymentObserver(self.network, [pool.entry], pool.credentials, pool.timeout)
+        return DeploymentObserver(
+            self.network, [pool.entry], pool.credentials, pool.timeout, self._processes
+        )
 
     async def ask_password(
         self, question: str, user: str, network: Connector, address: Address, variable: str

@@ -12,7 +12,7 @@ from typing import Any, Final
 import click
 import trio
 
-from sentrio.cluster.operator.cli.options import ADDRESS, common_options
+from sentrio.cluster.operator.cli.options import ADDRESS, common_options, describe_folder
 from sentrio.cluster.operator.cli.run import CommandRunner
 from sentrio.cluster.operator.console.settings import ConsoleSettings
 from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
@@ -118,7 +118,7 @@ def console(entry: Address | None, playground: bool, wait: float, **options: Any
 
         processes = None
         if run is None:
-            processes = SupervisedProcesses(folder)
+            processes = SupervisedProcesses(folder, describe_folder(folder))
             found, observer = await _enter_local(settings, folder, processes)
         else:
             found, observer = await _enter(settings, run, wait)
@@ -180,8 +180,6 @@ async def _enter_local(
 ) -> tuple[ConsoleSettings, DeploymentObserver]:
     """Return the settings and a :class:`DeploymentObserver` for the cluster in ``folder``.
 
-    Raises Refused.
-
     The cluster is one that `sentrio up` runs. Raises Refused.
     """
     require_cluster(folder)
@@ -194,9 +192,8 @@ async def _enter_local(
         backup_folder=settings.backup_folder or folder / BACKUPS_NAME,
         up_folder=folder,
     )
-    addresses, sentinels = plan.addresses, plan.sentinel_addresses
     return found, DeploymentObserver(
-        network, addresses, plan.credentials, settings.timeout, processes, sentinels
+        network, plan.addresses, plan.credentials, settings.timeout, processes
     )
 
 

@@ -81,15 +81,9 @@ class _Incident:
 
 
 class FailoverDetector:
-    """Detects failovers from observations of the nodes and the reports of the sentinels.
-
-    ``successors`` maps each failed master to its replacement, until the failed master answers
-    again.
-    """
+    """Detects failovers from observations of the nodes and the reports of the sentinels."""
 
     def __init__(self) -> None:
-        self.successors: dict[Address, Address] = {}
-        self._replaced_at: dict[Address, float] = {}
         self._followed: dict[Address, Address] = {}
         self._requested: dict[Address, float] = {}
         self._incidents: dict[Address, _Incident] = {}
@@ -156,10 +150,7 @@ class FailoverDetector:
             incident.has_left_orphans |= any(node.polled_at >= sign for sign in signs)
 
     def _forget(self, seen: Mapping[Address, NodeObservation]) -> None:
-        """Drop the record (:class:`_Incident`) of each master's failure that is over.
-
-        Also drop the entries in ``successors`` of replaced masters that answer again or have left.
-        """
+        """Drop the record (:class:`_Incident`) of each master's failure that is over."""
         for address, incident in list(self._incidents.items()):
             followers = [seen[a] for a, m in self._followed.items() if m == address and a in seen]
             is_answering = address in seen and seen[address].silent_since is None
@@ -171,9 +162,6 @@ class FailoverDetector:
                 # no longer flag the master as failed.
                 if not any(each.is_master_down or each.is_master for each in followers):
                     del self._incidents[address]
-        for address, replaced_at in list(self._replaced_at.items()):
-            if address not in seen or seen[address].polled_at > replaced_at:
-                del self._replaced_at[address], self.successors[address]
 
     def _conclude(
         self, old: Address, new: NodeObservation, seen: Mapping[Address, NodeObservation]
@@ -191,8 +179,6 @@ class FailoverDetector:
             cause = Cause.EXITED if incident.has_exited else Cause.UNRESPONSIVE
             began = _find_failure_time(incident)
             ends = [("detection", incident.down_at), ("election", incident.elected_at)]
-        if seen[old].silent_since is not None or not cause.is_planned:
-            self.successors[old], self._replaced_at[old] = new.address, new.writable_since
         promoted_at = min(filter(None, (incident.promoted_at, new.master_since)), default=None)
         ends += [("promotion", promoted_at), ("first write", new.writable_since)]
         return DetectedFailover(old, new.address, cause, _divide(began, ends) if began else ())

@@ -1,4 +1,8 @@
-"""A deployment's overall health, as `status`, `top`, `cluster check` and the console show it."""
+"""A deployment's overall health, as `status`, `top`, `cluster check` and the console show it.
+
+It follows from what the servers report now, so that all these programs agree, however long each
+has been watching. A survey's failovers, events and durations of silence take no part in it.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +13,7 @@ from sentrio.cluster.operator.deployment.remedies import explain_lost_shard
 from sentrio.cluster.operator.observer.obstacles import TAKEOVER_EXPECTED
 from sentrio.cluster.operator.observer.survey import (
     CONNECTING,
+    JOINING,
     NodeStatus,
     ServerRole,
     Severity,
@@ -24,7 +29,7 @@ DOWN: Final = "Down"
 
 # The advice for the operator, by server state. `_explain` handles servers that are down or silent.
 REMEDIES: Final = {
-    CONNECTING: "It has not replied yet.",
+    JOINING: "It is connecting to its master and the sentinels.",
     LOADING: "It serves again once it has loaded its data.",
     FULL_RESYNC: "It is copying its master's data, and cannot replace it until that is done.",
     WARMING_UP: "It serves keys, and answers searches once it has built its indexes.",
@@ -77,7 +82,8 @@ def assess(survey: Survey) -> Health:
     """Return the health of a deployment."""
     if not survey.nodes:
         return Health("Connecting", Severity.TRANSIENT, "Waiting for the servers to answer.", [])
-    faulty = [each for each in survey.all() if each.level is not Severity.GOOD]
+    # A first reply that is still on its way says nothing about the server.
+    faulty = [s for s in survey.all() if s.level is not Severity.GOOD and s.state != CONNECTING]
     stuck = {address for address, text in survey.predictions.items() if text != TAKEOVER_EXPECTED}
     # The outages that need an operator come first, because `status` shows only a few problems.
     problems = [
@@ -138,17 +144,19 @@ def _explain_ownerless_slots(survey: Survey) -> list[Problem]:
 def _explain(server: NodeStatus, survey: Survey) -> Problem:
     name = f"{(server.role.value or 'node').capitalize()} {server.address}"
     text = f"{name}: {server.state} {server.detail}".strip()
+    if not server.is_reachable:
+        text = f"{name}: {'down' if server.ended else server.state}"
     if server.state in REMEDIES:
         return Problem(server.level, text, REMEDIES[server.state])
     remedy = "Start it again."
-    if server.state == "no answer":
+    if start := survey.start_commands.get(server.address):
+        remedy = f"Start it again with `{start}`."
+    elif server.state == "no answer":
         remedy = "Check its host, the network, and whether a slow command blocks it."
-    successors = (each.new for each in survey.failovers if each.old == str(server.address))
     if server.address in survey.predictions:
         remedy += f" {survey.predictions[server.address]}"
-    elif server.role in (ServerRole.MASTER, ServerRole.UNKNOWN):
-        if successor := server.master or next(successors, None):
-            remedy = f"{successor} has taken over. {remedy} It will rejoin as a replica."
+    elif server.role is ServerRole.UNKNOWN and server.master and survey.is_cluster:
+        remedy = f"{server.master} has taken over. {remedy} It will rejoin as a replica."
     entries = [master.address for master in survey.masters if master.is_reachable]
     # While a shard is down, an absent node may have the only good copy of its keys.
     is_spare = server.is_node and not (server.slots or survey.uncovered or survey.outages)

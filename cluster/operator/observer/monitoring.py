@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from sentrio.cluster.operator.deployment.sentinels import DOWN_FLAGS
@@ -46,7 +46,8 @@ class MasterStatus:
 
     The sentinel suspects the master after ``timeout`` seconds of silence. ``sentinels`` is the
     number of sentinels that it knows for this master, itself included. ``quorum`` is how many
-    sentinels must agree that the master is down.
+    sentinels must agree that the master is down. ``tenure`` is for how many seconds the sentinel
+    has known this node as the master.
     """
 
     name: str
@@ -56,6 +57,7 @@ class MasterStatus:
     timeout: float = 0.0
     sentinels: int = 1
     quorum: int = 1
+    tenure: float = field(default=0.0, compare=False)
 
     @property
     def is_down(self) -> bool:
@@ -81,6 +83,7 @@ def read_masters(reply: Reply) -> list[MasterStatus]:
             timeout=int(fields.get("down-after-milliseconds", 0)) / 1000,
             sentinels=int(fields.get("num-other-sentinels", 0)) + 1,
             quorum=int(fields.get("quorum", 1)),
+            tenure=int(fields.get("role-reported-time", 0)) / 1000,
         )
         for fields in map(parse_pairs, reply)
         if "router" not in fields["flags"].split(",")
@@ -92,11 +95,19 @@ def read_peers(reply: Sequence[Reply]) -> list[Address]:
     return [_address(fields) for fields in map(parse_pairs, reply)]
 
 
+def read_down_replicas(reply: Sequence[Reply]) -> list[Address]:
+    """Return the nodes that are down in a reply to SENTINEL REPLICAS, such as a replaced master."""
+    return [_address(fields) for fields in map(parse_pairs, reply) if _is_down(fields)]
+
+
+def _is_down(fields: Mapping[str, Any]) -> bool:
+    return not {*DOWN_FLAGS, "disconnected"}.isdisjoint(fields["flags"].split(","))
+
+
 def count_candidates(reply: Sequence[Reply]) -> int:
     """Return how many replicas in a reply to SENTINEL REPLICAS the sentinel could promote."""
     return sum(
-        {*DOWN_FLAGS, "disconnected"}.isdisjoint(fields["flags"].split(","))
-        and fields["slave-priority"] != "0"
+        not _is_down(fields) and fields["slave-priority"] != "0"
         for fields in map(parse_pairs, reply)
     )
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from typing import Final
 
 import trio
@@ -27,7 +27,8 @@ class NodeTracker:
     """Tracks all nodes of a deployment, with one polling task (:class:`NodeProbe`) for each.
 
     ``lines`` is the CLUSTER NODES output of one up-to-date node, or empty without cluster mode.
-    Nodes for which ``is_kept`` returns true are shown even if no other node reports them.
+    ``members`` are the nodes that the servers report now. Others are polled only in case they
+    return: for a while, or for as long as ``is_kept`` returns true for them.
     """
 
     def __init__(
@@ -35,6 +36,7 @@ class NodeTracker:
     ) -> None:
         self.probes: dict[Address, NodeProbe] = {}
         self.lines: Sequence[NodeLine] = ()
+        self.members: list[Address] = []
         self._pool = pool
         self._is_kept = is_kept
         self._on_change = on_change
@@ -68,6 +70,11 @@ class NodeTracker:
         promoted = (each for each in self.answering() if self.probes[each].role == "master")
         return next((each for each in promoted if each in replicas), None)
 
+    def is_followed(self, address: Address) -> bool:
+        """Return whether a node that answers replicates the node at ``address``."""
+        masters = (read_master(self.probes[each].info) for each in self.answering())
+        return any(self.resolve(each) == address for each in masters if each is not None)
+
     def answering(self) -> list[Address]:
         """Return the addresses of the nodes that answer."""
         return [a for a, probe in self.probes.items() if probe.has_answered and not probe.fault]
@@ -92,18 +99,22 @@ class NodeTracker:
         self._internal.clear()
         self.lines = ()
 
-    def discover(self, nursery: trio.Nursery, now: float) -> None:
-        """Add the nodes that other nodes report, and remove the nodes that have left."""
+    def discover(self, nursery: trio.Nursery, now: float, named: Iterable[Address] = ()) -> None:
+        """Add the nodes that other servers report, and remove the nodes that have left.
+
+        ``named`` are the nodes that the sentinels report. A cluster's own list overrides them.
+        """
         self._internal.clear()
         self._merge()
         self._choose_view_source()
-        reported = {self.resolve(address) for address in self._list()}
+        reported = {self.resolve(address) for address in self._list(named)}
         for address in reported:
             self.add(address, nursery)
         for address, probe in list(self.probes.items()):
-            if address not in reported and not self._is_kept(address):
+            if reported and address not in reported and not self._is_kept(address):
                 if self.lines or (probe.measure_silence(now) or 0.0) > FORGET_AFTER_SECONDS:
                     self._remove(address)
+        self.members = [each for each in self.probes if each in reported] or list(self.probes)
         self._internal = dict(self._match_masters())
 
     def _match_masters(self) -> Iterator[tuple[Address, Address]]:
@@ -115,15 +126,17 @@ class NodeTracker:
                 if followed is not None and self.resolve(followed) not in self.probes:
                     yield followed, names[line.master]
 
-    def _list(self) -> Iterator[Address]:
+    def _list(self, named: Iterable[Address]) -> Iterator[Address]:
         """Yield the addresses of all nodes that the cluster knows, or that other nodes report."""
         for line in self.lines:
             if line.is_member:
                 yield self.locate(line)
         if self.lines:
             return
-        yield from self.answering()
-        for probe in self.probes.values():
+        yield from named
+        for address in self.answering():
+            probe = self.probes[address]
+            yield address
             master = read_master(probe.info)
             if master is not None:
                 yield master

@@ -6,7 +6,7 @@ import contextlib
 import datetime as dt
 import math
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -27,10 +27,10 @@ from sentrio.cluster.operator.observer.hello import HELLO_CHANNEL, HELLO_INTERVA
 from sentrio.cluster.operator.observer.monitoring import read_masters
 from sentrio.cluster.operator.observer.nodes import PROBE_INTERVAL_SECONDS, NodeTracker
 from sentrio.cluster.operator.observer.obstacles import list_obstacles, predict_failover
-from sentrio.cluster.operator.observer.owner import ProcessOwner
 from sentrio.cluster.operator.observer.probes import get_integer, read_master
 from sentrio.cluster.operator.observer.reading import (
     arrange,
+    is_joining,
     list_clock_problems,
     list_sync_problems,
     read_node,
@@ -38,7 +38,9 @@ from sentrio.cluster.operator.observer.reading import (
     read_sentinel,
 )
 from sentrio.cluster.operator.observer.sentinels import SentinelTracker
+from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
 from sentrio.cluster.operator.observer.survey import (
+    JOINING,
     FailoverEvent,
     LogEvent,
     NodeStatus,
@@ -64,7 +66,6 @@ ALERT_SECONDS: Final = 20.0
 """How long after a change the nodes are polled at the normal interval, even if no browser shows the
 console.
 """
-SETTLING_TIME: Final = dt.timedelta(seconds=1)
 REENTRY_INTERVAL_SECONDS: Final = 5.0
 SENTINEL_DISCOVERY_TIMEOUT_SECONDS: Final = 1.5 * HELLO_INTERVAL_SECONDS
 """How long to wait for all sentinels' hello messages."""
@@ -78,7 +79,8 @@ class DeploymentObserver:
     ``entries`` are the addresses of some nodes, or of a sentinel. All other nodes and sentinels are
     discovered. ``survey`` is the latest :class:`Survey`, a snapshot of the state of all servers.
     The attribute ``sentinels`` is the minimum number of sentinels expected, and
-    ``has_loaded_history`` is true once their past failovers have been read.
+    ``has_loaded_history`` is true once their past failovers have been read. ``owner`` is ignored
+    unless it has started the first entry.
     """
 
     def __init__(
@@ -87,20 +89,18 @@ class DeploymentObserver:
         entries: Sequence[Address],
         credentials: Credentials,
         timeout: float,
-        owner: ProcessOwner | None = None,
-        sentinels: Sequence[Address] = (),
+        owner: SupervisedProcesses | None = None,
     ) -> None:
         self.survey = Survey(())
-        self.sentinels = len(sentinels)
+        self.sentinels = 0
         self.has_loaded_history = False
-        self._has_no_sentinel = False  # true if the hello channel had no subscribers at startup
+        self._has_no_sentinel = False  # true if the hello channel has no subscribers
         self._entries = list(entries)
+        self._is_entry_sentinel = False
         self._owner = owner
-        self._known_sentinels = sentinels
         self._pool = NodePool(network, entries[0], credentials, timeout)
         self._anonymous_pool = NodePool(network, entries[0], Credentials(), timeout)
-        is_kept = owner.owns if owner is not None else lambda _: False
-        self._nodes = NodeTracker(self._pool, is_kept, self._wake)
+        self._nodes = NodeTracker(self._pool, self._is_owned, self._wake)
         self._sentinels = SentinelTracker(
             self._pool, self._anonymous_pool, self._wake, self._emit, self._note_milestone
         )
@@ -196,6 +196,7 @@ class DeploymentObserver:
         if not masters:
             raise Refused(f"The sentinel {entry} does not monitor any master.")
         self.sentinels = 1
+        self._is_entry_sentinel = True
         self._entries = [master.address for master in masters]
 
     async def _count_sentinels(self, node: Address) -> int:
@@ -234,16 +235,21 @@ class DeploymentObserver:
         """
         if on_event is not None:
             self._listeners.append(on_event)
+        if self._owner is not None:
+            await self._owner.update()
+            if not self._owner.owns(self._entries[0]):
+                self._owner = None
         try:
             async with trio.open_nursery() as nursery:
                 for address in self._entries:
                     self._nodes.add(address, nursery)
-                for address in self._known_sentinels:
+                for address in self._list_owned_sentinels():
                     self._sentinels.add(address, "", nursery)
                 nursery.start_soon(self._sentinels.find, self._nodes.answering, nursery)
                 nursery.start_soon(self._reenter, nursery)
                 nursery.start_soon(self._load_history)
                 nursery.start_soon(self._poll_routers)
+                nursery.start_soon(self._recount_sentinels)
                 while True:
                     turn = math.floor(trio.current_time() / self._interval + 1)
                     with trio.move_on_at(turn * self._interval + DEBOUNCE_SECONDS):
@@ -275,6 +281,7 @@ class DeploymentObserver:
 
     async def _load_history(self) -> None:
         """Add the failovers that the sentinels recorded before this program started."""
+        await self.has_surveyed.wait()
         found = await self._sentinels.fetch_history(self._nodes.names)
         known = {(failover.old, failover.new) for failover in self._failovers}
         found = [failover for failover in found if (failover.old, failover.new) not in known]
@@ -282,8 +289,19 @@ class DeploymentObserver:
         self.has_loaded_history = True
         self._wake()
 
+    def _list_owned_sentinels(self) -> list[Address]:
+        return [] if self._owner is None else self._owner.sentinels
+
+    async def _recount_sentinels(self) -> None:
+        """While no sentinel is known, keep checking whether the nodes have any."""
+        while True:
+            await trio.sleep(max(self._interval, HELLO_INTERVAL_SECONDS))
+            if not self.survey.sentinels and (nodes := self._nodes.answering()):
+                with contextlib.suppress(ErrorReply, Unreachable):
+                    self._has_no_sentinel = not await self._count_sentinels(nodes[0])
+
     async def _poll_routers(self) -> None:
-        """Keep asking a node of a managed cluster for the list of routers."""
+        """Keep asking a node of a managed cluster for its routers, and the owner for exits."""
         while True:
             now = trio.current_time()
             probes = self._nodes.probes
@@ -295,20 +313,16 @@ class DeploymentObserver:
             if not nodes and not all(probe.has_result(now) for probe in probes.values()):
                 await trio.sleep(DEBOUNCE_SECONDS)
                 continue
-            found = await fetch_routers(self._pool, nodes)
+            # Nodes forget a dead router when they restart, so the oldest one knows the most.
+            nodes.sort(key=lambda each: -get_integer(probes[each].info, "uptime_in_seconds"))
             is_first = self._routers is None
-            known = self._routers or []
-            if found is not None:
-                # Keep listing routers whose process has ended, since they can still be started.
-                # Nodes forget such routers when they restart.
-                reported = {each.address for each in found}
-                ended = [each for each in known if self._describe_end(each.address)]
-                known = found + [each for each in ended if each.address not in reported]
-            self._routers = known
+            self._routers = await fetch_routers(self._pool, nodes) or []
             if is_first:
                 self._wake()
             while trio.current_time() < now + self._interval:  # noqa: ASYNC110 (it may shrink)
                 await trio.sleep(PROBE_INTERVAL_SECONDS)
+            if self._owner is not None:
+                await self._owner.update()
 
     def _wake(self) -> None:
         """Have :meth:`run` build a new :class:`Survey` now, because something has changed."""
@@ -340,7 +354,8 @@ class DeploymentObserver:
     def _update(self, nursery: trio.Nursery, on_survey: Callable[[Survey], None] | None) -> None:
         """Discover servers, recognize failovers, and publish a survey once all nodes are polled."""
         now = trio.current_time()
-        self._nodes.discover(nursery, now)
+        down = self._sentinels.find_down_replicas(self._nodes.resolve)
+        self._nodes.discover(nursery, now, self._list_monitored(down))
         self._set_interval(now)
         self._nodes.poll_fast(now, self._detector.expected)
         self._sentinels.discover(nursery)
@@ -350,7 +365,7 @@ class DeploymentObserver:
             return
         if self._routers is None:
             return
-        before, after = self.survey, self._combine(now)
+        before, after = self.survey, self._combine(down, now)
         if before.nodes:
             for text, level in compare(before, after, _now()):
                 self._emit(LogEvent(_now(), text, level))
@@ -363,6 +378,14 @@ class DeploymentObserver:
         if on_survey is not None:
             on_survey(self.survey)
 
+    def _list_monitored(self, down: Mapping[Address, Address]) -> list[Address]:
+        """Return the nodes that only the sentinels may report. ``down`` is as in `_combine`."""
+        nodes = [node for node, master in down.items() if master in self._nodes.probes]
+        if self._is_entry_sentinel:
+            probes = [each for each in self._sentinels.probes.values() if not each.fault]
+            nodes += [each.address for probe in probes for each in probe.masters] or self._entries
+        return nodes
+
     def _report(self, promotion: DetectedFailover) -> None:
         old, new = str(promotion.old), str(promotion.new)
         failover = FailoverEvent(_now(), old, new, promotion.cause, promotion.phases)
@@ -370,28 +393,32 @@ class DeploymentObserver:
         took = "" if failover.seconds is None else f" after {failover.seconds:.2f} s"
         self._emit(LogEvent(failover.at, f"{new} replaced {old}{took}"))
 
-    def _combine(self, now: float) -> Survey:
-        """Return the present state of all servers."""
+    def _combine(self, down: Mapping[Address, Address], now: float) -> Survey:
+        """Return the present state of all servers.
+
+        ``down`` has the master of each replica or former master that the sentinels cannot reach.
+        """
         lines = {self._nodes.locate(line): line for line in self._nodes.lines}
-        nodes = [self._read(address, lines.get(address), now) for address in self._nodes.probes]
+        nodes = arrange(
+            [self._read(each, lines.get(each), down.get(each), now) for each in self._nodes.members]
+        )
         masters = [node.address for node in nodes if node.role is ServerRole.MASTER]
+        probes = self._sentinels.select_current(self._list_owned_sentinels(), now)
+        if self._is_entry_sentinel:  # The operator has said that there should be sentinels.
+            probes = probes or list(self._sentinels.probes.values())
         sentinels = [
-            read_sentinel(address, probe, masters, now, self._describe_end(address))
-            for address, probe in self._sentinels.probes.items()
+            read_sentinel(probe.address, probe, masters, now, self._describe_end(probe.address))
+            for probe in probes
         ]
-        routers = self._routers or []
-        # Leave newly promoted masters out of the warnings. They report missing sentinels and
-        # replicas until those connections are established.
-        promoted = {each.new for each in self._failovers if _now() - each.at < SETTLING_TIME}
-        settled = [node for node in nodes if str(node.address) not in promoted]
+        routers = self._list_routers()
         is_any_up = any(each.is_up and not self._describe_end(each.address) for each in routers)
-        problems = list_sync_problems(settled, self._nodes.probes)
+        problems = list_sync_problems(nodes, self._nodes.probes)
         skews = tuple(list_clock_problems(self._nodes.probes.values(), routers))
         survey = Survey(
             routers=tuple(
                 read_router(each, is_any_up, self._describe_end(each.address)) for each in routers
             ),
-            nodes=tuple(arrange(nodes)),
+            nodes=tuple(nodes),
             sentinels=tuple(sorted(sentinels, key=lambda node: node.address)),
             failovers=tuple(self._failovers),
             is_cluster=bool(lines),
@@ -399,37 +426,65 @@ class DeploymentObserver:
             warnings=tuple(problem.text for problem in problems) + skews,
             skews=skews,
         )
-        probes = self._sentinels.probes
-        is_complete = len(probes) >= max(self.sentinels, 1) or self._has_no_sentinel
-        obstacles = list_obstacles(
-            replace(survey, nodes=tuple(settled)),
-            self._nodes.probes,
-            probes.values() if is_complete else None,
-            self._nodes.resolve,
-        )
+        found = probes if probes or self._has_no_sentinel else None
+        obstacles = list_obstacles(survey, self._nodes.probes, found, self._nodes.resolve)
         predictions = {
             master.address: predict_failover(
-                master, survey, self._nodes.probes, probes.values(), self._nodes.resolve
+                master, survey, self._nodes.probes, probes, self._nodes.resolve
             )
             for master in survey.nodes
             if master.role is ServerRole.MASTER and not master.is_reachable
             if master.slots or not survey.is_cluster
         }
-        return replace(survey, obstacles=tuple(obstacles), predictions=predictions)
+        commands = {} if self._owner is None else self._owner.list_start_commands()
+        # A node that was removed from the cluster need not be started.
+        commands = {address: text for address, text in commands.items() if survey.find(address)}
+        return replace(
+            survey, obstacles=tuple(obstacles), predictions=predictions, start_commands=commands
+        )
 
-    def _read(self, address: Address, line: NodeLine | None, now: float) -> NodeStatus:
-        probe = self._nodes.probes[address]
-        master = self._detector.successors.get(address)
-        offset = None
-        followed = read_master(probe.info)
-        if master is None and followed is not None:
-            master = self._nodes.resolve(followed)
-            source = self._nodes.probes.get(master)
-            if source is not None and source.measure_silence(now) is None:
-                offset = get_integer(source.info, "master_repl_offset")
-        elif master is None and line is not None and not probe.has_answered:
-            master = self._nodes.names().get(line.master) or self._nodes.find_successor(line)
-        return read_node(address, probe, line, master, offset, now, self._describe_end(address))
+    def _list_routers(self) -> list[RouterReport]:
+        """Return the routers that the nodes know, and the owner's even if they do not."""
+        routers = self._routers or []
+        own = None if self._owner is None else self._owner.router
+        if own and all(each.address != own for each in routers):
+            return [*routers, RouterReport(own, is_up=not self._describe_end(own), silent=0)]
+        return routers
+
+    def _read(
+        self, address: Address, line: NodeLine | None, shard_master: Address | None, now: float
+    ) -> NodeStatus:
+        """Return a node's status. ``shard_master`` is its master according to the sentinels.
+
+        The role of a silent node comes from other servers, and never from its own last reply.
+        """
+        nodes, probe = self._nodes, self._nodes.probes[address]
+        master = offset = None
+        if probe.role and probe.measure_silence(now) is None:
+            role = ServerRole.MASTER if probe.role == "master" else ServerRole.REPLICA
+            if (followed := read_master(probe.info)) is not None:
+                master = nodes.resolve(followed)
+                source = nodes.probes.get(master)
+                if source is not None and source.measure_silence(now) is None:
+                    offset = get_integer(source.info, "master_repl_offset")
+        elif line is None:
+            master = shard_master
+            is_master = master is None and nodes.is_followed(address)
+            role = ServerRole.MASTER if is_master else ServerRole.UNKNOWN
+        elif line.is_master:
+            master = shard_master or nodes.find_successor(line)
+            role = ServerRole.MASTER if master is None else ServerRole.UNKNOWN
+        else:
+            role, master = ServerRole.REPLICA, nodes.names().get(line.master)
+        end = self._describe_end(address)
+        node = read_node(address, probe, line, role, master, offset, now, end)
+        has_live_master = offset is not None
+        if has_live_master and is_joining(node, probe.info, is_missed=shard_master is not None):
+            return replace(node, state=JOINING, level=Severity.TRANSIENT)
+        return node
+
+    def _is_owned(self, address: Address) -> bool:
+        return self._owner is not None and self._owner.owns(address)
 
     def _describe_end(self, address: Address) -> str:
         return "" if self._owner is None else self._owner.describe_end(address)
@@ -445,7 +500,8 @@ async def observe_once(observer: DeploymentObserver) -> Survey:
 
         def examine(survey: Survey) -> None:
             is_complete = len(survey.sentinels) >= observer.sentinels and not observer.is_undecided
-            if is_complete and (observer.has_loaded_history or not survey.sentinels):
+            has_history = any(each.is_reachable and each.monitored for each in survey.sentinels)
+            if is_complete and (observer.has_loaded_history or not has_history):
                 scope.cancel()
             elif scope.deadline == math.inf:
                 limit = SENTINEL_DISCOVERY_TIMEOUT_SECONDS + observer.timeout

@@ -2,7 +2,8 @@
 
 The checks rely on the servers' own reports, not on whether this program can reach the servers. For
 example, a sentinel that answers this program may still be unable to log in to the nodes. Working
-masters without any replica are skipped, since no failover is expected of them.
+masters without any replica are skipped, since no failover is expected of them. A replaced master is
+not a replica until it has returned.
 """
 
 from __future__ import annotations
@@ -19,10 +20,17 @@ from sentrio.cluster.operator.deployment.guarantees import (
 from sentrio.cluster.operator.deployment.remedies import explain_lost_shard, format_request
 from sentrio.cluster.operator.observer.probes import NodeProbe
 from sentrio.cluster.operator.observer.sentinels import SentinelProbe
-from sentrio.cluster.operator.observer.survey import NodeStatus, Severity, Survey
+from sentrio.cluster.operator.observer.survey import (
+    JOINING,
+    NodeStatus,
+    ServerRole,
+    Severity,
+    Survey,
+)
 from sentrio.node.client.address import Address
 
 MAX_MASTERS_NAMED: Final = 3
+SETTLING_SECONDS: Final = 2.0
 
 TAKEOVER_EXPECTED: Final = (
     "A replica should take over shortly, unless the other servers still reach it."
@@ -58,14 +66,18 @@ def list_obstacles(
     """
     masters: dict[str, list[str]] = defaultdict(list)
     for master in survey.masters:
-        followers = [node for node in survey.nodes if node.master == master.address]
+        followers = survey.replicas_of(master.address)
         if master.level is not Severity.GOOD or not followers:
             continue
         if survey.is_cluster and not master.slots:
             continue
+        if _is_settling(master, survey, sentinels or (), resolve):
+            continue
         replicas = [nodes[node.address] for node in followers if node.level is Severity.GOOD]
         report = read_sync_report(nodes[master.address].info)
         obstacle = _examine_shard(report, replicas)
+        if obstacle == NO_REPLICA and any(map(_is_recovering, followers)):
+            continue
         if survey.is_cluster and not report.takes_part:
             obstacle = obstacle or _examine_election(survey, replicas)
         elif not obstacle and sentinels is not None and (report.takes_part or sentinels):
@@ -118,6 +130,28 @@ def predict_failover(
     if not survey.is_cluster:
         command = format_request(best, "REPLICAOF NO ONE")
     return f"No replica takes over until an operator acts: {obstacle}. Or promote one: {command}"
+
+
+def _is_settling(
+    master: NodeStatus,
+    survey: Survey,
+    sentinels: Collection[SentinelProbe],
+    resolve: Callable[[Address], Address],
+) -> bool:
+    """Return whether a shard's servers still miss each other, just after a failover or restart."""
+    others = [node for node in survey.nodes if node.master == master.address]
+    if any(node.state == JOINING for node in others):
+        return True
+    return any(node.role is ServerRole.UNKNOWN for node in others) and any(
+        resolve(seen.address) == master.address and seen.tenure < SETTLING_SECONDS
+        for probe in sentinels
+        for seen in (() if probe.fault else probe.masters)
+    )
+
+
+def _is_recovering(replica: NodeStatus) -> bool:
+    """Return whether a replica will be able to take over soon, without an operator's help."""
+    return replica.is_catching_up or replica.level is Severity.TRANSIENT
 
 
 def _examine_shard(master: SyncReport, replicas: Sequence[NodeProbe]) -> str:

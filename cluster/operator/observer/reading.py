@@ -33,12 +33,14 @@ from sentrio.node.telemetry.readiness import FULL_RESYNC, LINK_DOWN, LOADING, WA
 
 State = tuple[str, str, Severity]
 TRANSIENT: Final = (LOADING, FULL_RESYNC, WARMING_UP, "starting")
+MAX_JOINING_SECONDS: Final = 5
 
 
 def read_node(
     address: Address,
     probe: NodeProbe,
     line: NodeLine | None,
+    role: ServerRole,
     master: Address | None,
     offset: int | None,
     now: float,
@@ -52,13 +54,6 @@ def read_node(
     """
     info = probe.info
     silence = probe.measure_silence(now)
-    role = {"master": ServerRole.MASTER, "slave": ServerRole.REPLICA}.get(
-        probe.role, ServerRole.UNKNOWN
-    )
-    if line is not None and (silence is not None or role is ServerRole.UNKNOWN):
-        role = ServerRole.MASTER if line.is_master else ServerRole.REPLICA
-    if role is ServerRole.MASTER and master is not None:
-        role = ServerRole.UNKNOWN
     state, detail, level = describe(probe, silence, end)
     lag = None
     if role is ServerRole.REPLICA and offset is not None and silence is None:
@@ -93,6 +88,19 @@ def read_node(
         zone=info.get("availability_zone", ""),
         archive_age=int(info["archive_age_seconds"]) if "archive_age_seconds" in info else None,
     )
+
+
+def is_joining(replica: NodeStatus, info: Mapping[str, str], *, is_missed: bool) -> bool:
+    """Return whether a replica lacks connections that it has had no time to make.
+
+    ``is_missed`` is whether a sentinel reports it as down. The times are the replica's own.
+    """
+    ages = [get_integer(info, "uptime_in_seconds")]
+    if replica.state == LINK_DOWN:
+        ages.append(get_integer(info, "master_link_down_since_seconds"))  # -1 if it was never up
+    elif replica.state != OK or not is_missed:
+        return False
+    return any(0 <= age < MAX_JOINING_SECONDS for age in ages)
 
 
 def list_sync_problems(

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import datetime as dt
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import math
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 import trio
@@ -16,10 +17,11 @@ import trio
 from sentrio.catalog.topology import MAX_MESHED_NODES
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.observer.failovers import Milestone
-from sentrio.cluster.operator.observer.hello import find_sentinel
+from sentrio.cluster.operator.observer.hello import HELLO_INTERVAL_SECONDS, find_sentinel
 from sentrio.cluster.operator.observer.monitoring import (
     MasterStatus,
     count_candidates,
+    read_down_replicas,
     read_event,
     read_masters,
     read_milestone,
@@ -34,7 +36,9 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 
 PROBE_INTERVAL_SECONDS: Final = 5.0
 """The interval between polls of a sentinel. It can be long, since sentinels also publish events."""
+ALERT_INTERVAL_SECONDS: Final = 1.0
 RETRY_INTERVAL_SECONDS: Final = 0.5
+MAX_HELLO_AGE_SECONDS: Final = PROBE_INTERVAL_SECONDS + 2 * HELLO_INTERVAL_SECONDS
 
 
 class SentinelTracker:
@@ -61,6 +65,28 @@ class SentinelTracker:
         self._on_milestone = on_milestone
         self._answered = trio.Event()
         self._subscribed: list[Address] = []
+        self._heard_at = -math.inf  # when a node last named a sentinel, by trio's clock
+
+    def select_current(self, named: Collection[Address], now: float) -> list[SentinelProbe]:
+        """Return the sentinels in ``named``, those that work, and the peers that these know.
+
+        Sentinels that this program cannot query still count while the nodes hear from any.
+        """
+        probes = self.probes.values()
+        working = [p for p in probes if not p.fault and (p.masters or not p.has_answered)]
+        if not working and now - self._heard_at < MAX_HELLO_AGE_SECONDS:
+            return list(probes)
+        current = {*named, *(each for p in working for each in (p.address, *p.peers))}
+        return [probe for probe in probes if probe.address in current]
+
+    def find_down_replicas(self, resolve: Callable[[Address], Address]) -> dict[Address, Address]:
+        """Return the master of each replica or former master that a sentinel reports as down."""
+        return {
+            resolve(replica): resolve(master.address)
+            for _, probe in sorted(self.probes.items())
+            for master in (() if probe.fault else probe.masters)
+            for replica in probe.down_replicas.get(master.name, ())
+        }
 
     async def call(self, address: Address, *words: Word) -> Reply:
         """Send a request to a sentinel. Raises ErrorReply, Unreachable."""
@@ -110,6 +136,7 @@ class SentinelTracker:
                 if not (is_large and await self._ask(address, nursery)):
                     connection = self._pool.open(address, self._pool.timeout)
                     self.add(*await find_sentinel(connection), nursery)
+                self._heard_at = trio.current_time()
                 search.cancel()
             listening.remove(address)
 
@@ -198,6 +225,7 @@ class SentinelProbe(ServerProbe):
 
     ``without_candidate`` names the masters that have no replica that this sentinel could promote.
     ``without_quorum`` names the masters for which it reaches too few sentinels.
+    ``down_replicas`` has the other nodes that it cannot reach, by their master's name.
     """
 
     def __init__(
@@ -213,6 +241,7 @@ class SentinelProbe(ServerProbe):
         self.peers: Sequence[Address] = ()
         self.without_candidate: set[str] = set()
         self.without_quorum: set[str] = set()
+        self.down_replicas: dict[str, list[Address]] = {}
         self.name = name
         self._has_details = False  # true once the sentinel was asked about each of its masters
 
@@ -228,11 +257,16 @@ class SentinelProbe(ServerProbe):
         before = self._summarize()
         masters, peers, *details = replies
         names = [master.name for master in self.masters]
-        self.without_candidate = {
-            name
+        replicas = {
+            name: reply
             for name, reply in zip(names, details, strict=False)
-            if isinstance(reply, list) and not count_candidates(reply)
+            if isinstance(reply, list)
         }
+        self.without_candidate = {name for name in replicas if not count_candidates(replicas[name])}
+        self.down_replicas = {name: read_down_replicas(replicas[name]) for name in replicas}
+        # A sentinel publishes no event when it reconnects to a node.
+        is_waiting = any(self.down_replicas.values())
+        self.interval = ALERT_INTERVAL_SECONDS if is_waiting else PROBE_INTERVAL_SECONDS
         self.without_quorum = {
             name
             for name, reply in zip(names, details[len(names) :], strict=True)
@@ -254,7 +288,7 @@ class SentinelProbe(ServerProbe):
         return super().is_undecided(now) or not (self.fault or self._has_details)
 
     def _summarize(self) -> tuple[object, ...]:
-        faults = self.without_candidate, self.without_quorum
+        faults = self.without_candidate, self.without_quorum, self.down_replicas
         return self.masters, self.peers, self._has_details, faults
 
 

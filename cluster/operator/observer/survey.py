@@ -14,10 +14,12 @@ from sentrio.node.protocol.slots import SLOTS
 OK: Final = "ok"
 CONNECTING: Final = "connecting"
 """The state of a server that has not answered yet."""
+JOINING: Final = "joining"
+"""The state of a replica that has only just started or changed its master, and still connects."""
 
 
 class ServerRole(Enum):
-    """A server's role. A node that has never answered may have no known role."""
+    """A server's role. A silent node has the role that other servers report, if any."""
 
     MASTER = "master"
     REPLICA = "replica"
@@ -174,6 +176,8 @@ class Survey:
     skews: tuple[str, ...] = ()  # the warnings about clocks that disagree
     # For each master that is nearly full while others have room: the remedy.
     overfull: Mapping[Address, str] = field(default_factory=dict)
+    # For each process of `sentrio up` that has ended: the command that starts it.
+    start_commands: Mapping[Address, str] = field(default_factory=dict)
 
     @property
     def masters(self) -> list[NodeStatus]:

@@ -39,6 +39,7 @@ from sentrio.cluster.operator.top.table import (
     choose_columns,
     draw_failover,
     draw_header,
+    draw_problem,
     draw_row,
     draw_title,
 )
@@ -102,6 +103,7 @@ class Top(App[int]):
         yield Static(id="title")
         yield Static(id="header")
         yield SelectionList(id="nodes")
+        yield Static(id="problem")
         yield Static(id="notices")
         yield Static(id="failovers")
         yield Static(id="events")
@@ -170,6 +172,7 @@ class Top(App[int]):
         self._first("#nodes", SelectionList).show(rows)
         is_known = bool(self.survey.nodes)
         self._put("title", draw_title(self.survey, width) if is_known else Text("Starting", "bold"))
+        self._put("problem", draw_problem(self.survey))
         self._put("notices", Text("\n".join(self._notices), "yellow"))
         lines = [draw_failover(failover) for failover in self.survey.failovers[:FAILOVERS_SHOWN]]
         self._put("failovers", Text("\n").join([Text("failovers", "dim"), *lines] if lines else []))

@@ -11,9 +11,9 @@ Screen { padding: 0 1; overflow: hidden; }
 #header { height: 1; text-wrap: nowrap; }
 #nodes { height: auto; max-height: 70%; scrollbar-size-vertical: 1; overflow-x: hidden; }
 VerticalScroll { scrollbar-size-vertical: 1; }
-#notices, #failovers, #events { display: none; }
-#notices.-used, #failovers.-used, #events.-used { display: block; }
-#notices { height: auto; margin-top: 1; }
+#problem, #notices, #failovers, #events { display: none; }
+#problem.-used, #notices.-used, #failovers.-used, #events.-used { display: block; }
+#problem, #notices { height: auto; margin-top: 1; }
 #failovers { height: auto; margin-top: 1; text-wrap: nowrap; text-overflow: ellipsis; }
 #events { height: 1fr; margin-top: 1; text-wrap: nowrap; text-overflow: ellipsis; }
 Footer, FooterKey, FooterKey .footer-key--key, FooterKey .footer-key--description {

@@ -225,6 +225,12 @@ def draw_title(survey: Survey, width: int) -> Text:
     return text
 
 
+def draw_problem(survey: Survey) -> Text:
+    """Return the worst problem with its remedy, or an empty text if the deployment is healthy."""
+    health = assess(survey)
+    return Text(str(health.problems[0]), STYLES[health.level]) if health.problems else Text()
+
+
 def count(number: int, noun: str) -> str:
     """Return a number of things: `1 master`, `3 masters`."""
     return f"{number} {noun}{'' if number == 1 else 's'}"
@@ -259,7 +265,7 @@ def format_lines(survey: Survey, width: int) -> list[Text]:
     columns = choose_columns(survey, width)
     lines = [draw_title(survey, width), Text(), draw_header(columns)]
     lines += [draw_row(columns, node) for node in survey.all()]
-    if warnings := (*survey.obstacles, *survey.warnings):
+    if warnings := list(map(str, assess(survey).problems)):
         lines += [Text(), Text("warnings")]
         lines += [Text(line) for text in warnings for line in textwrap.wrap(text, width)]
     if survey.failovers:

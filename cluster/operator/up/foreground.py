@@ -14,6 +14,7 @@ from typing import Any
 
 import trio
 
+from sentrio.cluster.operator.cli.options import describe_folder
 from sentrio.cluster.operator.deployment.errors import (
     EXIT_DONE,
     EXPECTED_ERRORS,
@@ -79,14 +80,13 @@ class Foreground:
         self._log = log
         self._on_ready = on_ready
         self._background_job = background_job
-        self._processes = SupervisedProcesses(folder)
+        self._processes = SupervisedProcesses(folder, describe_folder(folder))
         self._observer = DeploymentObserver(
             open_local_network(folder, plan.tls),
             plan.addresses,
             plan.credentials,
             REPLY_TIMEOUT_SECONDS,
             self._processes,
-            plan.sentinel_addresses,
         )
 
     def print_events(self) -> None:

@@ -58,7 +58,6 @@ def test_the_phases_of_a_crash(detector: FailoverDetector) -> None:
     detector.note(Milestone.ELECTED, OLD, 11.0)
     phases = {"detection": 0.5, "election": 0.5, "promotion": 0.25, "first write": 0.25}
     assert conclude(detector, DEAD) == (Cause.EXITED, phases)
-    assert detector.successors == {OLD: NEW}
 
 
 def test_a_cluster_without_sentinels_shows_no_end_of_its_election(
@@ -111,7 +110,7 @@ def test_recovered_failure_does_not_affect_a_later_failover(
         Cause.REQUESTED,
         {"promotion": 0.25, "first write": 0.25},
     )
-    assert (detector.expected, detector.successors) == (set(), {})
+    assert detector.expected == set()
 
 
 def test_late_down_report_does_not_affect_the_next_failover(detector: FailoverDetector) -> None:
@@ -124,13 +123,6 @@ def test_late_down_report_does_not_affect_the_next_failover(detector: FailoverDe
 def test_failover_ends_only_when_writes_are_accepted(detector: FailoverDetector) -> None:
     assert detector.observe(see(SILENT, replace(PROMOTED, writable_since=None)), 11.3) == []
     assert len(detector.observe(see(SILENT, PROMOTED), 12.0)) == 1
-
-
-def test_successor_is_forgotten_when_the_old_master_returns(detector: FailoverDetector) -> None:
-    conclude(detector, SILENT)
-    back = NodeObservation(OLD, is_master=False, master=NEW, polled_at=13.0)
-    detector.observe(see(back, PROMOTED), 13.1)
-    assert detector.successors == {}
 
 
 def test_replacing_a_master_that_has_never_answered_is_not_planned() -> None:

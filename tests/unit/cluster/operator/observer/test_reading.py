@@ -11,9 +11,10 @@ from sentrio.cluster.operator.observer.reading import (
     arrange,
     describe,
     describe_version,
+    is_joining,
     list_clock_problems,
 )
-from sentrio.cluster.operator.observer.survey import Severity
+from sentrio.cluster.operator.observer.survey import NodeStatus, Severity
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.info import count_keys, list_replicas
 from sentrio.node.client.login import Credentials
@@ -117,3 +118,22 @@ def test_a_wrong_clock_is_told_from_a_slow_reply(seconds: int, round_trip: int, 
 def test_the_archivers_clock_is_reported() -> None:
     assert not list_clock_problems([probe({"archiver_skew_ms": "0"})])
     assert "archiver's clock" in list_clock_problems([probe({"archiver_skew_ms": "-9000"})])[0]
+
+
+@pytest.mark.parametrize(
+    ("state", "uptime", "down", "expected"),
+    [
+        ("link down", 1, -1, True),
+        ("link down", 60, 1, True),
+        ("link down", 60, -1, False),
+        ("link down", 60, 30, False),
+        ("ok", 1, 0, True),
+        ("ok", 60, 0, False),
+        ("saving fails", 1, 0, False),
+    ],
+)
+def test_a_replica_is_joining_only_briefly(
+    state: str, uptime: int, down: int, expected: bool
+) -> None:
+    info = {"uptime_in_seconds": str(uptime), "master_link_down_since_seconds": str(down)}
+    assert is_joining(NodeStatus(at(7003), state=state), info, is_missed=True) == expected

@@ -62,12 +62,6 @@ class Owned:
     def __init__(self) -> None:
         self.orders: list[tuple[str, Address]] = []
 
-    def owns(self, address: Address) -> bool:
-        return True
-
-    def describe_end(self, address: Address) -> str:
-        return ""
-
     async def kill(self, address: Address) -> None:
         self.orders.append(("kill", address))
 
@@ -79,6 +73,7 @@ def run(
     test: Callable[[Top, Pilot[int], Scripted], Awaitable[None]],
     owner: Owned | None = None,
     size: tuple[int, int] = (80, 24),
+    notices: tuple[str, ...] = (),
 ) -> None:
     """Run a test while the view shows a cluster."""
 
@@ -89,7 +84,7 @@ def run(
             await app.observe(observer)
             return 0
 
-        app = Top(observe, owner)
+        app = Top(observe, owner, notices=notices)
         async with app.run_test(size=size) as pilot:
             await until(pilot, lambda: bool(app.query_one(SelectionList).chosen))
             await test(app, pilot, observer)
@@ -285,3 +280,12 @@ def test_failover_of_a_sentinel_is_refused() -> None:
         assert "Choose a master or a replica." in [n.message for n in app._notifications]
 
     run(test)
+
+
+def test_a_port_conflict_and_the_next_step_stay_on_the_screen() -> None:
+    async def test(app: Top, pilot: Pilot[int], _: Scripted) -> None:
+        app.show(change(app.survey, 7003, state="down", level=Severity.BAD, silent=1))
+        await until(pilot, lambda: "7003: down. Start it again." in " ".join(read(app)))
+        assert "Port 6379 is in use." in " ".join(read(app))
+
+    run(test, notices=("Port 6379 is in use.",))

@@ -12,7 +12,6 @@ from tests.unit.cluster.operator.observer.surveys import (
     at,
     change,
     make_cluster,
-    make_failover,
     slots,
 )
 
@@ -74,8 +73,8 @@ def test_many_shards_fit_on_a_screen_with_the_faulty_ones() -> None:
 
 def test_a_master_that_was_replaced_earlier_names_its_successor() -> None:
     survey = make_cluster()
-    old = NodeStatus(at(7006), ServerRole.MASTER, state="down", level=Severity.BAD, silent=1)
-    survey = replace(survey, nodes=(*survey.nodes, old), failovers=(make_failover(7006, 7000),))
+    old = NodeStatus(at(7006), master=at(7000), state="down", level=Severity.BAD, silent=1)
+    survey = replace(survey, nodes=(*survey.nodes, old))
     (problem,) = assess(survey).problems
     assert problem.remedy.startswith("127.0.0.1:7000 has taken over.")
     command = "`sentrio cluster del-node 127.0.0.1:7000 127.0.0.1:7006`"

@@ -32,7 +32,7 @@ def test_lines_fit(width: int) -> None:
     lines = draw(survey, width)
     assert max(map(len, lines)) <= width
     for node in survey.all():
-        (line,) = [line for line in lines if str(node.address) in line]
+        line = next(line for line in lines if str(node.address) in line)
         assert node.state in line
     assert ("28,722" in "".join(lines)) is (width > 40)
 
@@ -82,7 +82,7 @@ def test_bar_shows_where_the_slots_are() -> None:
 
 def test_figures_of_a_silent_node_are_left_out() -> None:
     survey = change(make_cluster(), 7000, silent=3, state="down", level=Severity.BAD)
-    (line,) = [line for line in draw(survey, 78) if "127.0.0.1:7000" in line]
+    line = next(line for line in draw(survey, 78) if "127.0.0.1:7000" in line)
     assert "28,722" not in line
 
 
