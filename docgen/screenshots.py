@@ -26,6 +26,7 @@ from docgen.recording.terminal import Line, Terminal
 FOLDER: Final = Path(__file__).resolve().parents[1] / "docs/images"
 SIZES: Final = ((80, 24), (120, 24))
 FIRST_PORT: Final = 7000
+ROUTER_PORT: Final = 6379
 SENTINEL_PORT: Final = 27000
 VICTIM: Final = 7001
 LIMIT: Final = 120.0
@@ -64,13 +65,14 @@ def show(terminals: Sequence[Terminal], text: str) -> None:
 
 def shoot(terminals: Sequence[Terminal]) -> list[list[Line]]:
     """Kill a master while a client writes, and return the screens after the failover."""
-    writer = Writer(FIRST_PORT)
+    writer = Writer(ROUTER_PORT)
     writer.start()
     try:
         show(terminals, "3 sentinels")
-        show(terminals, "all ok")
+        show(terminals, "Healthy")
         os.kill(int(Redis(port=VICTIM).info("server")["process_id"]), signal.SIGKILL)
-        show(terminals, "down 3 s")
+        show(terminals, "has taken over. Start it again with")
+        show(terminals, "disk only")
         return [terminal.read() for terminal in terminals]
     finally:
         writer.stop()

@@ -67,7 +67,7 @@ def wait_for_cluster(terminal: Terminal) -> None:
     while time.monotonic() < end:
         terminal.run(0.5)
         title = "".join(text for line in terminal.read()[:1] for text, _ in line)
-        if "3 sentinels" in title and "all ok" in title:
+        if "3 sentinels" in title and "Healthy" in title:
             return
     sys.exit(f"The cluster did not start within {START_SECONDS:.0f} s.")
 
