@@ -59,8 +59,8 @@ def check_login(address: Address, request: Request, reply: Reply) -> None:
     elif isinstance(reply, ErrorReply):
         if request[0] == "SELECT":
             raise Unreachable(f"{address}: SELECT {request[1]!s}: {reply.text}")
-        # Before version 6, Redis answers "ERR invalid password".
-        kind = WrongPassword if "invalid" in reply.text else Unreachable
+        # Before version 6, Redis answers "ERR invalid password", which Kvrocks capitalizes.
+        kind = WrongPassword if "invalid" in reply.text.lower() else Unreachable
         raise kind(f"{address}: authentication failed: {reply.text}")
 
 

@@ -813,3 +813,13 @@ def test_unsupported_data_is_reported_before_any_write(node: ServerProcess, tmp_
         with Migration(*sides, "--dry-run") as migration:
             assert "`databases 21`" in migration.finish(code=4)["error"]
     assert node.call("DBSIZE") == 0
+
+
+@pytest.mark.parametrize("login", ["", pytest.param("redis://:wrong@", marks=pytest.mark.long)])
+def test_a_failed_login_names_the_variable(node: ServerProcess, tmp_path: Path, login: str) -> None:
+    with Server(password="secret") as server:
+        locked = login + server.nodes[0].endpoint
+        with Migration(tmp_path, locked, node.endpoint) as migration:
+            assert "Set SENTRIO_SOURCE_AUTH" in migration.finish(code=3)["error"]
+        with Migration(tmp_path, node.endpoint, server.nodes[0].endpoint) as migration:
+            assert "Set SENTRIO_AUTH" in migration.finish(code=3)["error"]

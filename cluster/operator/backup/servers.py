@@ -20,17 +20,18 @@ from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.ranges import format_ranges
 from sentrio.cluster.operator.deployment.topology import Member, Topology
 from sentrio.node.client.address import Address
-from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
 from sentrio.node.client.info import count_keys, list_replicas, parse_info, parse_subfields
 from sentrio.node.protocol.slots import ALL_SLOTS, iterate_slots
 
 MAX_RANGES_SHOWN: Final = 5
 NO_HISTORY: Final = "0" * 40  # `master_replid2` of a server that was never promoted
-# The product names by INFO field. The order matters, because Sentrio and Valkey also report a
+# The product names by INFO field. The order matters, because the others also report a
 # `redis_version`.
 PRODUCTS: Final = {
     "sentrio_version": "Sentrio",
     "valkey_version": "Valkey",
+    "kvrocks_version": "Kvrocks",
     "redis_version": "Redis",
 }
 
@@ -151,7 +152,8 @@ class Servers:
         try:
             info = parse_info(await pool.call(pool.entry, "INFO"))
         except ErrorReply as error:
-            raise Unreachable(f"{pool.entry}: {error.text}") from None
+            kind = WrongPassword if error.code == "NOAUTH" else Unreachable
+            raise kind(f"{pool.entry}: {error.text}") from None
         if "sentinel_masters" in info:
             raise Refused(f"{pool.entry} is a sentinel, which has no data. Name a node instead.")
         return cls(pool, ShardMaster(pool.entry, info))

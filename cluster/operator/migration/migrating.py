@@ -37,7 +37,7 @@ from sentrio.cluster.operator.migration.silent_changes import SilentChanges
 from sentrio.cluster.operator.migration.source import Source
 from sentrio.cluster.operator.migration.target import Target
 from sentrio.node.client.address import Address
-from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
 from sentrio.node.client.progress import format_seconds
 
 LAG_INTERVAL_SECONDS: Final = 5.0
@@ -80,7 +80,10 @@ async def migrate(
     Raises Refused, Declined, Failed and Unreachable.
     """
     source = await Source.connect(source_pool, request.source_master, request.sentinel_password)
-    servers = await Servers.connect(pool)
+    try:
+        servers = await Servers.connect(pool)
+    except WrongPassword as refusal:
+        raise Unreachable(f"{refusal} Set SENTRIO_AUTH to the target's password.") from None
     folder = request.journal / f"migrate-{hashlib.sha256(request.name.encode()).hexdigest()[:16]}"
     if (folder / CUTOVER_MARKER).exists():
         raise Refused(

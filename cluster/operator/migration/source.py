@@ -17,7 +17,7 @@ from sentrio.cluster.operator.deployment.routers import find_entry
 from sentrio.cluster.operator.migration.changes import NO_SUCH_KEY, REPLAYABLE_MODULES
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request, raise_if_error
-from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
@@ -60,9 +60,22 @@ class Source:
 
         If the entry is a sentinel, ``name`` selects one of its masters. Can also raise Refused.
         """
-        sentinels = await _Sentinels.find(pool, name, sentinel_password)
-        pool.entry = await (sentinels.ask() if sentinels else find_entry(pool, [pool.entry]))
-        servers = await Servers.connect(pool)
+        sentinels = None
+        try:
+            sentinels = await _Sentinels.find(pool, name, sentinel_password)
+            pool.entry = await (sentinels.ask() if sentinels else find_entry(pool, [pool.entry]))
+            servers = await Servers.connect(pool)
+        except WrongPassword as error:
+            remedy = "Set SENTRIO_SOURCE_AUTH to the source's password"
+            if sentinels is None:  # a server tells its kind only after the login
+                remedy += ", and SENTRIO_SOURCE_SENTINEL_AUTH if it is a sentinel with its own"
+            raise Unreachable(f"{str(error).rstrip('.')}. {remedy}.") from None
+        if "kvrocks_version" in servers.entry.info:
+            raise Refused(
+                f"{pool.entry} runs {servers.entry.product}, which `sentrio migrate` cannot copy "
+                'exactly: its DUMP turns strings such as "02134" into "2134". Stop its writers, '
+                "and copy the keys with a client that reads them by type, as GET and HGETALL do."
+            )
         if servers.entry.is_replica and not servers.is_cluster:
             info = servers.entry.info
             raise Refused(

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock, Mock
+
 import pytest
+import trio
 
 from sentrio.cluster.operator.backup.verification import TYPES
+from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.migration.changes import split_command
 from sentrio.cluster.operator.migration.equality import is_equal
-from sentrio.cluster.operator.migration.source import decode
+from sentrio.cluster.operator.migration.source import Source, decode
+from sentrio.node.client.address import Address
 from sentrio.node.rdb.reader import RdbRecord
 from tests.support.engine.inprocess import LocalServer
 
@@ -87,3 +92,13 @@ def test_a_command_that_needs_the_clock_or_other_keys_is_not_replayed(
     argv = line.split()
     changes = split_command(0, argv, frozenset(argv[:1])) or []
     assert [change.command is not None for change in changes] == replayed
+
+
+@pytest.mark.parametrize("version", ["4.0.0", "7.0.0"])
+def test_kvrocks_is_refused_whichever_redis_it_claims_to_be(version: str) -> None:
+    info = f"kvrocks_version:2.14.0\nredis_version:{version}\nrole:master"
+    pool = Mock(entry=Address("old", 6666), call=AsyncMock(return_value=info))
+    pool.send_repeatable = pool.open().pipeline = AsyncMock(return_value=[info])
+    with pytest.raises(Refused, match=r"Kvrocks 2\.14\.0.*02134") as raised:
+        trio.run(Source.connect, pool, "", "")
+    assert "replica" not in str(raised.value)
