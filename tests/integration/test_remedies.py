@@ -242,6 +242,18 @@ def test_sentinels_that_have_lost_their_state(shell: Shell) -> None:
 
 
 @pytest.mark.long
+def test_start_after_the_loss_of_the_sentinels(shell: Shell) -> None:
+    shell.start(3)
+    shell.run("down")
+    for folder in shell.folder.glob("sentinel-*"):
+        shutil.rmtree(folder)
+    output = shell.run("up", "--wait", code=1)
+    assert output.count("sentrio cluster recover") == 1, output
+    shell.follow("cluster recover")
+    shell.expect_service()
+
+
+@pytest.mark.long
 def test_refused_writes(shell: Shell) -> None:
     shell.start(1, "--min-sync-replicas", 1)
     write = ("cli", "-p", shell.nodes[0], "SET", "a", 2)

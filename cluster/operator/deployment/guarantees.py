@@ -164,10 +164,12 @@ def find_sync_problems(
     problems = [_explain_damage(name, reports) for name, each in reports.items() if each.damage]
     stopped = {report.shard for report in reports.values() if report.lacks_good_copy}
     serving = {report.shard for report in masters.values() if report.state == "serving"}
+    voterless: dict[str, str] = {}  # the first node of each shard that lost voters have stopped
     for name, report in reports.items():
         if report.has_lost_voters and report.shard not in serving | stopped:
-            stopped.add(report.shard)
-            problems.append(_explain_lost_voters(name, reports))
+            voterless.setdefault(report.shard, name)
+    stopped.update(voterless)
+    problems += _explain_lost_voters(sorted(voterless.values()), reports)
     # A node that is merely rejoining its shard also reports that it is waiting. No loss needs to be
     # accepted while the shard has a master, or an in-sync member that can become one.
     settled = {report.shard for report in masters.values() if report.state in ACTING_STATES}
@@ -216,7 +218,20 @@ def _explain_waiting(name: str, reports: Mapping[str, SyncReport]) -> SyncProble
     return SyncProblem(WAITING, name, text)
 
 
-def _explain_lost_voters(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem:
+def _explain_lost_voters(names: list[str], reports: Mapping[str, SyncReport]) -> list[SyncProblem]:
+    """Explain why these nodes' shards have stopped: once, if one command recovers them all."""
+    if len(names) < 2 or not all(reports[name].has_catalog for name in names):
+        return [_explain_voterless_shard(name, reports) for name in names]
+    text = (
+        f"{len(names)} shards have stopped, because most sentinels have lost their state, and "
+        "cannot tell which nodes have all acknowledged writes. Writes that only an absent node has "
+        "would be lost, so start all nodes and sentinels first. To go on with each shard's newest "
+        f"data: {_format_recovery(names[0], reports[names[0]])}"
+    )
+    return [SyncProblem(LOST_VOTERS, names[0], text)]
+
+
+def _explain_voterless_shard(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem:
     shard = _select_shard(name, reports)
     best = find_newest(shard)
     text = (

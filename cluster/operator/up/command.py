@@ -63,6 +63,7 @@ from sentrio.cluster.operator.up.saved_options import (
     name_option,
     read_options,
 )
+from sentrio.cluster.operator.up.supervisor import NOT_READY
 from sentrio.help import CliCommand
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.system.compilation import explain_fallback
@@ -264,6 +265,8 @@ def up(
 
     def log(event: str) -> None:
         """Print an event with the time of day."""
+        if wait and event.startswith(NOT_READY):
+            return  # the command's error gives the reason
         event = add_option(event, describe_folder(folder))
         click.echo(f"{dt.datetime.now().astimezone():%H:%M:%S} {event}", err=is_json)
 

@@ -26,7 +26,7 @@ from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
 from sentrio.cluster.operator.observer.survey import LogEvent
 from sentrio.cluster.operator.up.background_job import run_background_job
-from sentrio.cluster.operator.up.supervisor import REPLY_TIMEOUT_SECONDS
+from sentrio.cluster.operator.up.supervisor import NOT_READY, REPLY_TIMEOUT_SECONDS
 
 
 async def await_result(pid: int, connected: socket.socket, log: EventCallback) -> Any:
@@ -125,6 +125,9 @@ class Foreground:
         """Run ``observe``, and log the supervisor's events, until the cluster stops."""
 
         def pass_on(event: str) -> None:
+            if event.startswith(NOT_READY) and self._observer.survey.outages:
+                # The observer has already shown each outage with its remedy.
+                event = f"{NOT_READY}it needs an operator"
             log(event)
             self._processes.refresh()
 

@@ -145,11 +145,15 @@ async def find_readiness_problem(
 def list_stops(topology: Topology) -> list[str]:
     """Return the outages that only an operator can end, with their remedies."""
     stops = [each.text for each in diagnose_guarantees(topology) if each.kind in STOPS]
-    for master in topology.absent_masters():
-        is_lost = master.is_failing and not topology.find_survivors(master)
-        if is_lost and master.slot_set <= topology.uncovered():
-            remedy = explain_lost_shard(topology.members[topology.entry].address)
-            stops.append(f"No node of the shard of {master.id[:8]} answers. {remedy}")
+    lost = [
+        f"No node of the shard of {master.id[:8]} answers."
+        for master in topology.absent_masters()
+        if master.is_failing and not topology.find_survivors(master)
+        if master.slot_set <= topology.uncovered()
+    ]
+    if lost:
+        remedy = explain_lost_shard(topology.members[topology.entry].address)
+        stops.append(" ".join([*lost, remedy]))
     return stops
 
 

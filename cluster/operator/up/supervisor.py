@@ -82,6 +82,7 @@ same.
 READY_TIMEOUT_SECONDS: Final = 60.0
 """Seconds that a formed cluster may be unready without making progress."""
 SUCCESSOR_POLL_INTERVAL_SECONDS: Final = 0.5
+NOT_READY: Final = "The cluster is not ready: "
 REPLY_TIMEOUT_SECONDS: Final = 5.0
 NO_ADDRESS: Final = Address(LOOPBACK, 0)  # a placeholder for the archiver, which has no port
 
@@ -369,7 +370,7 @@ class ClusterSupervisor:
         self.state = "running"
         problem = await self.await_ready()
         if problem:
-            self.log(f"The cluster is not ready: {problem}")
+            self.log(f"{NOT_READY}{problem}")
         else:
             seconds = trio.current_time() - began
             self.log(f"The cluster is ready after {seconds:.1f} s: {await self._describe_size()}")

@@ -85,3 +85,10 @@ def test_waiting_replicas_are_reported_once_and_only_without_a_master() -> None:
     waiting = dict.fromkeys(("b:1", "c:1"), report(state="replica", waiting_for="a:1"))
     assert [problem.kind for problem in find_sync_problems({}, waiting)] == ["sync-waiting"]
     assert find_sync_problems({"a:1": report()}, waiting) == []
+
+
+def test_the_recovery_of_a_whole_cluster_is_explained_once() -> None:
+    lost = replace(report(state="starting", sentinels_lost="1"), has_catalog=True)
+    (problem,) = find_sync_problems({f"{n}:1": replace(lost, shard=n) for n in "abc"}, {})
+    assert problem.text.startswith("3 shards have stopped")
+    assert problem.text.endswith("`sentrio cluster recover a:1`")
