@@ -169,7 +169,8 @@ class _Rotation:
     def _refuse_missing(self, reason: str, removal: str) -> Refused:
         return Refused(
             f"The {self._noun} cannot be changed until all servers answer: {reason}. Start that "
-            f"server, or if it is gone for good, {removal}."
+            f"server, or if it is gone for good, {removal}. For a host of `sentrio deploy`, use "
+            "`sentrio deploy --replace` instead."
         )
 
     async def _add_server(self, role: str, address: Address) -> AsyncConnection:

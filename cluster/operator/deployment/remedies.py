@@ -6,6 +6,7 @@ They use `sentrio` and not `redis-cli`, because it finds a deployment's login an
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 
 from sentrio.node.client.address import LOOPBACK, Address
 
@@ -29,6 +30,18 @@ def add_option(text: str, option: str) -> str:
     """
     command = r"`sentrio (cli|status|cluster (password )?[a-z-]+)(?![^`]* --dir )"
     return re.sub(command, lambda found: found[0] + option, text)
+
+
+def is_deployed(info: Mapping[str, str]) -> bool:
+    """Return whether a node's INFO shows the paths at which `sentrio deploy` installs it."""
+    has_config = re.fullmatch(r"/etc/sentrio/node-\d+\.conf", info.get("config_file", ""))
+    return bool(has_config) and info.get("executable", "").startswith("/opt/sentrio/")
+
+
+def explain_lost_host(host: str) -> str:
+    """Return how to go on without a host of `sentrio deploy`, whose plan must change too."""
+    command = f"sentrio deploy --replace {host} NEW_HOST --install SOURCE"
+    return f"If its host is gone for good: `{command}`"
 
 
 def explain_lost_shard(entry: Address) -> str:

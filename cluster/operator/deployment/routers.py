@@ -149,7 +149,8 @@ def diagnose_routers(routers: Sequence[RouterReport]) -> list[Finding]:
             ROUTER_DOWN,
             f"The router {router.address} has been down for {router.silent} s. Start it again "
             "(`sentrio router`), or if it is gone for good, run `sentrio cluster call ENTRY "
-            f"CLUSTER ROUTERS FORGET {router.address}`.",
+            f"CLUSTER ROUTERS FORGET {router.address}`. For a host of `sentrio deploy`, use "
+            "`sentrio deploy --replace` instead.",
             warning=is_any_up,
         )
         for router in routers

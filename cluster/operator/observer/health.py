@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, REPLICAS
-from sentrio.cluster.operator.deployment.remedies import explain_lost_shard
+from sentrio.cluster.operator.deployment.remedies import explain_lost_host, explain_lost_shard
 from sentrio.cluster.operator.observer.obstacles import TAKEOVER_EXPECTED
 from sentrio.cluster.operator.observer.survey import (
     CONNECTING,
@@ -159,8 +159,10 @@ def _explain(server: NodeStatus, survey: Survey) -> Problem:
         remedy = f"{server.master} has taken over. {remedy} It will rejoin as a replica."
     entries = [master.address for master in survey.masters if master.is_reachable]
     # While a shard is down, an absent node may have the only good copy of its keys.
-    is_spare = server.is_node and not (server.slots or survey.uncovered or survey.outages)
-    if survey.is_cluster and is_spare and entries:
+    is_spare = not (server.slots or survey.uncovered or survey.outages)
+    if survey.is_deployed and is_spare:
+        remedy += f" {explain_lost_host(server.address.host)}"
+    elif survey.is_cluster and server.is_node and is_spare and entries:
         command = f"sentrio cluster del-node {entries[0]} {server.address}"
         remedy += f" If it is gone for good: `{command}`"
     return Problem(server.level, text, remedy)

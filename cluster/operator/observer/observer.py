@@ -15,6 +15,7 @@ import trio
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.cluster.operator.deployment.guarantees import STOPS, WAITING
 from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.deployment.remedies import is_deployed
 from sentrio.cluster.operator.deployment.routers import RouterReport, fetch_routers
 from sentrio.cluster.operator.observer.changes import compare
 from sentrio.cluster.operator.observer.failovers import (
@@ -422,6 +423,7 @@ class DeploymentObserver:
             sentinels=tuple(sorted(sentinels, key=lambda node: node.address)),
             failovers=tuple(self._failovers),
             is_cluster=bool(lines),
+            is_deployed=any(is_deployed(each.server) for each in self._nodes.probes.values()),
             outages=tuple(each.text for each in problems if each.kind in (*STOPS, WAITING)),
             warnings=tuple(problem.text for problem in problems) + skews,
             skews=skews,

@@ -178,6 +178,7 @@ class Survey:
     overfull: Mapping[Address, str] = field(default_factory=dict)
     # For each process of `sentrio up` that has ended: the command that starts it.
     start_commands: Mapping[Address, str] = field(default_factory=dict)
+    is_deployed: bool = False  # whether `sentrio deploy` has installed the nodes
 
     @property
     def masters(self) -> list[NodeStatus]:

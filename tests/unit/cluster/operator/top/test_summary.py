@@ -95,3 +95,10 @@ def test_a_shard_that_needs_an_operator_is_not_hidden_by_other_problems() -> Non
 def test_starting_master_is_reported_as_not_serving() -> None:
     survey = change(make_cluster(), 7000, state="starting", level=Severity.TRANSIENT)
     assert assess(survey).summary.startswith("A master does not serve yet")
+
+
+def test_a_deployed_host_is_replaced_as_a_whole() -> None:
+    survey = change(make_cluster(), 7003, state="down", level=Severity.BAD, silent=1)
+    (problem,) = assess(replace(survey, is_deployed=True)).problems
+    assert problem.remedy.endswith("`sentrio deploy --replace 127.0.0.1 NEW_HOST --install SOURCE`")
+    assert "del-node" not in problem.remedy
