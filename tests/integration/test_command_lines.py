@@ -117,9 +117,10 @@ STAGES: Final = {
             sentrio cluster restore --verify archive --to $before | grep "Keys: 3,"'""",
     "Restore a point in time": "PROGRAM='sentrio node' start_cluster 1 10.2.0.1:7001",
     "Add a shard": """
-        start_cluster 3 10.0.0.{1,2,3}:6379
+        start_cluster 3 10.0.{0,1}.{1,2,3}:6379
         start_redis 10.0.0.7 6379 --cluster-enabled yes
         start_redis 10.0.1.7 6379 --cluster-enabled yes""",
+    "Relieve a full shard": "redis-cli -h 10.0.0.1 CLUSTER INFO | grep cluster_known_nodes:6",
     "sentrio node": """
         mkdir -p /etc/sentrio
         echo 'port 6379' | tee /etc/sentrio.conf >/etc/sentrio/6379.conf
