@@ -21,6 +21,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from sentrio.cluster.operator.deploy.plan import Host
 from sentrio.testing import wait_until
 from tests.conftest import require_program
 from tests.production.machines import find_obstacle, write_script
@@ -73,7 +74,7 @@ def test_the_production_guide(site: Site) -> None:
     start_over(site, saved)
     with Writer(site, "new") as writer:
         writer.acknowledged += saved
-        for step in (add_a_host, remove_a_host, renew_the_certificates):
+        for step in (add_a_host, remove_a_host, change_the_plan, renew_the_certificates):
             step(site, writer)
             kill_a_master(site, writer)
     assert read_files(site.checkout / "backup") == backup
@@ -91,7 +92,7 @@ def test_a_running_host_is_replaced_and_a_dead_one_removed(site: Site) -> None:
         load_bulk(site, writer)
         change_the_secret(site, writer)
         replace = "sentrio deploy --replace 10.0.0.1 10.0.0.5 --install wheels --yes"
-        assert "To continue, run the same command" in site.run(replace, 1)
+        assert "10.0.0.5 cannot be reached" in site.run(replace, 3)
         site.machines["10.0.0.5"].boot()
         # The command dies of the closed pipe when it has moved the first copy.
         site.run(f"{replace} | sed '/becomes a replica/q'")
@@ -104,12 +105,58 @@ def test_a_running_host_is_replaced_and_a_dead_one_removed(site: Site) -> None:
         site.lose(site.machines["10.0.0.2"])
         writer.await_writes()
         plan = site.read_plan()
-        assert "10.0.0.2:7000 does not" in site.run("sentrio deploy --remove 10.0.0.3 --yes", 4)
+        assert "10.0.0.2 cannot be" in site.run("sentrio deploy --remove 10.0.0.3 --yes", 3)
         assert site.read_plan() == plan
         site.run("sentrio deploy --remove 10.0.0.2 --yes")
         site.check(shards=3)
         assert_forgotten(site, "10.0.0.2")
         kill_a_master(site, writer)
+
+
+def test_a_plan_is_applied_or_refused(site: Site) -> None:
+    deploy = "sentrio deploy --install wheels --yes"
+    first = f"{deploy} --memory 4gb --tls --address 10.0.0.100 10.0.0.1 10.0.0.2"
+    assert "10.0.0.33 cannot be reached" in site.run(f"{first} 10.0.0.33", 3)
+    # This host passes the check and fails later, when the others already list its sentinel.
+    site.machines["10.0.0.4"].boot()
+    site.machines["10.0.0.4"].run("touch /opt/sentrio")
+    assert "cannot be installed" in site.run(f"{first} 10.0.0.4", 1)
+    site.run(f"{first} 10.0.0.3 --overwrite --archive /var/one; . sentrio-deployment/admin.env")
+    site.check(shards=3)
+    assert_forgotten(site, "10.0.0.4")
+    assert "which the plan lacks" in site.run(f"{first} 10.0.0.4 --overwrite", 4)
+    assert "removes no service" in site.run(f"{first} 10.0.0.3 --overwrite --shards 2", 4)
+
+    with closing(site.connect("10.0.0.2")) as client:
+        client.config_set("maxmemory", "500mb")
+        for number in range(90):
+            client.set(f"{{large}}{number}", bytes(1 << 20))
+        plan = site.read_plan()
+        assert "more than the plan's" in site.run(f"{deploy} --overwrite --memory 1450mb", 4)
+        assert site.read_plan() == plan
+        client.flushall()
+    site.run(deploy)
+    assert read_directive(site, "maxmemory") == {str(500 << 20)}
+
+    with Writer(site, "key") as writer:
+        zoned = "10.0.0.1=a 10.0.0.2=b 10.0.0.3=c --tls --replicas 2 --archive /var/two"
+        site.run(f"sentrio deploy {zoned} --overwrite --memory 8gb")
+        assert "10.0.0.3:7001 availability-zone: none -> c" in site.run(deploy)
+        assert_limits(site)
+        assert "--follow /var/two" in site.machines["10.0.0.1"].run("systemctl status 'sentrio-a*'")
+        site.run(f"{deploy} --overwrite --memory 3gb")
+        kill_a_master(site, writer)
+        assert_limits(site)
+        assert read_directive(site, "availability-zone") == {"a", "b", "c"}
+        assert writer.errors == []
+
+    def names_the_remedy() -> bool:
+        output = site.run("sentrio status || true")
+        assert "del-node" not in output
+        return "sentrio deploy --replace 10.0.0.3 " in output
+
+    site.lose(site.machines["10.0.0.3"])
+    wait_until(names_the_remedy, "the remedy for a lost host", LIMIT_SECONDS)
 
 
 def test_the_address_spreads_clients_over_hosts_and_workers(site: Site) -> None:
@@ -349,6 +396,32 @@ def remove_a_host(site: Site, _: Writer) -> None:
     site.follow("Remove a host")
     site.check(shards=4)
     assert_forgotten(site, "10.0.0.4")
+
+
+def read_directive(site: Site, name: str) -> set[str]:
+    """Return the values that a directive has on the nodes."""
+    values = set()
+    for host in site.read_plan()["hosts"]:
+        for port in range(7000, 7000 + host["nodes"]):
+            with closing(site.connect(host["ip"], port)) as client:
+                found: Any = client.config_get(name)
+                values.add(found[name])
+    return values
+
+
+def assert_limits(site: Site) -> None:
+    """Assert that the nodes and their units have the plan's limits."""
+    assert read_directive(site, "maxmemory") == {str(site.read_plan()["maxmemory"])}
+    for host in site.read_plan()["hosts"]:
+        limit = site.machines[host["ip"]].run("systemctl show -P MemoryMax sentrio-node-7000")
+        assert int(limit) == Host(**host).node_memory
+
+
+def change_the_plan(site: Site, _: Writer) -> None:
+    runs = read_run_ids(site)
+    site.follow("Change the plan")
+    assert_limits(site)
+    assert read_run_ids(site) == runs
 
 
 def renew_the_certificates(site: Site, writer: Writer) -> None:

@@ -33,11 +33,12 @@ def build_wheels(folder: Path, commit: str) -> None:
 def write_wheels(folder: Path, version: int, *, has_broken_nodes: bool = False) -> None:
     """Create a folder with a wheel whose only content is the path of the code under test.
 
-    Broken nodes exit as soon as they start.
+    It claims a compiled core, without which no host installs it. Broken nodes exit at once.
     """
     about = f"sentrio-{version}.dist-info"
     files = {
         "sentrio.pth": "\n".join(PACKAGE_FOLDERS),
+        "core.pth": "import sys; sys.argv[1:] == ['--version'] and print('core=compiled')\n",
         f"{about}/METADATA": (
             f"Metadata-Version: 2.1\nName: sentrio\nVersion: {version}\nProvides-Extra: search\n"
         ),

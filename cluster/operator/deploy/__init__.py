@@ -7,6 +7,7 @@
 - :mod:`.address` adds one virtual IP address for all routers, and :mod:`.balancer` spreads its
   connections over them.
 - :mod:`.folder` writes the generated files, and :mod:`.rollout` installs them over ssh.
+- :mod:`.settings` gives running nodes the settings of a changed plan.
 - :mod:`.command` is the command line.
 
 No file says which node is a master. Every host runs `sentrio cluster form` when it starts. That

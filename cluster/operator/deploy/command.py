@@ -22,7 +22,9 @@ from sentrio.cluster.operator.cli.run import run_command
 from sentrio.cluster.operator.deploy.folder import (
     ADMIN_NAME,
     PLAN_NAME,
+    UNAPPLIED_NAME,
     format_url,
+    mark_unapplied,
     read_plan,
     write_folder,
 )
@@ -34,11 +36,13 @@ from sentrio.cluster.operator.deploy.plan import (
     Host,
     add_hosts,
     check_address,
+    fit_maxmemory,
     lay_out,
     remove_host,
     replace_host,
 )
 from sentrio.cluster.operator.deploy.rollout import Rollout
+from sentrio.cluster.operator.deploy.settings import list_plan_changes
 from sentrio.cluster.operator.deployment.errors import EXIT_DONE, Refused, run_reporting_errors
 from sentrio.cluster.operator.deployment.names import resolve_host
 from sentrio.help import CliCommand
@@ -171,9 +175,9 @@ class DeployRequest:
         0: "The folders were written, and installed if that was asked for.",
         1: "A file cannot be written, or a step has failed. The message says how to continue.",
         2: "The command line is wrong.",
-        3: "A server cannot be reached.",
+        3: "A host or a server cannot be reached.",
         4: "There are too few hosts, or they are too small, or the folder exists, or the change "
-        "would lose data or the sentinels' majority.",
+        "would lose data or the sentinels' majority, or cannot be applied to the installed hosts.",
         5: "The plan was not confirmed.",
     },
 )
@@ -265,7 +269,8 @@ class DeployRequest:
 @click.option(
     "--overwrite",
     is_flag=True,
-    help="Replace the hosts' folders. The passwords and the certificate authority are kept.",
+    help="Change the plan, and replace the hosts' folders. The next --install applies all of its "
+    "settings. The passwords and the certificate authority are kept.",
 )
 @confirmation_options
 @click.pass_context
@@ -280,17 +285,25 @@ def deploy(context: click.Context, /, **options: Any) -> None:
     request = DeployRequest(**options, given=frozenset(given))
 
     def work() -> int:
-        plan, hosts = make_plan(request)
+        old = read_plan(request.folder)
+        plan, hosts = make_plan(request, old)
+        changes = list_plan_changes(old, plan) if old and request.overwrite else []
         check_address(plan)
         display = Display(yes=request.yes, dry_run=request.dry_run)
         if request.connects:
-            run_command(partial(roll_out, request, plan, display), display)
+            run_command(partial(roll_out, request, plan, changes, display), display)
         elif request.dry_run:
             show_plan(request, plan, display, "Would write")
+            show_changes(changes, display)
         else:
+            if changes:
+                mark_unapplied(request.folder)
             add_modules(request.folder, request.modules)
             write_folder(request.folder, plan, hosts)
             show_plan(request, plan, display, "Wrote")
+            show_changes(changes, display)
+            if changes:
+                display.warn("The hosts keep their settings until `sentrio deploy --install`.")
             show_commands(request, hosts, display)
             show_address(request, plan, display)
         return EXIT_DONE
@@ -298,9 +311,11 @@ def deploy(context: click.Context, /, **options: Any) -> None:
     context.exit(run_reporting_errors(work, partial(click.echo, err=True)))
 
 
-def make_plan(request: DeployRequest) -> tuple[DeploymentPlan, Sequence[Host]]:
+def make_plan(
+    request: DeployRequest, old: DeploymentPlan | None
+) -> tuple[DeploymentPlan, Sequence[Host]]:
     """Return the plan, and the hosts whose folders to write. Raises Refused, UsageError."""
-    folder, old = request.folder, read_plan(request.folder)
+    folder = request.folder
     if request.leaving and (request.hosts or request.add):
         raise click.UsageError("--replace and --remove take no further hosts.")
     if request.replaced and not request.source:
@@ -313,14 +328,15 @@ def make_plan(request: DeployRequest) -> tuple[DeploymentPlan, Sequence[Host]]:
                 f"{folder} is not empty. Use --add for further hosts, --overwrite to replace its "
                 "files, --install without hosts to install them, or --dir for another folder."
             )
-        shards = old.shards if old and len(old.hosts) == len(request.hosts) else None
-        plan = lay_out(_draft_plan(request, old), request.shards or shards)
+        plan = _place_services(_draft_plan(request, old), old, request.shards)
         return plan, plan.hosts
     if old is None:
         raise Refused(f"{folder} has no {PLAN_NAME}. Name the deployment's folder with --dir.")
     fixed = [*FIXED_OPTIONS, *(["archive", "address"] if request.add else ["shards"])]
-    if not (request.add or request.replaced):
-        fixed.append("memory")
+    if "memory" in request.given and not (request.add or request.replaced):
+        if not request.overwrite:
+            raise click.UsageError("To change the hosts' --memory, add --overwrite.")
+        old = fit_maxmemory(old, [replace(host, memory=request.memory) for host in old.hosts])
     if changed := [name for name in fixed if name in request.given]:
         raise click.UsageError(
             f"--{changed[0]} is taken from {folder / PLAN_NAME}. Leave it out, or to plan a new "
@@ -343,6 +359,24 @@ def make_plan(request: DeployRequest) -> tuple[DeploymentPlan, Sequence[Host]]:
             raise Refused(f"{folder / host.name} exists. Use --overwrite to replace its files.")
     # With a virtual IP, rewrite all hosts' folders, since keepalived and HAProxy list all hosts.
     return plan, plan.hosts if plan.address else added
+
+
+def _place_services(
+    draft: DeploymentPlan, old: DeploymentPlan | None, shards: int | None
+) -> DeploymentPlan:
+    """Complete a draft, with the layout of ``old`` if that still fits. Raises Refused.
+
+    After --add or --remove, a new layout would move services between the hosts.
+    """
+    if old is None or len(old.hosts) != len(draft.hosts):
+        return lay_out(draft, shards)
+    shards = shards or old.shards
+    new_zones, old_zones = ({host.ip: host.zone for host in plan.hosts} for plan in (draft, old))
+    if (new_zones, draft.replicas, shards) != (old_zones, old.replicas, old.shards):
+        return lay_out(draft, shards)
+    named = {host.ip: host for host in draft.hosts}
+    hosts = [replace(named[h.ip], nodes=h.nodes, has_sentinel=h.has_sentinel) for h in old.hosts]
+    return fit_maxmemory(replace(draft, retired=old.retired), hosts)
 
 
 def _retire_hosts(request: DeployRequest, plan: DeploymentPlan) -> DeploymentPlan:
@@ -429,24 +463,34 @@ def _resolve_hosts(names: Sequence[HostArgument], memory: int) -> tuple[Host, ..
     return tuple(hosts)
 
 
-async def roll_out(request: DeployRequest, plan: DeploymentPlan, display: Display) -> None:
+async def roll_out(
+    request: DeployRequest, plan: DeploymentPlan, changes: Sequence[str], display: Display
+) -> None:
     """Show the plan, and bring the folder, the hosts and the cluster into line with it."""
     leaving = []
     for given in request.leaving:
         host = _find_host(plan, given.name)
         leaving.append(replace(host, user=given.user or host.user))
     new = [_find_host(plan, successor.name) for _, successor in request.replaced]
-    rollout = Rollout(request.folder, plan, request.source, leaving, display)
+    unapplied = request.folder / UNAPPLIED_NAME
+    # An earlier change that cannot be applied must not prevent the replacement of a lost host.
+    overwrites = request.overwrite or (unapplied.exists() and not leaving)
+    rollout = Rollout(request.folder, plan, request.source, leaving, overwrites, display)
     show_plan(request, plan, display, "The plan for")
+    show_changes(changes, display)
     for path in request.modules:
         display.say(f"All nodes and routers will load {path}")
     await rollout.check(new)
     if not request.dry_run:
         display.confirm("Change the hosts?")
         display.yes = True
+        if overwrites:
+            mark_unapplied(request.folder)
         add_modules(request.folder, request.modules)
         write_folder(request.folder, plan, plan.hosts)
         await rollout.run()
+        if overwrites:
+            unapplied.unlink()
         display.step(f"\nFor `sentrio status`, `top` and `cluster`, run: {_format_login(request)}")
         show_address(request, plan, display)
 
@@ -484,6 +528,14 @@ def show_plan(request: DeployRequest, plan: DeploymentPlan, display: Display, ve
             "The hosts' memory is assumed. If they have more, repeat this command with "
             "--overwrite and --memory."
         )
+
+
+def show_changes(changes: Sequence[str], display: Display) -> None:
+    """Print how the plan differs from the previous one, if it does."""
+    if changes:
+        display.step("Changes to the plan:")
+        for line in changes:
+            display.say(f"  {line}")
 
 
 def show_commands(request: DeployRequest, hosts: Sequence[Host], display: Display) -> None:

@@ -6,6 +6,7 @@
 | `admin.env` | variables with which `sentrio` and `redis-cli` reach the cluster |
 | `ca.crt`, `ca.key` | with TLS: the CA certificate, and its key (never copied to a host) |
 | `modules` | the modules for all nodes and routers, if there are any |
+| `unapplied` | an empty file, from a change by --overwrite until a rollout has applied it |
 | `10.0.0.1` ... | everything for one host |
 """
 
@@ -43,6 +44,7 @@ from sentrio.node.system.replacement import replace_file
 
 PLAN_NAME: Final = "deployment.json"
 ADMIN_NAME: Final = "admin.env"
+UNAPPLIED_NAME: Final = "unapplied"
 AUTHORITY_NAMES: Final = ("ca.crt", "ca.key")
 CERTIFICATE_DAYS: Final = 2 * 365
 
@@ -82,6 +84,11 @@ def write_folder(folder: Path, plan: DeploymentPlan, hosts: Sequence[Host]) -> N
     _write_files(folder, files)
     for host in hosts:
         copy_to_host(folder, host.name)
+
+
+def mark_unapplied(folder: Path) -> None:
+    """Make the next rollout apply the plan's settings, even without --overwrite. Raises Failed."""
+    _write_files(folder, {UNAPPLIED_NAME: b""})
 
 
 def format_url(folder: Path, plan: DeploymentPlan, address: Address, login: str = "") -> str:

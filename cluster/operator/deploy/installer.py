@@ -25,6 +25,7 @@ from sentrio.cluster.operator.deploy.services import (
     RELEASES,
     TLS_FOLDER,
     Service,
+    list_services,
     list_tls_options,
 )
 from sentrio.cluster.operator.deploy.systemd import TARGET, name_unit
@@ -50,9 +51,20 @@ def list_installer_files(
     lines = [f"{name}={shlex.quote(str(value))}\n" for name, value in variables.items()]
     return {
         INSTALLER_NAME: (SCRIPTS / "install.sh").read_text(),
+        "check.sh": (SCRIPTS / "check.sh").read_text(),
         "runtime.sh": (SCRIPTS / ("compose.sh" if plan.image else "systemd.sh")).read_text(),
         "install.env": "".join(lines),
     }
+
+
+def format_host_check(plan: DeploymentPlan, host: Host) -> str:
+    """Return a script that fails unless a host can take the plan.
+
+    Its output is a line `service NAME` for each service that is installed there.
+    """
+    files = list_installer_files(plan, host, list_services(plan, host))
+    report = 'for name in $services; do echo "service $name"; done\n'
+    return files["install.env"] + files["check.sh"] + report
 
 
 def _list_variables(
@@ -79,6 +91,7 @@ def _list_variables(
         "FORM_ENVIRONMENT": FORM_ENVIRONMENT,
         "ARCHIVER_ENVIRONMENT": ARCHIVER_ENVIRONMENT if has_archiver else "",
         "FOLLOW_LINE": FOLLOW_LINE,
+        "ARCHIVE": plan.archive,
         "ARCHIVE_FOLDER": plan.archive if any(service.archive for service in services) else "",
         "SERVICE_NAMES": " ".join(service.name for service in services),
         "CONFIGS": " ".join(service.config_path for service in services if service.config),

@@ -147,9 +147,14 @@ def lay_out(draft: DeploymentPlan, shards: int | None) -> DeploymentPlan:
             f"{domains}. Add {kind}, or lower --replicas."
         )
     placed = _place_sentinels(_place_nodes((), hosts, shards or len(hosts), copies))
-    tightest = min((host for host in placed if host.nodes), key=lambda host: host.room)
+    return fit_maxmemory(draft, placed)
+
+
+def fit_maxmemory(plan: DeploymentPlan, hosts: Sequence[Host]) -> DeploymentPlan:
+    """Return the plan with these hosts, and the greatest `maxmemory` that fits. Raises Refused."""
+    tightest = min((host for host in hosts if host.nodes), key=lambda host: host.room)
     _check_room(tightest, MIN_MAXMEMORY)
-    return replace(draft, hosts=tuple(placed), maxmemory=tightest.room)
+    return replace(plan, hosts=tuple(hosts), maxmemory=tightest.room)
 
 
 def add_hosts(plan: DeploymentPlan, hosts: Sequence[Host], shards: int | None) -> DeploymentPlan:

@@ -14,6 +14,10 @@ build() {
         --tag "sentrio-release:${1##*/}" "$source" && install -d "$1"
 }
 
+show_version() {
+    docker run --rm "sentrio-release:${1##*/}" sentrio --version
+}
+
 # Run a command of a release against the cluster: operate RELEASE WORD...
 # shellcheck disable=SC2086  # The unquoted variables are lists of words.
 operate() {
@@ -40,6 +44,14 @@ start() {
     fi
 }
 
+is_archiving_to() {
+    grep -qsF "\"--follow\", \"$1\"" "$CONFIG/compose.yml"
+}
+
+stop_archiver() {
+    ! grep -qs '^  archiver:' "$CONFIG/compose.yml" || compose stop archiver
+}
+
 is_running() {
     for name in $SERVER_NAMES; do
         [ -n "$(compose ps --quiet --status running "$name")" ] || return
@@ -56,5 +68,6 @@ restart_router() {
     compose restart router
 }
 
+build_advice="Name a checkout whose folder dist has compiled wheels, or no wheels at all."
 logs="docker compose -p sentrio logs"
 owner=$IMAGE_USER

@@ -13,11 +13,6 @@
 set -eu
 umask 022
 
-fail() {
-    echo "install: $*" >&2
-    exit 1
-}
-
 # Copy a file so that it is never seen incomplete: put OWNER MODE FROM TO
 put() {
     install -o "$1" -g "$owner" -m "$2" "$3" "$4.new"
@@ -33,10 +28,11 @@ adopt() {
     printf '%s\n' "$text" >"$3"
 }
 
-[ "$(id -u)" = 0 ] || fail "This needs root. Run it with sudo."
 # This file defines all variables with uppercase names.
 # shellcheck source=/dev/null
 . "$(dirname "$0")/install.env"
+# shellcheck source-path=SCRIPTDIR source=check.sh
+. "$(dirname "$0")/check.sh"
 source='' mode='' wait=600
 while [ $# -gt 0 ]; do
     case $1 in
@@ -54,27 +50,22 @@ cd "$(dirname "$0")"
 exec 9>/run/sentrio-install.lock
 flock --nonblock 9 || { echo "Waiting for another installation on $HOST_NAME to end" && flock 9; }
 
-ip -o address | grep -qF " $IP/" ||
-    fail "This folder is for $IP, which is not an address of this host."
-memory=$(awk '$1 == "MemTotal:" { print int($2 / 1024) }' /proc/meminfo)
-[ "$memory" -ge "$MIN_MEMORY_MB" ] ||
-    fail "The limits are for $MEMORY_MB MB of memory, but this host has $memory." \
-        "Run sentrio deploy again with --overwrite and a lower --memory."
-for program in /usr/sbin/keepalived /usr/sbin/haproxy /usr/bin/curl; do
-    [ -z "$ADDRESS" ] || [ -x "$program" ] ||
-        fail "The address $ADDRESS needs $program: apt install keepalived haproxy curl"
-done
-
 # The limits of the processes are replaced, but the config files are not.
 for path in $CONFIGS; do
     [ -e "$path" ] || continue
     size=$(awk '$1 == "maxmemory" { size = toupper($2) } END { print size ? size : 0 }' "$path")
-    [ "$(numfmt --from=iec "${size%B}")" -lt "$NODE_MEMORY_BYTES" ] ||
+    size=$(numfmt --from=iec "${size%B}")
+    [ "$size" -lt "$NODE_MEMORY_BYTES" ] ||
         fail "The maxmemory in $path exceeds the node's new memory limit. Nothing was changed." \
             "First run CONFIG SET maxmemory $MAXMEMORY and CONFIG REWRITE on all nodes."
+    if [ -z "$mode" ] && [ "$size" != 0 ] && [ "$((size >> 20))mb" != "$MAXMEMORY" ]; then
+        echo "install: $path keeps maxmemory $((size >> 20))mb. For the plan's $MAXMEMORY, run" \
+            "sentrio deploy --overwrite --install SOURCE, or CONFIG SET and CONFIG REWRITE." >&2
+    fi
 done
 
-# This is systemd.sh or compose.sh. Both define the same functions, $logs and $owner.
+# This is systemd.sh or compose.sh. Both define the same functions, $logs, $owner and
+# $build_advice.
 # shellcheck source-path=SCRIPTDIR source=systemd.sh
 . ./runtime.sh
 
@@ -110,11 +101,16 @@ elif [ -n "$source" ]; then
         echo "Installing $source into $release"
         if ! { build "$release" && add_modules "$release"; }; then
             rm -rf "$release"
-            fail "$source cannot be installed. Nothing was changed."
+            fail "$source cannot be installed. Nothing was changed. $build_advice"
         fi
         touch "$release/complete"
     fi
+    show_version "$release" | grep -F core=compiled ||
+        fail "$source has no compiled core for this host, and would be several times slower." \
+            "Nothing was changed. $build_advice"
     [ -n "$current" ] || { choose "$release" && current=$release; }
+    # The plan may have another name for the image.
+    activate "$current"
 fi
 
 install -d -m 755 "$CONFIG" "$DATA"
@@ -137,7 +133,11 @@ echo 'vm.overcommit_memory = 1' >/etc/sysctl.d/60-sentrio.conf
 sysctl -q -p /etc/sysctl.d/60-sentrio.conf || echo "install: Set vm.overcommit_memory by hand." >&2
 
 if [ -n "$ARCHIVER_ENVIRONMENT" ]; then
-    [ -e "$ARCHIVER_ENVIRONMENT" ] || put root 600 archiver.env "$ARCHIVER_ENVIRONMENT"
+    # Another destination may need other keys. The archiver starts again with the other services.
+    if [ ! -e "$ARCHIVER_ENVIRONMENT" ] || ! is_archiving_to "$ARCHIVE"; then
+        put root 600 archiver.env "$ARCHIVER_ENVIRONMENT"
+        stop_archiver
+    fi
     grep -qxF "$FOLLOW_LINE" "$ARCHIVER_ENVIRONMENT" ||
         echo "$FOLLOW_LINE" >>"$ARCHIVER_ENVIRONMENT"
     adopt SENTRIO_URL= archiver.env "$ARCHIVER_ENVIRONMENT" || true

@@ -5,6 +5,8 @@
 # Install $source as a release: build RELEASE
 build() {
     python3 -m venv "$1" || return
+    # Without this, a checkout would fall back to the interpreted core if there is no compiler.
+    export SENTRIO_COMPILE=1
     # A checkout has the versions of the dependencies with which it was tested.
     if [ -f "$source/constraints.txt" ]; then
         cp "$source/constraints.txt" "$1"
@@ -14,7 +16,11 @@ build() {
         "$1/bin/pip" install -q --no-index --find-links "$source" 'sentrio[search]'
     else
         "$1/bin/pip" install -q "${source}[search]"
-    fi && "$1/bin/sentrio" --version
+    fi && show_version "$1" >/dev/null
+}
+
+show_version() {
+    "$1/bin/sentrio" --version
 }
 
 # Run a command of a release against the cluster: operate RELEASE WORD...
@@ -40,6 +46,14 @@ start() {
     else
         systemctl start "$TARGET" $UNITS
     fi
+}
+
+is_archiving_to() {
+    grep -qsE -e "--follow $1( |$)" /etc/systemd/system/sentrio-archiver.service
+}
+
+stop_archiver() {
+    ! systemctl is-active --quiet sentrio-archiver || systemctl stop sentrio-archiver
 }
 
 is_running() {
@@ -69,6 +83,9 @@ restart_router() {
     return 1
 }
 
+build_advice="Build the wheels on a machine with this host's system and Python:
+  SENTRIO_COMPILE=1 pip wheel --use-pep517 --wheel-dir wheels --constraint constraints.txt '.[search]'
+Or install a checkout, which needs here: apt install gcc python3-dev python3-venv"
 logs="journalctl -u 'sentrio-*'"
 [ -n "$source" ] || [ -x "$RELEASES/current/bin/sentrio" ] ||
     fail "Sentrio is not installed yet. Name $SOURCE_KINDS: ./install SOURCE"

@@ -30,11 +30,22 @@ from sentrio.cluster.operator.deploy.plan import (
     replace_host,
 )
 from sentrio.cluster.operator.deploy.services import list_services
+from sentrio.cluster.operator.deploy.settings import NodeSettings
 from sentrio.cluster.operator.deployment.errors import Refused
 from sentrio.node.config import make_config
 from tests.conftest import require_program
 from tests.unit.cluster.operator.admin.plans import apply_plan, list_domains
 from tests.unit.cluster.operator.deploy.invocation import HOSTS, run
+
+
+@pytest.fixture
+def ssh(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A script that stands in for ssh, and at first succeeds for every host."""
+    path = tmp_path_factory.mktemp("bin") / "ssh"
+    path.write_text("#!/bin/sh\n")
+    path.chmod(0o755)
+    monkeypatch.setenv("PATH", str(path.parent), prepend=os.pathsep)
+    return path
 
 
 def read_all(folder: Path) -> dict[str, bytes]:
@@ -162,8 +173,56 @@ def test_files_are_overwritten_only_on_request(tmp_path: Path) -> None:
 
 def test_the_memory_can_be_corrected(tmp_path: Path) -> None:
     assert "repeat this command with --overwrite and --memory" in run(tmp_path, *HOSTS).output
-    assert "name all hosts" in run(tmp_path, "--overwrite", "--memory", "8gb").output
-    assert run(tmp_path, *HOSTS, "--overwrite", "--memory", "8gb").exit_code == 0
+    assert "add --overwrite" in run(tmp_path, "--install", "/etc/passwd", "--memory", "8gb").output
+    assert run(tmp_path, "--add", "10.0.0.4", "10.0.0.5").exit_code == 0
+    for memory, hosts in (("8gb", ()), ("16gb", ("10.0.0.5", "10.0.0.4", *HOSTS))):
+        old = read_plan(tmp_path)
+        output = run(tmp_path, *hosts, "--overwrite", "--memory", memory).output
+        new = read_plan(tmp_path)
+        assert old
+        assert new
+        assert new.maxmemory > 2 * old.maxmemory
+        assert (new.nodes, new.sentinels) == (old.nodes, old.sentinels)
+        assert re.search("maxmemory: .* -> .*keep their settings until", output, re.DOTALL)
+
+
+@pytest.mark.parametrize(
+    ("answer", "code", "text"),
+    [
+        ("echo No route >&2; exit 255", 3, "10.0.0.3 cannot be reached with ssh: No route"),
+        ("echo sudo: no password >&2; exit 1", 4, "10.0.0.3 is not ready:\nsudo: no password"),
+        ("echo service router", 4, "10.0.0.3 belongs to another deployment"),
+    ],
+)
+def test_no_host_changes_unless_all_are_ready(
+    tmp_path: Path, ssh: Path, answer: str, code: int, text: str
+) -> None:
+    log = tmp_path / "log"
+    ssh.write_text(f'#!/bin/sh\necho "$*" >>{log}\ncase "$*" in *10.0.0.3*) {answer};; esac\n')
+    done = run(tmp_path / "out", *HOSTS, "--install", "/etc/passwd", "--yes")
+    assert (done.exit_code, text in done.output) == (code, True), done.output
+    assert "install" not in log.read_text()
+    assert not (tmp_path / "out").exists()
+
+
+@pytest.mark.parametrize(
+    ("present", "fields", "error"),
+    [
+        (2000, {"used_memory": "1001"}, "plan's maxmemory"),
+        (0, {"used_memory": "1001"}, "plan's maxmemory"),
+        (2000, {"used_memory_rss": str(64 << 30)}, "plan's memory limit"),
+        (2000, {"loading": "1"}, "still loading"),
+        (2000, {"used_memory": "1001", "mem_not_counted_for_evict": "1"}, ""),
+        (1000, {"used_memory": "1001"}, ""),  # a full cache, whose limit stays
+    ],
+)
+def test_no_limit_is_lowered_below_the_present_use(
+    present: int, fields: dict[str, str], error: str
+) -> None:
+    plan, info = make_plan("", "", ""), {"loading": "0", "used_memory_rss": "0", **fields}
+    values = {"maxmemory": str(present)}, {"maxmemory": "1000"}
+    with pytest.raises(Refused, match=error) if error else contextlib.nullcontext():
+        NodeSettings(plan.nodes[0], plan.hosts[0], *values, info).check_memory()
 
 
 def test_starting_over_keeps_replicas_zones_and_memory(tmp_path: Path) -> None:
@@ -234,7 +293,9 @@ def test_the_installer_gets_all_its_variables(tmp_path: Path, words: tuple[str, 
     """Shellcheck assumes that uppercase variables are set."""
     assert run(tmp_path, *HOSTS, *words).exit_code == 0
     files = read_all(tmp_path / HOSTS[0])
-    used = set(re.findall(rb"\$\{?([A-Z_]+)", files["install"] + files["runtime.sh"]))
+    used = set(
+        re.findall(rb"\$\{?([A-Z_]+)", files["install"] + files["check.sh"] + files["runtime.sh"])
+    )
     assert used <= {line.partition(b"=")[0] for line in files["install.env"].splitlines()}
 
 
@@ -364,6 +425,7 @@ def test_a_retired_address_can_return() -> None:
         ("--install /etc/passwd --dry-run", 0, "All hosts will run"),
     ],
 )
+@pytest.mark.usefixtures("ssh")
 def test_unapplied_changes_leave_the_folder_unchanged(
     tmp_path: Path, words: str, code: int, text: str
 ) -> None:

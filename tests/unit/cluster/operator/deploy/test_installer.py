@@ -32,10 +32,12 @@ step() {
 version() { cat "$1/version"; }
 running() { version "$ROOT/opt/sentrio/current"; }
 build() { mkdir -p "$1/bin" && cp "$source" "$1/version" && install "$source" "$1/bin/sentrio"; }
+show_version() { grep core= "$1/version" || echo core=compiled; }
 operate() { step "$(version "$1")" "$([ "$2" = status ] && echo checks || echo evacuates)"; }
 systemctl() {
     case $1 in
         is-active) [ ! -e "$ROOT/down" ] ;;
+        stop) [ "$2" != sentrio-archiver ] || step archiver stops ;;
         restart) step "$(running)" restarts ;;
         reload-or-restart) step router restarts ;;
         show) wc -l <"$ROOT/steps" ;;
@@ -73,8 +75,8 @@ class Host:
         """Start the script. The patterns select the steps at which it fails or is killed."""
         folder = self.root / "copy"
         shutil.copytree(self.deployment / HOSTS[0], folder, dirs_exist_ok=True)
-        for name, added in (("install", ""), ("install.env", ""), ("runtime.sh", STAND_INS)):
-            path = folder / name
+        for name in ("install", "install.env", "check.sh", "runtime.sh"):
+            path, added = folder / name, STAND_INS if name == "runtime.sh" else ""
             path.write_text(SYSTEM_PATHS.sub(f"{self.root}/", path.read_text()) + added)
         script = folder / "install"
         (self.root / "steps").write_text("")
@@ -182,9 +184,32 @@ def test_optional_files_are_installed(host: Host) -> None:
     current = host.root / "opt/sentrio/current"
     config.write_text(f'loadmodule "{current}/modules/former.py"\n')
     options = ("--overwrite", "--tls", "--archive", "/var/archive", "--module", str(module))
+    (host.root / "etc/systemd/system/sentrio.target").unlink()  # an installed host refuses TLS
     assert run(host.deployment, *HOSTS, *options).exit_code == 0
     host.install("new")
     for name in ("etc/sentrio/tls/tls.key", "etc/sentrio/archiver.env", "var/archive"):
         assert (host.root / name).exists()
     assert (current / "modules.conf").read_text() == f"loadmodule {current}/modules/shop.py\n"
     assert not config.read_text()
+
+
+def test_an_interpreted_core_is_refused(host: Host) -> None:
+    (host.root / "new").write_text("core=interpreted")
+    for _ in range(2):
+        assert host.install("new", error="SENTRIO_COMPILE=1 pip wheel") == []
+    assert host.read_version() == "old"
+
+
+@pytest.mark.parametrize("option", ["--tls", "--compose"])
+def test_an_option_that_cannot_be_applied_is_refused(host: Host, option: str) -> None:
+    assert run(host.deployment, *HOSTS, "--overwrite", option).exit_code == 0
+    assert host.install(error=f"{option} cannot be switched") == []
+
+
+def test_the_archiver_follows_the_plan(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    for bucket in ("shop-old", "shop"):
+        monkeypatch.setenv("AWS_ACCESS_KEY_ID", bucket)
+        assert run(host.deployment, "--overwrite", "--archive", f"s3://{bucket}").exit_code == 0
+        assert host.install() == ["archiver stops"]
+        assert f"={bucket}\n" in (host.root / "etc/sentrio/archiver.env").read_text()
+    assert host.install() == []
