@@ -22,7 +22,14 @@ SOURCES = [
 DOCUMENTED = (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
 
 
-@pytest.mark.parametrize("path", SOURCES, ids=str)
+@pytest.mark.parametrize(
+    "path",
+    [
+        pytest.param(each, marks=pytest.mark.needs_search) if "search" in each.parts else each
+        for each in SOURCES
+    ],
+    ids=str,
+)
 def test_examples(path: Path) -> None:
     name = ".".join(path.with_suffix("").parts).removeprefix("sentrio.").removesuffix(".__init__")
     namespace = vars(import_module(f"sentrio.{name}"))

@@ -65,6 +65,7 @@ def list_exceptions(package: str) -> set[tuple[str, ...]]:
     return {tuple(line.split(" -> ")) for line in find_contract(package).get("ignored_imports", ())}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", LAYERED_PACKAGES)
 def test_modules_form_no_import_cycle_apart_from_the_listed_exceptions(package: str) -> None:
     imports = list_imports(package) - list_exceptions(package)

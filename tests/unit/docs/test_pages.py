@@ -40,6 +40,7 @@ def test_generated_pages_are_fresh(page: ModuleType) -> None:
     assert found == page.write(), "run python -m docgen.pages"
 
 
+@pytest.mark.slow
 def test_page_of_applications_is_fresh() -> None:
     """A new release of an application changes its version on the page, which is no failure."""
     found = (ROOT / "docs" / compatibility.NAME).read_text(encoding="utf-8")
@@ -66,6 +67,7 @@ def test_links(path: Path) -> None:
             assert anchor in anchors(found), target
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "page",
     [*sorted(DOCS.glob("internals/*.md")), ROOT / "CONTRIBUTING.md"],

@@ -10,6 +10,7 @@ import pytest
 from tests.plugins import pace
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spent", "load", "cores", "expected"),
     [

@@ -92,6 +92,7 @@ def check_state(state: SentinelState, original: SentinelState) -> None:
         assert {line for line in known if b" sync-" in line[1]} <= lines
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_in_the_state_or_its_checksums_is_never_believed(saved: Saved) -> None:
     original = saved.read(saved.content)
     header = range(saved.content.index(b"port 26400") - 1)
@@ -101,6 +102,7 @@ def test_a_flipped_bit_in_the_state_or_its_checksums_is_never_believed(saved: Sa
         check_state(saved.read(bytes(content)), original)
 
 
+@pytest.mark.slow
 def test_a_truncated_or_zeroed_state_is_never_believed(saved: Saved) -> None:
     original, content = saved.read(saved.content), saved.content
     for at in range(saved.state_start, len(content.rstrip()), 7):

@@ -29,6 +29,7 @@ def test_no_arguments_lists_the_commands() -> None:
     assert re.search(r"^  node +Run a data node", result.output, re.MULTILINE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", ["node", "sentinel", "cluster", "up", "chaos"])
 def test_modules_of_an_app_are_not_taken_for_ours(tmp_path: Path, program: str) -> None:
     """An application may have its own `cluster.py`, and run with `PYTHONPATH=.`."""
@@ -144,6 +145,7 @@ def test_a_node_with_the_flag_is_a_sentinel(tmp_path: Path, place: int) -> None:
     assert "while not in sentinel mode" in run("node", str(path)).stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "program"),
     [("redis-server", "server"), ("valkey-server", "server"), ("redis-sentinel", "sentinel")],

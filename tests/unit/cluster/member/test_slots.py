@@ -69,6 +69,7 @@ def test_key_slot_matches_crc16_for_every_byte_and_position() -> None:
         assert key_slot(key) == crc16(key) % 16384
 
 
+@pytest.mark.slow
 def test_each_slot_has_a_short_tag() -> None:
     tags = [slot_tag(slot) for slot in range(16384)]
     assert [key_slot(tag) for tag in tags] == list(range(16384))
@@ -119,6 +120,7 @@ def server() -> Iterator[LocalServer]:
         yield local
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", ["keys", "strings", "dumps"])
 @settings(max_examples=25, suppress_health_check=list(HealthCheck))
 @given(data=st.data())

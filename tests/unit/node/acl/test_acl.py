@@ -633,6 +633,7 @@ def test_informational_subcommands(admin: LocalClient) -> None:
     assert admin("ACL", "DRYRUN", "default", "get", "x") == OK
 
 
+@pytest.mark.slow
 @settings(max_examples=settings().max_examples * 4)
 @given(
     patterns=st.lists(st.text("ab:*?", min_size=1, max_size=5).map(str.encode), max_size=6),

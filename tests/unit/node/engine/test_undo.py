@@ -424,6 +424,7 @@ def test_a_rollback_restores_a_document_that_has_left_the_cache(node: Node) -> N
     assert node.client("JSON.GET", "j", "$.o.x") == b"[1]"
 
 
+@pytest.mark.needs_search
 @pytest.mark.parametrize("write", ["HSET item:1 tag blue", "DEL item:1", "FLUSHALL"])
 def test_a_search_index_follows_a_rollback(node: Node, write: str) -> None:
     def search() -> object:

@@ -77,6 +77,7 @@ def compare(tables: list[KeyTable], draw: random.Random) -> None:
     assert listed[0] == listed[1]
 
 
+@pytest.mark.slow
 @pytest.mark.needs_c
 @pytest.mark.parametrize("end", ["take", "drain", "drop"])
 @pytest.mark.parametrize("seed", range(2))

@@ -94,6 +94,7 @@ def test_random_changes_keep_the_invariants(seed: int, implementation: Implement
     assert db.memory == empty
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("trend", [-1, 0, 1])
 def test_scan_returns_all_stable_keys_during_resizing(
@@ -288,6 +289,7 @@ def test_the_lfu_counter_grows_slowly_and_decays(implementation: Implementation)
     assert keyspace.lfu_decayed(counter) == (counter & 255) - 7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [0, 1, 2, 47, 64, 1000, 5000])
 def test_reserved_table_acts_like_a_grown_one(count: int, implementation: Implementation) -> None:
     """The table has the structure of one that has grown, and grows and shrinks from there."""
@@ -323,6 +325,7 @@ def test_random_key_works_in_a_sparse_reserved_table(implementation: Implementat
     check(db)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lfu", [False, True])
 @pytest.mark.parametrize("seed", range(2))
 def test_put_many_matches_repeated_put(

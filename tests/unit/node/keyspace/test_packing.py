@@ -209,6 +209,7 @@ def draw_creation(draw: Random, key: bytes) -> list[Argument]:
     return ["ZADD", key, *[word for name in elements for word in (draw.choice(scores), name)]]
 
 
+@pytest.mark.slow
 @pytest.mark.long_except("directives0", "directives1", "directives6")
 @pytest.mark.parametrize("directives", [(), *THRESHOLDS])
 def test_commands_create_equal_values_packed_and_unpacked(directives: tuple[str, ...]) -> None:

@@ -69,6 +69,7 @@ def measure(source: str, texts: list[bytes]) -> float:
     return time.thread_time() - began
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "source",
     [

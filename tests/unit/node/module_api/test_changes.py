@@ -123,6 +123,7 @@ def pair() -> Iterator[Pair]:
 STEPS = st.lists(st.sampled_from(["edit", "append"] * 3 + [*get_args(Step)]), max_size=8)
 
 
+@pytest.mark.slow
 @settings(max_examples=5 * settings().max_examples)
 @given(st.lists(st.tuples(st.sampled_from(["by-value", "by-request"]), STEPS), max_size=6))
 @example([("by-request", ["edit", "append", "crash"])])

@@ -511,6 +511,7 @@ def test_early_rewrite_failure_loses_no_data(
     assert reload_digest() == digest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operation", ["rename", "create_new", "fsync", "sync_folder"])
 def test_late_rewrite_failure_loses_no_data(
     fixture: LoggedNode, folder: Path, operation: str
@@ -545,6 +546,7 @@ def test_automatic_rewrite_starts_at_the_size_threshold(folder: Path) -> None:
     made.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["pause", "overwrites"])
 def test_automatic_rewrite_waits_for_the_end_of_mass_insertion(folder: Path, ending: str) -> None:
     made = LoggedNode("--auto-aof-rewrite-min-size", "1000", "--appendfsync", "no")

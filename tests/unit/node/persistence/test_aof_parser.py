@@ -35,6 +35,7 @@ def parse(octets: bytes, sizes: list[int]) -> tuple[list[list[bytes]], list[int]
     return found, ends, parser.offset
 
 
+@pytest.mark.slow
 @given(wanted=requests, sizes=st.lists(st.integers(1, 400)), times=st.booleans(), data=st.data())
 def test_parsing_is_independent_of_chunk_sizes(
     wanted: list[list[bytes]], sizes: list[int], times: bool, data: st.DataObject
@@ -55,6 +56,7 @@ def test_parsing_is_independent_of_chunk_sizes(
     assert (ends[count - 1] if count else 0) <= offset <= cut
 
 
+@pytest.mark.slow
 @given(octets=st.binary(max_size=100), head=requests, sizes=st.lists(st.integers(1, 50)))
 def test_any_bytes_are_read_or_refused(
     octets: bytes, head: list[list[bytes]], sizes: list[int]
@@ -66,6 +68,7 @@ def test_any_bytes_are_read_or_refused(
         assert len(found) == len(ends)
 
 
+@pytest.mark.slow
 def test_huge_request_is_parsed_across_many_chunks() -> None:
     argv = [b"%d" % number for number in range(200_000)]
     octets = encode_request(argv)

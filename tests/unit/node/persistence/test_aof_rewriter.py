@@ -43,6 +43,7 @@ def parse(octets: bytes) -> list[list[bytes]]:
     return found
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(
     texts=st.dictionaries(names, names, max_size=5),

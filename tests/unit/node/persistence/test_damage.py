@@ -73,6 +73,7 @@ DAMAGES: dict[str, Callable[[bytes], bytes]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_a_lone_server_starts_with_less_data_only_on_request(folder: Path, damage: str) -> None:
     write_log()
@@ -94,6 +95,7 @@ def test_accepting_damage_is_not_written_to_the_config_file(folder: Path) -> Non
     made.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("zeros", [0, 512])
 @pytest.mark.parametrize("length", [0, 3, 30, -1])
 def test_a_torn_tail_is_truncated(folder: Path, length: int, zeros: int) -> None:
@@ -104,6 +106,7 @@ def test_a_torn_tail_is_truncated(folder: Path, length: int, zeros: int) -> None
     assert (folder / INCR).read_bytes() == whole
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("preamble", ["yes", "no"])
 @pytest.mark.parametrize("kept", [0, 0.5, None])
 def test_a_truncated_or_missing_base_is_damage(
@@ -156,6 +159,7 @@ def test_a_snapshot_that_does_not_suit_the_settings_is_not_set_aside(
     assert "is damaged" not in log
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [MANIFEST, LENGTHS])
 @pytest.mark.parametrize("damage", ["flip", "cut", "empty", "lose"])
 def test_the_manifest_and_its_copy_repair_each_other(folder: Path, name: str, damage: str) -> None:

@@ -47,6 +47,7 @@ def test_wrong_payloads(payload: bytes) -> None:
         load(CODECS, payload, LIMITS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", REAL)
 def test_damaged_payloads(name: str) -> None:
     payload = REAL[name]

@@ -96,6 +96,7 @@ async def test_missing_snapshot_starts_an_empty_server(start: Start, folder: Pat
     assert not (folder / "log").exists()
 
 
+@pytest.mark.slow
 async def test_a_cut_file_is_refused_wherever_it_is_cut(start: Start, folder: Path) -> None:
     path = folder / "dump.rdb"
     write(path, (0, b"key", b"value" * 20, None), (1, b"other", b"12", 1_800_000_000_000))

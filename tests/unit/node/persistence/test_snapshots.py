@@ -81,6 +81,7 @@ FAULTS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "number", "at"), FAULTS)
 @pytest.mark.parametrize("background", [False, True])
 def test_failed_save_keeps_the_old_snapshot(

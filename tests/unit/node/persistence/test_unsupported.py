@@ -51,6 +51,7 @@ def put_files(folder: Path, has_log: bool) -> list[str]:
     return IN_BASE + IN_LOG
 
 
+@pytest.mark.needs_search
 @pytest.mark.parametrize("has_log", [False, True])
 def test_everything_unsupported_is_named_and_no_file_changes(folder: Path, has_log: bool) -> None:
     texts = put_files(folder, has_log)
@@ -64,6 +65,7 @@ def test_everything_unsupported_is_named_and_no_file_changes(folder: Path, has_l
     assert snapshot_of(folder) == before if has_log else (folder / "dump.rdb").exists()
 
 
+@pytest.mark.needs_search
 @pytest.mark.parametrize("has_log", [False, True])
 def test_the_rest_loads_on_request(folder: Path, has_log: bool) -> None:
     texts = put_files(folder, has_log)
@@ -75,6 +77,7 @@ def test_the_rest_loads_on_request(folder: Path, has_log: bool) -> None:
     made.close()
 
 
+@pytest.mark.needs_search
 def test_debug_reload_keeps_the_data_if_it_refuses_the_file(folder: Path) -> None:
     made = LoggedNode("--appendonly", "no", "--enable-debug-command", "yes")
     made.client("SET", "own", "key")

@@ -125,6 +125,7 @@ def test_wrong_length_is_rejected(decode: Callable[[bytes], object], packed: byt
         decode(packed + b"\xff")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("decode", "packed"), SAMPLES, ids=NAMES)
 def test_every_byte_replaced(decode: Callable[[bytes], object], packed: bytes) -> None:
     for at in range(len(packed)):

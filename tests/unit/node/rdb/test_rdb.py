@@ -127,6 +127,7 @@ def test_key_metadata_is_written_and_read_back() -> None:
     assert reader.version == 10
 
 
+@pytest.mark.slow
 def test_large_values_come_in_chunks() -> None:
     limits = Limits()
     members = [b"member:%d" % number for number in range(5000)]

@@ -266,6 +266,7 @@ def test_packed_hashes() -> None:
                 assert client("OBJECT", "ENCODING", key) == b"listpack"
 
 
+@pytest.mark.slow
 def test_packed_sets() -> None:
     """They are written as other sets are, with the same bytes."""
     draw = Random(1)

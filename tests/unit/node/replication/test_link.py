@@ -115,6 +115,7 @@ async def test_offset_advances_only_after_a_complete_transaction(
         assert replica.offset == 100 + len(INCR + UNIT + INCR)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 async def test_the_data_are_a_prefix_of_the_history(
     network: Network, autojump_clock: trio.testing.MockClock, seed: int

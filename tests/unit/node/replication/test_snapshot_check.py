@@ -32,6 +32,7 @@ def offer(data: bytes) -> bytes:
     return b"+FULLRESYNC %b 0\r\n$%d\r\n%b" % (OTHER_ID, len(data), data)
 
 
+@pytest.mark.needs_search
 @pytest.mark.parametrize("how", ["disabled", "on-empty-db", "swapdb"])
 @pytest.mark.parametrize(
     ("data", "texts"),

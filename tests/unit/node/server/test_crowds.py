@@ -160,6 +160,7 @@ MAX_BATCH_REQUESTS = 40_000
 MANY = 200_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "behind",
     [b"PING\r\n" * MANY, b"nonsense\r\n" * MANY, b"MULTI\r\n" + b"PING\r\n" * MANY],

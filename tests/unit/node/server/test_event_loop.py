@@ -283,6 +283,7 @@ async def test_error_in_an_accept_check_closes_only_that_connection(tmp_path: Pa
     assert "ZeroDivisionError" in log.read_text()
 
 
+@pytest.mark.slow
 async def test_an_unauthenticated_client_piles_up_no_replies(tmp_path: Path) -> None:
     """A client that neither authenticates nor reads its replies is disconnected, as in Redis."""
     with trio.fail_after(scale_timeout(60)):

@@ -29,6 +29,7 @@ def draw_text(draw: Random) -> bytes:
     return draw.randbytes(draw.choice([0, 1, 8, 9, 14, 200, 255, 256, 300, 4000]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("names", [3, 100, 140, 2000])
 @pytest.mark.parametrize("seed", range(3))
 def test_random_changes(make: Callable[[], Fields], names: int, seed: int) -> None:
@@ -125,6 +126,7 @@ def test_order_of_a_small_hash(make: Callable[[], Fields]) -> None:
     assert fields.names(ALL_BUCKETS) == [b"%d" % (number * 7 % 128) for number in range(128)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 100, 600])
 def test_draws(make: Callable[[], Fields], count: int) -> None:
     """Each field has the same share of the numbers from 0 to 1."""

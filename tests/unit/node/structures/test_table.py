@@ -242,6 +242,7 @@ def test_scan_keeps_keys_of_one_position_together(monkeypatch: pytest.MonkeyPatc
     assert sorted(keys) == [b"a", b"b", b"c"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [10, 60, 100, 400, 1000, 4000, 5500])
 def test_random_keys_are_uniform(size: int) -> None:
     rng = Random(7)
@@ -279,6 +280,7 @@ def test_random_key_of_an_empty_table() -> None:
         Table[int]().random_key(Random(0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [600, 3000, 3500, 4200, 5000])
 def test_memory_stays_bounded_under_key_churn(size: int) -> None:
     rng = Random(size)
@@ -305,6 +307,7 @@ def test_pop_bucket_leaves_an_intact_table() -> None:
     assert table.size == 1
 
 
+@pytest.mark.slow
 def test_memory_per_entry() -> None:
     keys = [b"%d" % i for i in range(60000)]
     table: Table[None] = Table()

@@ -77,6 +77,7 @@ def test_the_switch_leaves_no_compiled_code() -> None:
     assert (done.stdout, done.stderr) == ("", "")
 
 
+@pytest.mark.slow
 def test_the_version_names_the_code_in_use(package: Path, implementation: Implementation) -> None:
     done = show_version(package, pure=not implementation.is_c)
     name = implementation.choose("c", "python")
@@ -93,6 +94,7 @@ def test_info_names_the_code_in_use() -> None:
     assert fields["sentrio_extensions"] == ("c" if is_c else "python")
 
 
+@pytest.mark.slow
 def test_a_missing_compiler_is_reported_in_one_line(package: Path) -> None:
     for path in package.rglob("*.so"):
         path.unlink()
@@ -107,6 +109,7 @@ def test_a_missing_compiler_is_reported_in_one_line(package: Path) -> None:
     assert line in run(package.parent, "-m", "sentrio", "node", "--port", "0").stdout
 
 
+@pytest.mark.slow
 @pytest.mark.needs_c
 @pytest.mark.parametrize("fault", ["missing", "damaged"])
 def test_a_broken_extension_is_an_error(package: Path, fault: str) -> None:

@@ -47,6 +47,7 @@ def list_active_tricks(version: str) -> list[str]:
     return subprocess.check_output(command, text=True, env=variables).split()
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not CAN_MOVE, reason="the tricks are off already")
 def test_tricks_are_off_on_an_untested_python() -> None:
     assert list_active_tricks("tested") == ["allocator", "layouts", "packing", "openssl"]

@@ -158,6 +158,7 @@ def test_readiness(fields: dict[str, object], reason: str) -> None:
     assert ("" if fault is None else fault.unready_reason) == reason
 
 
+@pytest.mark.slow
 def test_libraries_are_imported_only_where_there_is_a_port() -> None:
     program = (
         "import sys; from tests.support.engine.inprocess import LocalServer; LocalServer();"

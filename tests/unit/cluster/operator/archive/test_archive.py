@@ -132,6 +132,7 @@ def test_unrestorable_restore_points_do_not_expire_older_objects() -> None:
     assert inventory.find_floor(1) == 1
 
 
+@pytest.mark.slow
 def test_inventory_uses_little_memory_per_segment() -> None:
     count, lost = 20_000, 12_345
     sequences = (at * 7919 % count + 1 for at in range(count))  # shuffled

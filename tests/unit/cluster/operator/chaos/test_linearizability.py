@@ -187,6 +187,7 @@ def mutate(source: random.Random, operation: Operation) -> Operation:
     return replace(operation, outcome=outcome, position=source.randint(1, 4))
 
 
+@pytest.mark.slow
 def test_checker_agrees_with_an_exhaustive_search() -> None:
     source = random.Random(1)
     verdicts: Counter[str] = Counter()

@@ -64,6 +64,7 @@ class DefectiveServer(MasterClient):
         return b"OK"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("defect", "replicas", "kinds"),
     [

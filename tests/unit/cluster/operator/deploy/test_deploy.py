@@ -82,6 +82,7 @@ def create(plan: DeploymentPlan) -> list[PlacedNode]:
     ]
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(st.data(), st.integers(0, 5))
 def test_copies_never_share_a_host_or_a_zone(data: st.DataObject, zones: int) -> None:
@@ -369,6 +370,7 @@ def make_plan(*domains: str, shards: int | None = None) -> DeploymentPlan:
     return lay_out(DeploymentPlan(tuple(hosts), 1, "password", "secret"), shards)
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(st.data(), st.integers(0, 5))
 def test_sentinel_majority_remains_when_a_host_leaves(data: st.DataObject, zones: int) -> None:
@@ -408,6 +410,7 @@ def test_a_retired_address_can_return() -> None:
     assert add_hosts(remove_host(plan, old), [Host("h1", old.ip, old.memory)], None).retired == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "code", "text"),
     [

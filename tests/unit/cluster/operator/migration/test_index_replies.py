@@ -33,6 +33,7 @@ VECTOR = "data_type FLOAT32 dim #4 distance_metric L2"
 PARAMETERS = "TYPE FLOAT32 DIM 4 DISTANCE_METRIC L2"
 
 
+@pytest.mark.needs_search
 @pytest.mark.parametrize(
     ("attributes", "words"),
     [
@@ -60,6 +61,7 @@ def test_a_field_becomes_words_of_create(attributes: str, words: str) -> None:
     assert command == f"FT._CREATEIFNX i PREFIX 1  ON JSON SCORE 0 SCHEMA $.f AS f {words}"
 
 
+@pytest.mark.needs_search
 def test_options_aliases_and_synonyms_are_kept() -> None:
     definition = (b"filter", b"@f>1", b"default_language", b"german", b"default_score", b"0.5")
     other = [b"identifier", b"weight", b"attribute", b"weight", b"type", b"GEO"]
@@ -79,6 +81,7 @@ def test_options_aliases_and_synonyms_are_kept() -> None:
     ]
 
 
+@pytest.mark.needs_search
 @pytest.mark.parametrize(
     ("info", "reason"),
     [

@@ -48,6 +48,7 @@ def apply(slots: dict[str, set[int]], moves: list[Move]) -> dict[str, set[int]]:
     return after
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.text(max_size=3), st.floats(0, 100), min_size=1), st.integers(0, 500))
 def test_shares_add_up(parts: dict[str, float], total: int) -> None:
     shares = apportion(total, parts)

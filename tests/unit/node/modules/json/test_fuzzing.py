@@ -72,6 +72,7 @@ def attempt(client: LocalClient, *words: Argument) -> Reply:
     return reply
 
 
+@pytest.mark.slow
 @given(mutate(texts, TEXT_TOKENS))
 @example([b'{"a":1,"b":{},"a":2}', b"-0", b"-0.0", b"0.000001", b"0.00001", b"1.10", b"9" * 20])
 @example([b"0.10000000000000001", b'["\\\\", " "]', b'"\xed\xa0\x80"', b"", b"1 2", b'"\\'])
@@ -103,6 +104,7 @@ def test_order_and_types_are_kept(shared: LocalClient, tree: object) -> None:
     assert repr(json.loads(text)) == repr(tree)
 
 
+@pytest.mark.slow
 @given(mutate(texts, TEXT_TOKENS))
 def test_malformed_texts(shared: LocalClient, variants: list[bytes]) -> None:
     for text in variants:

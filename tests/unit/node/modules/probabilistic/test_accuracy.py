@@ -21,6 +21,7 @@ def measure_rate(client: LocalClient, family: str, count: int) -> float:
     return float(sum(found)) / PROBES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [0.1, 0.01, 0.002])
 @pytest.mark.parametrize("capacity", [3500, 500], ids=["one layer", "three layers"])
 def test_a_full_bloom_filter(client: LocalClient, error: float, capacity: int) -> None:

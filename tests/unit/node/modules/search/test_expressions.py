@@ -124,6 +124,7 @@ def test_any_text_gives_a_value_or_an_error(count: int) -> None:
                 assert isinstance(evaluate(variant), bytes | float | tuple | None)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("error")
 def test_many_rows_at_once_equal_single_documents() -> None:
     rng, compared = random.Random(1), 0

@@ -185,6 +185,7 @@ def compute_bm25(documents: dict[bytes, Document], word: str) -> dict[bytes, flo
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_json", [False, True])
 @pytest.mark.parametrize("rounds", [200, pytest.param(4000, marks=pytest.mark.long)])
 def test_queries_equal_a_scan(

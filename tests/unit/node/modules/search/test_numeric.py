@@ -58,6 +58,7 @@ def compare_with_a_scan(draw: Distribution, budget: Budget) -> None:
         assert (list(first)[:limit], total) == (expected[:limit], len(expected))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DISTRIBUTIONS)
 def test_ranges_equal_a_scan(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for constant, value in SMALL_LIMITS.items():

@@ -249,6 +249,7 @@ def mutate(random: Random, text: str) -> bytes:
     return bytes(data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [2000, pytest.param(60_000, marks=pytest.mark.long)])
 def test_malformed_requests_do_no_harm(server: LocalServer, count: int) -> None:
     random, client = Random(count), server.connect()

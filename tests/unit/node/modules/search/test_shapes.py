@@ -48,6 +48,7 @@ def draw_shape(random: Random) -> Any:
     return hull if hull.area and random.random() < 0.7 else shapely.Point(x, y)
 
 
+@pytest.mark.slow
 def test_flat_queries_equal_a_scan(client: LocalClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(numeric, "MIN_SPLIT_DOCS", 4)
     monkeypatch.setattr(numeric, "FEW_DOCS", 4)
@@ -76,6 +77,7 @@ def to_vector(longitude: float, latitude: float) -> Any:
     return np.array([np.cos(x) * np.cos(y), np.sin(x) * np.cos(y), np.sin(y)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("center", [(10, 0), (180, 55), (-170, -60)])
 def test_spherical_edges_are_great_circles(client: LocalClient, center: tuple[int, int]) -> None:
     random = Random(2)

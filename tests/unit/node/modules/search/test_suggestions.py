@@ -183,6 +183,7 @@ def scan(scores: dict[str, float], prefix: str, max_edits: int) -> list[tuple[st
     return sorted(found, key=lambda pair: (-pair[1], pair[0].lower(), pair[0]))
 
 
+@pytest.mark.slow
 def test_random_completions_equal_a_scan(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(blocks, "MAX_BLOCK_ENTRIES", 16)
     random, dictionary = Random(1), SuggestionDictionary()

@@ -108,6 +108,7 @@ def write_randomly(client: LocalClient, draw: random.Random, samples: Samples) -
         samples[at] = POLICIES[policy](samples[at], value) if at in samples else value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_ranges(client: LocalClient, seed: int) -> None:
     draw, samples = random.Random(seed), Samples()
@@ -140,6 +141,7 @@ def test_ranges(client: LocalClient, seed: int) -> None:
         assert read(client, "TS.REVRANGE", *request) == expect(rows[::-1][:count]), request
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_rules_on_a_master_that_reloads_and_on_its_replica(server: LocalServer, seed: int) -> None:
     draw, samples = random.Random(seed), Samples()

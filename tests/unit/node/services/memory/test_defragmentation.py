@@ -79,6 +79,7 @@ def server() -> Iterator[LocalServer]:
         yield local
 
 
+@pytest.mark.slow
 @pytest.mark.needs_c
 @pytest.mark.parametrize("is_cluster", [False, True], ids=["standalone", "cluster"])
 def test_defragmentation_does_not_change_replies(is_cluster: bool, tmp_path: Path) -> None:

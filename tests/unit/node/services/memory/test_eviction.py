@@ -275,6 +275,7 @@ def test_the_candidates_of_an_old_sample_do_not_precede_newer_keys(server: Local
     assert (left_of(db, b"long"), left_of(db, b"short")) == (39, 9)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["allkeys-lfu", "volatile-lfu"])
 def test_lfu_keeps_what_is_used_often(server: LocalServer, policy: str) -> None:
     client = server.connect()
@@ -416,6 +417,7 @@ def test_the_log(server: LocalServer, lazy: str, command: bytes) -> None:
 # Time.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("tenacity", "most"), [(0, 16), (10, 16 * 6), (30, 16 * 90)])
 def test_tenacity_bounds_the_time(server: LocalServer, tenacity: int, most: int) -> None:
     client = server.connect()

@@ -237,6 +237,7 @@ def test_failed_increments_change_nothing(server: LocalServer, client: LocalClie
     assert read_log(log) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_memory_is_accounted_to_the_byte(
     server: LocalServer, client: LocalClient, seed: int

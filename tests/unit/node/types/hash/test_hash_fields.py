@@ -187,6 +187,7 @@ def test_background_expiry_is_bounded(server: LocalServer, client: LocalClient) 
     assert "subexpiry" not in server.info("keyspace")["db0"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_databases_know_the_next_expiry(
     server: LocalServer, client: LocalClient, seed: int

@@ -175,6 +175,7 @@ class Script:
         assert self.call("find", value, rank, count, maxlen) == found[: count or None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.parametrize(("length", "grow"), [(100, 1), (100, 6), (2000, 2), (4, 8)])
 def test_random_changes(length: int, grow: int, seed: int) -> None:

@@ -103,6 +103,7 @@ def test_repeated_pops_and_trims_of_a_large_list(client: LocalClient) -> None:
     assert client("LLEN", "l") == 20_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_memory_is_accounted_to_the_byte(
     server: LocalServer, client: LocalClient, seed: int

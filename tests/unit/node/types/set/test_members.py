@@ -99,6 +99,7 @@ def test_add_all_memory_matches_single_adds(make: Callable[[], Members], count: 
     assert repeated.size == 1
 
 
+@pytest.mark.slow
 def test_no_room_is_left_for_former_members(make: Callable[[], Members]) -> None:
     names = [b"%d" % number for number in range(50_000)]
     few = make()

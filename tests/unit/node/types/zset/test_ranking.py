@@ -56,6 +56,7 @@ def check(ranking: Ranking, entries: list[Entry], draw: Random) -> None:
         assert (ranking.first_score(), ranking.last_score()) == (entries[0][0], entries[-1][0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scores", [[0.0], [-inf, 0.0, 1.0, inf], [n / 7 for n in range(4000)]])
 @pytest.mark.parametrize("size", [0, 10, 1000, pytest.param(20_000, marks=pytest.mark.slow)])
 def test_random_changes(make: Callable[[], Ranking], size: int, scores: list[float]) -> None:

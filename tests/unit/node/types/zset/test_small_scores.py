@@ -53,6 +53,7 @@ def check(scores: Scores, model: dict[bytes, float]) -> None:
         assert copysign(1, scores[member]) == copysign(1, score)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("names", [3, 30, 300, 700])
 @pytest.mark.parametrize("seed", range(3))
 def test_random_changes(make: Callable[[], Scores], names: int, seed: int) -> None:

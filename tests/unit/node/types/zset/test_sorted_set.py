@@ -97,6 +97,7 @@ def test_a_score_changes_in_both_parts_or_in_none() -> None:
     assert failures
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("names", SIZES)
 def test_random_changes(names: int, seed: int) -> None:

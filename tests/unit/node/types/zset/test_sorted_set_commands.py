@@ -130,6 +130,7 @@ def test_draws(client: LocalClient, client3: LocalClient) -> None:
 # --- ranges of large sorted sets -----------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [5, 100, 700, 3000])
 @pytest.mark.parametrize("seed", range(3))
 def test_ranges_against_a_model(

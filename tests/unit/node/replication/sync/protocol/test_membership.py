@@ -225,6 +225,7 @@ def count_stalled_ticks(shard: Scenario, pause_ticks: int, run_ticks: int) -> in
     return stalled
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("pause_ticks", "run_ticks"), [(16, 4), (12, 30), (8, 2), (5, 2)])
 def test_a_replica_that_pauses_again_and_again_rarely_stops_the_shard(
     pause_ticks: int, run_ticks: int
