@@ -11,7 +11,7 @@ import sys
 import tomllib
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import crcmod
 import pytest
@@ -77,27 +77,18 @@ def test_the_extensions_compile_for_macos_on_arm(cross_compile: CrossCompile) ->
 def install_arm_wheels(folder: Path) -> None:
     """Install Sentrio's locked dependencies for ARM in a folder."""
     required = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-    command = [
-        sys.executable,
-        "-m",
-        "pip",
-        "install",
-        "--quiet",
-        "--no-compile",
-        "--target",
-        folder,
-    ]
-    command += ["--only-binary=:all:", f"--python-version={PYTHON}", "-c", ROOT / "constraints.txt"]
+    command = [sys.executable, "-m", "pip", "install", "-q", "--no-compile", f"--target={folder}"]
+    command += ["--only-binary=:all:", f"--python-version={PYTHON}", f"-c{ROOT}/constraints.txt"]
     command += [f"--platform=manylinux_2_{minor}_aarch64" for minor in range(17, 29)]
     subprocess.run([*command, *(each for each in required if "crcmod" not in each)], check=True)
     # crcmod has no wheels, and works without its extension.
     shutil.copytree(Path(crcmod.__file__).parent, folder / "crcmod")
 
 
-def list_requests() -> list[list[object]]:
+def list_requests() -> list[list[Any]]:
     """Return requests for each extension, with high bytes, since `char` is unsigned on ARM."""
     source = random.Random(1)
-    requests: list[list[object]] = []
+    requests: list[list[Any]] = []
     for size in (20, 600):  # packed and large encodings
         words = [source.randbytes(source.randrange(1, 40)) for _ in range(size)]
         numbers = [source.randrange(-(1 << 62), 1 << 62) >> source.randrange(62) for _ in words]

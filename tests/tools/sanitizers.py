@@ -54,7 +54,7 @@ TESTS: Final = (
     "tests/integration/test_hostile_bytes.py",
     # The tests of the C code, and the tests that send malformed requests to a real server.
     "-k",
-    "(needs_c or test_hostile_bytes) and not slow",
+    "needs_c or test_hostile_bytes",
 )
 COMPILED_TESTS: Final = (
     "tests/unit/node/native/test_allocator_poisoning.py",

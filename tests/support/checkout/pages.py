@@ -79,7 +79,11 @@ def list_command_lines(page: Path) -> list[CommandLine]:
                 output = ""
             # The script installs the program, and runs it or the tests.
             command = _RUN.sub("sentrio", re.sub(r"^\./run(?= *(#|$))", "./run up", command))
-            kept = [each for each in command.split(" && ") if not _INSTALLATION.search(each)]
+            kept = [
+                each
+                for each in command.split(" && ")
+                if not _INSTALLATION.search(each.partition("  # ")[0])
+            ]
             if kept:
                 line = CommandLine(name, heading, first + number, " && ".join(kept), output)
                 found.append(line)

@@ -20,7 +20,10 @@ import pytest
 from sentrio.testing import scale_timeout
 from tests.unit.cluster.operator.deploy.invocation import HOSTS, run
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the script needs GNU's programs")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="the script needs GNU's programs"),
+]
 
 # `step` logs what would change the servers. A pattern in the environment selects those that fail.
 STAND_INS: Final = r"""
