@@ -57,7 +57,7 @@ case $step:$SENTRIO_COMPILE in
 esac
 """
 DEPENDENCIES = ["venv", "dependencies", "search"]
-INTERPRETED = "Running the slower, interpreted core. `./run install` compiles it now.\n"
+INTERPRETED = "Running the slower, interpreted core. To compile it now: ./run install\n"
 
 
 class Checkout:
@@ -376,3 +376,15 @@ def test_the_systems_python_replaces_one_that_is_not_optimized(
         chosen = choose_python()
     system = f"/usr/bin/python3.{sys.version_info.minor}"
     assert chosen == ("/opt/pyenv/bin/python" if obstacle else system)
+
+
+def test_search_is_tried_again_after_a_network_failure(checkout: Checkout) -> None:
+    checkout.run(FAIL="search", MESSAGE="error sending request")
+    assert checkout.stdout.startswith("sentrio up")
+    assert checkout.run() == ["search"]
+
+
+def test_a_malformed_project_file_is_named(checkout: Checkout) -> None:
+    (checkout.root / "pyproject.toml").write_text("<<<<<<< HEAD")
+    checkout.run("down")
+    assert checkout.stderr.splitlines()[-1].startswith("pyproject.toml is malformed")
