@@ -202,7 +202,7 @@ class DeployRequest:
     show_default=True,
     help="The number of replicas of each master.",
 )
-@click.option("--tls", is_flag=True, help="Encrypt all connections, and issue certificates.")
+@click.option("--tls/--no-tls", help="Encrypt all connections, and issue certificates.")
 @click.option(
     "--tls-name",
     "tls_names",
@@ -216,7 +216,7 @@ class DeployRequest:
     help="An unused IP address in the hosts' subnet, for applications. keepalived moves it to a "
     "live host, where HAProxy spreads its connections over all routers.",
 )
-@click.option("--compose", is_flag=True, help="Write compose files instead of systemd units.")
+@click.option("--compose/--no-compose", help="Write compose files instead of systemd units.")
 @click.option("--image", default=DEFAULT_IMAGE, show_default=True, help="The image for --compose.")
 @click.option(
     "--archive",
@@ -407,15 +407,13 @@ def _find_host(plan: DeploymentPlan, name: str) -> Host:
 def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> DeploymentPlan:
     if "image" in request.given and not request.compose:
         raise click.UsageError("--image needs --compose.")
-    if old and old.tls and not request.tls:
-        raise Refused(
-            f"The deployment in {request.folder} has TLS. Add --tls, or use --dir for another one."
-        )
-    if old and old.image and not request.compose:
-        raise Refused(
-            f"The deployment in {request.folder} runs containers. Add --compose, or use --dir for "
-            "another one."
-        )
+    # A forgotten option must not switch anything off.
+    for name, is_on in (("tls", old and old.tls), ("compose", old and old.image)):
+        if is_on and name not in request.given:
+            raise Refused(
+                f"The plan in {request.folder} was made with --{name}. Add --{name}, or "
+                f"--no-{name} if no host has been installed with it."
+            )
     image = old.image if old and old.image and "image" not in request.given else request.image
     hosts = _resolve_hosts(request.hosts, request.memory)
     draft = DeploymentPlan(
@@ -434,7 +432,8 @@ def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> Deploymen
 
 def _complete_host(host: Host, request: DeployRequest, old: DeploymentPlan) -> Host:
     """Return the host with its zone, memory and user from ``old``, unless the request sets them."""
-    known = next((each for each in old.hosts if each.ip == host.ip), host)
+    known = next((each for each in old.hosts if each.ip == host.ip), None)
+    known = known or replace(host, memory=old.hosts[-1].memory)  # as with --add
     memory = host.memory if "memory" in request.given else known.memory
     return replace(host, zone=host.zone or known.zone, memory=memory, user=host.user or known.user)
 

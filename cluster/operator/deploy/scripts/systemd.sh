@@ -49,7 +49,7 @@ start() {
 }
 
 is_archiving_to() {
-    grep -qsE -e "--follow $1( |$)" /etc/systemd/system/sentrio-archiver.service
+    sed 's/$/ /' /etc/systemd/system/sentrio-archiver.service 2>/dev/null | grep -qFe "--follow $1 "
 }
 
 stop_archiver() {

@@ -468,3 +468,21 @@ def test_an_archiver_that_moves_keeps_the_keys_of_its_store(
     write_folder(tmp_path, plan, plan.hosts)
     variables = (tmp_path / "new/archiver.env").read_text()
     assert ("\nAWS_ACCESS_KEY_ID=key\n" in variables, HOSTS[0] in variables) == (True, False)
+
+
+@pytest.mark.parametrize("option", ["tls", "compose"])
+def test_a_switch_that_installed_hosts_refuse_can_be_undone(tmp_path: Path, option: str) -> None:
+    run(tmp_path, *HOSTS)
+    before = read_all(tmp_path)
+    assert run(tmp_path, *HOSTS, "--overwrite", f"--{option}").exit_code == 0
+    assert f"--no-{option}" in run(tmp_path, *HOSTS, "--overwrite").output
+    assert run(tmp_path, *HOSTS, "--overwrite", f"--no-{option}").exit_code == 0
+    assert before.items() <= read_all(tmp_path).items()
+
+
+def test_a_corrected_host_keeps_the_planned_memory(tmp_path: Path) -> None:
+    run(tmp_path, *HOSTS[:2], "10.0.0.33", "--memory", "16gb")
+    assert run(tmp_path, *HOSTS, "--overwrite").exit_code == 0
+    plan = read_plan(tmp_path)
+    assert plan is not None
+    assert [host.memory for host in plan.hosts] == [16 << 30] * 3
