@@ -384,7 +384,7 @@ class Engine:
 
     def _execute_gated(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Run and reply to a command of a session in a special state (``gate`` is not 0)."""
-        if session.gate & GATE_NO_TOUCH and command.name != b"touch":
+        if session.gate & GATE_NO_TOUCH:
             self.keyspace.touches_keys = False
         transaction = session.transaction
         request = self.meter.measure_if_large(session, argv) if session.gate & GATE_LARGE else 0

@@ -22,7 +22,7 @@ from sentrio.node.engine.command import (
 )
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.meter import OVERSIZED, reply_size
-from sentrio.node.engine.session import GATE_MULTI, GATE_NO_TOUCH, GATE_RESTRICTED, Session
+from sentrio.node.engine.session import GATE_MULTI, GATE_RESTRICTED, Session
 from sentrio.node.engine.transaction import QueuedCommand, Transaction
 from sentrio.node.protocol.resp import NULL_ARRAY, OK, Encoded, Error, Reply, ReplyError, encode
 
@@ -159,8 +159,6 @@ class Transactions(Component):
         some commands may access keys that are not among their arguments.
         """
         engine = self.engine
-        keyspace = engine.keyspace
-        no_touch = ctx.gate & GATE_NO_TOUCH
         running = ctx.running
         began = engine.ended_ns
         replies: list[Reply] = []
@@ -174,8 +172,6 @@ class Transactions(Component):
             engine.tentative.begin(ctx, has_digests)
         try:
             for queued in queue:
-                if no_touch:
-                    keyspace.touches_keys = queued.command.name == b"touch"
                 if ctx.gate & GATE_RESTRICTED:
                     denial = self._check(ctx, queued)
                     if denial is not None:

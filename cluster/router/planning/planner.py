@@ -152,7 +152,9 @@ class Planner:
             return _defer(execution, command, argv, key_slot(argv[command.only_key]))
         if command.flags & commands.MODULE and command.flags & commands.TOUCHES_ARBITRARY_KEYS:
             return (yield from gathering.plan_undeclared(execution, command, argv))
-        if modules.may_use_all_shards(command) and not self._dispatcher.slots.has_one_shard:
+        if modules.may_use_all_shards(command) and (
+            command.flags & commands.WRITE or not self._dispatcher.slots.has_one_shard
+        ):
             slots = [slot for slot, _ in self._dispatcher.slots.masters()]
             return (yield from modules.plan_relayed(execution, command, argv, slots))
         if command.name in FLUSHES or command.name in LISTINGS:
@@ -180,6 +182,8 @@ class Planner:
             # The command is allowed when memory is full, so the steps into which it is split must
             # be, too. An example is the SADD step of SMOVE.
             execution.context = context.allow_oom()
+        if command.flags & commands.WRITE:
+            execution.context = execution.context.stop_tracking()  # no client caches these reads
         try:
             return (yield from _plan_slots(execution, command, argv, positions))
         finally:
@@ -225,6 +229,8 @@ class Planner:
                 step.is_write = True
                 execution.send_afterwards(step)
                 continue
+            # These are BGSAVE and FUNCTION LIST, for example. No script waits for their replies.
+            step.reads_committed = command.flags & commands.NOSCRIPT != 0
             if is_global:
                 step.is_global = True
                 execution.lock_shard(step.slots[0], is_write)

@@ -63,7 +63,6 @@ from sentrio.cluster.transactions.protocol.messages import (
     QUEUED,
     QUICK,
     RANKS,
-    READ,
     READY,
     REFUSED,
     RELEASE,
@@ -472,6 +471,10 @@ class Coordinator(Execution):
         self.deferred = []
         shards = list(self.shards.values())
         changed = [shard for shard in shards if shard.is_changed]
+        for shard in changed:
+            for step in shard.steps:
+                if step.reads_committed:
+                    step.kind = DEFER
         if len(shards) > 1 and (not changed or self._known.has_read_only_shard):
             yield from self._lock_rest(shards)
             yield from self._release([shard for shard in shards if not shard.is_changed])
@@ -497,8 +500,6 @@ class Coordinator(Execution):
         return self._exchange(shards, [self._make_message(each, RELEASE, []) for each in shards])
 
     def _commit_alone(self, shard: _Shard) -> Rounds:
-        if not any(step.kind == SCRIPT for step in shard.steps):  # a script cannot be deferred
-            _defer_commands(shard)
         message = self._make_message(shard, COMMIT, [])
         yield [message]
         if _is_uncertain(message.reply):
@@ -507,9 +508,6 @@ class Coordinator(Execution):
 
     def _commit_together(self, shards: list[_Shard]) -> Rounds:
         driver = self._driver
-        for shard in shards:
-            if shard.deferred or (shard.is_changed and any(step.is_global for step in shard.steps)):
-                _defer_commands(shard)
         # If a shard never answers its PREPARE, the others keep their locks until it has failed
         # over. So a silent shard must first answer a request that can be aborted.
         if not all(
@@ -738,14 +736,6 @@ def _is_unconditional(step: Step) -> bool:
     if name == b"SET":
         return len(step.argv) == 3 or (len(step.argv) == 5 and step.argv[4].isdigit())
     return name in UNCONDITIONAL_WRITES
-
-
-def _defer_commands(shard: _Shard) -> None:
-    """Have a shard's remaining commands run at the commit, where they need no undo log."""
-    for step in shard.steps:
-        if step.kind in (READ, WRITE):
-            step.kind = DEFER
-            step.may_offload = False
 
 
 def _take_deferred(shard: _Shard, commit: Message) -> None:

@@ -117,7 +117,8 @@ STAGE: Final = b"STAGE"
 # reply and the writes that it sends. Of a RENAME to another slot, only the preparation runs.
 LINKED: Final = b"LINKED"
 UNLINKED: Final = b"UNLINKED"  # refused with NEEDS_LINKS if its only word, a key, has links
-DEFER: Final = b"DEFER"  # a command that is executed at the commit
+# A command that cannot be undone. It is checked now, and runs at the commit on behalf of no client.
+DEFER: Final = b"DEFER"
 # Wraps the kind and the words of a read-only step. If the step is slow, a child process executes
 # it, and the reply is a ticket with which the result is fetched later, or an error if all children
 # are busy (`node/engine/proxies.py`).

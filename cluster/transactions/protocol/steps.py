@@ -41,6 +41,7 @@ from sentrio.cluster.transactions.protocol.shortcuts import (
     ShortcutFailed,
 )
 from sentrio.cluster.transactions.protocol.turns import MESSAGES, Turns
+from sentrio.node.engine.impersonation import TRACKS_READS
 
 # The ways to deliver a message.
 PINNED: Final = 0  # to `Message.node`, without retries; if that fails, the reply is an error
@@ -96,6 +97,15 @@ class StepContext:
         """Return a copy with another database, protocol and origin."""
         return StepContext(db, protocol, self.user, self.proof, self.modes, self.allows_oom, origin)
 
+    def stop_tracking(self) -> StepContext:
+        """Return an equal context whose reads are not tracked for client-side caching."""
+        if not self.modes:
+            return self
+        modes = self.modes.replace(TRACKS_READS, b"")
+        return StepContext(
+            self.db, self.protocol, self.user, self.proof, modes, self.allows_oom, self.origin
+        )
+
     def allow_oom(self) -> StepContext:
         """Return an equal context in which ``allows_oom`` is set."""
         if self.allows_oom:
@@ -118,6 +128,9 @@ class Step:
     may_offload  a node may run the step in a child process. Its reply is the client's reply
     rank         the step's place in the order in which the clients have asked for the steps
     reply        the encoded reply; empty until it has arrived
+
+    A step with ``reads_committed`` cannot see uncommitted changes, so at a shard that has any, it
+    runs at the commit. It must use no keys, because a commit runs on behalf of no client.
     """
 
     __slots__ = (
@@ -133,6 +146,7 @@ class Step:
         "is_request",
         "is_awaited",
         "may_offload",
+        "reads_committed",
         "rank",
         "reply",
     )
@@ -150,6 +164,7 @@ class Step:
         self.is_request = False
         self.is_awaited = True
         self.may_offload = False
+        self.reads_committed = False
         self.rank = 0
         self.reply = b""
 

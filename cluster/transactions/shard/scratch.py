@@ -76,6 +76,7 @@ class ScratchEngine(KeyspaceObserver):
         self._original = real
         self._engine = Engine(real.config, real.clock, real.log, keyspace)
         self._engine.offloading = real.offloading
+        self._engine.observers.denials = real.observers.denials
         for group in groups:
             self._engine.table.install(group)
         self._engine.command_log.attach(self._log)

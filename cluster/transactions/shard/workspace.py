@@ -5,6 +5,10 @@ that cannot be undone are deferred until the commit. Each change is for one
 slot, because a slot migration may begin before the commit, and cannot forward only a part of a
 multi-slot command.
 
+Every step runs as its client, whose user and modes :meth:`Workspace._set_context` applies, and only
+a step can be refused. The commit may happen without the client, even on another node. So it checks
+nothing, and no command that uses keys or a module's code is deferred to it.
+
 All commands of a part see the transaction's time, as those of a Redis transaction do, and its
 locked keys neither expire nor are evicted. So the commit finds the data that the steps have seen.
 """
@@ -163,11 +167,12 @@ class Workspace:
                     command = self._admit(part, words)
                     if kind == DEFER:
                         has_deferred = True
-                        self._defer(part, command, words)
+                        session = self._session
+                        add_change(part, DEFERRED, session.db.index, session.protocol, words)
                     else:
                         replies.append(self._encode(self._run_command(part, kind, command, words)))
                 elif kind in (CONTEXT, OOM_CONTEXT):
-                    self._set_context(words)
+                    self._set_context(part, words)
                     self._allows_oom = kind == OOM_CONTEXT
                 elif kind == SCRIPT:
                     command = self._admit(part, words, False)
@@ -184,21 +189,14 @@ class Workspace:
                     replies.append(self._encode(reply))
                 else:
                     replies.append(self._encode(self._run(part, kind, words)))
+                    if self._modes and kind in (STORE, EXPORT, ADOPT):
+                        self.in_place.catch_up(part)  # NOLOOP and NO-TOUCH apply to these changes
         finally:
             keyspace.now = now
-            self._set_modes(b"")
+            self._act_as(self._operator, b"")
             if gathered.given or gathered.used:
                 gathered.given = {}
                 gathered.used = []
-
-    def _defer(self, part: TransactionPart, command: Command, argv: list[bytes]) -> None:
-        session = self._session
-        # At the commit, it would be too late to reach another slot. The writes that a command has
-        # sent are not checked steps, and follow no further links.
-        if self._is_checked and command.flags & commands.FOLLOWS_LINKS:
-            if self._engine.links.may_leave_slot(session.db, command, argv):
-                raise StepRefused(NEEDS_LINKS)
-        add_change(part, DEFERRED, session.db.index, session.protocol, argv)
 
     def _run_command(
         self, part: TransactionPart, kind: bytes, command: Command, argv: list[bytes]
@@ -241,9 +239,9 @@ class Workspace:
             return self._run_command(part, kind, command, argv)
         if kind == TRIAL:
             return self.in_place.try_write(session, command, argv)
+        if self._modes and command.flags & commands.READONLY:
+            self._track([argv[at] for at in command.key_positions(argv)] + self.gathered.used)
         if kind == APPLY:
-            if self._modes:
-                self._track([argv[at] for at in command.key_positions(argv)])
             return self.gathered.apply(part, session, command, argv)
         if kind == STORE:
             return self.gathered.store(part, session, command, argv)
@@ -289,18 +287,24 @@ class Workspace:
 
     # Checks of logins, permissions and memory.
 
-    def _set_context(self, words: list[bytes]) -> None:
+    def _set_context(self, part: TransactionPart, words: list[bytes]) -> None:
         session = self._session
         session.db = self._find_database(words[0])
         session.protocol = 3 if words[1] == b"3" else 2
         self._is_checked = len(words) > 3
-        self._set_modes(words[-1] if len(words) in (3, 6) else b"")
+        modes = words[-1] if len(words) in (3, 6) else b""
+        if modes and not self._modes:
+            # Otherwise NOLOOP would hide another client's pending changes as this client's own.
+            self.in_place.catch_up(part)
+        user = self._operator
         if self._is_checked:
-            session.user = self._log_in(words[2], words[3])
+            user = self._log_in(words[2], words[3])
             self._origin = words[4]
-        session.set_gate(GATE_RESTRICTED, self._is_checked and not session.user.unlimited)
+        self._act_as(user, modes)
 
-    def _set_modes(self, modes: bytes) -> None:
+    def _act_as(self, user: User, modes: bytes) -> None:
+        self._session.user = user
+        self._session.set_gate(GATE_RESTRICTED, not user.unlimited)
         if modes != self._modes and self._link is not None:
             self._modes = modes
             self._tracking.apply_modes(self._link, self._session, modes)
@@ -353,8 +357,6 @@ class Workspace:
                 refusal = guard(session, command, argv)
                 if type(refusal) is Error:
                     raise _refuse(refusal.text)
-        if session.gate & GATE_NO_TOUCH:
-            engine.keyspace.touches_keys = command.name == b"touch"
         if denial := self._find_denial(command, argv, self._origin):
             raise _refuse(denial)
         if is_executed and command.flags & commands.WRITE:
@@ -510,7 +512,6 @@ class Workspace:
         replies: list[bytes] = []
         now = keyspace.now
         keyspace.now = part.time or now
-        self._session.gate = 0
         applied = self.in_place.commit(part)
         self.transfers.discard(part)
         engine.propagation.begin_unit()

@@ -93,10 +93,13 @@ def exists(ctx: Session, argv: list[bytes]) -> Reply:
 )
 def touch(ctx: Session, argv: list[bytes]) -> Reply:
     db = ctx.db
+    keyspace = db.keyspace
+    touches_keys, keyspace.touches_keys = keyspace.touches_keys, True  # despite CLIENT NO-TOUCH
     found = 0
     for name in argv[1:]:
         if db.find(name) is not None:
             found += 1
+    keyspace.touches_keys = touches_keys
     return found
 
 
