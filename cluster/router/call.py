@@ -29,6 +29,7 @@ class Call:
     - ``has_current_rules``: the user's ACL rules have just been fetched for this request.
     - ``rules_error``: the error reply if the rules could not be fetched, or empty.
     - ``has_fresh_slots``: the slot map has been refreshed for this request.
+    - ``follows_subscriptions``: it has waited for the earlier changes of subscriptions.
     - ``is_postponed``: it will be routed again.
     """
 
@@ -39,6 +40,7 @@ class Call:
         "has_current_rules",
         "rules_error",
         "has_fresh_slots",
+        "follows_subscriptions",
         "is_postponed",
     )
 
@@ -49,6 +51,7 @@ class Call:
         self.has_current_rules = False
         self.rules_error = b""
         self.has_fresh_slots = False
+        self.follows_subscriptions = False
         self.is_postponed = False
 
 

@@ -120,6 +120,7 @@ class Router(Component):
             broadcasting,
             self.blocking,
             self._module_commands,
+            self._subscriptions.pending,
         )
 
         self._peers = Peers(server, dispatcher, self.discovery, self._isolation, siblings)

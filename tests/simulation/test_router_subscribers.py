@@ -232,3 +232,59 @@ def test_loading_the_log_repeats_no_event() -> None:
             await scene.cluster.order(scene.master, "DEBUG", "LOADAOF")
 
     play(scenario)
+
+
+PUBLISHING = "return(redis.call('PUBLISH','news',1))"
+
+
+def test_a_message_follows_unconfirmed_changes_of_subscriptions() -> None:
+    cases = [
+        ("SUBSCRIBE news", "PUBLISH news 1"),
+        ("PSUBSCRIBE n*", "PUBLISH news 1"),
+        ("SSUBSCRIBE news", "SPUBLISH news 1"),
+        ("SUBSCRIBE news", "MULTI; MSET a 1 b 1; PUBLISH news 1; EXEC"),
+        ("SUBSCRIBE news", f"EVAL {PUBLISHING} 0"),
+        ("SUBSCRIBE news", f"EVAL {PUBLISHING} 2 a b"),
+        ("PSUBSCRIBE __keyspace*", "SET a 1"),
+    ]
+
+    async def scenario(scene: Scene) -> None:
+        publisher = await scene.connect(scene.near, ("PING",))
+        hosts = [node.host for node in scene.cluster.nodes]
+
+        async def race(subscriber: AsyncConnection, change: str, requests: str) -> object:
+            """Return the last reply to requests that reach the router before any confirmation."""
+            scene.cluster.platform.cut(hosts, [scene.near.host])
+            await subscriber.send(*change.split())
+            await trio.sleep(0.02)
+            for request in requests.split(";"):
+                await publisher.send(*request.split())
+            await trio.sleep(0.02)
+            scene.cluster.platform.heal()
+            await subscriber.read()
+            return [await publisher.read() for _ in requests.split(";")][-1]
+
+        for change, requests in cases:
+            subscriber = await scene.connect(scene.near)
+            await subscriber.connect()
+            await race(subscriber, change, requests)
+            assert (await subscriber.read())[0].endswith(b"message")
+            reply = await race(subscriber, change.replace("SUB", "UNSUB"), requests)
+            assert reply in (0, [b"OK", 0], b"OK"), requests
+
+    play(scenario)
+
+
+def test_a_silent_master_delays_only_matching_requests_and_only_briefly() -> None:
+    async def scenario(scene: Scene) -> None:
+        subscriber = await scene.connect(scene.near, ("SUBSCRIBE", "first"))
+        publisher = await scene.connect(scene.near, ("EVAL", PUBLISHING, 1, "a"))
+        scene.cluster.platform.cut([scene.master.host], [scene.near.host])
+        await subscriber.send("SUBSCRIBE", "news")
+        await trio.sleep(0.02)
+        with trio.fail_after(0.2):
+            assert await publisher.pipeline([("INCR", "a"), ("PUBLISH", "a", 1)]) == [1, 0]
+        with trio.fail_after(1):
+            assert await publisher.call("EVAL", PUBLISHING, 1, "a") == 1
+
+    play(scenario)

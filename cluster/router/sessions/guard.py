@@ -17,6 +17,7 @@ from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_share
 from sentrio.cluster.router.sessions.logins import Logins
 from sentrio.cluster.router.sessions.module_commands import KeylessModuleRouter
+from sentrio.cluster.router.sessions.pubsub.pending import PendingChanges
 from sentrio.cluster.router.sessions.pubsub.subscriptions import SUBSCRIPTION_COMMANDS
 from sentrio.cluster.router.sessions.rights import Rights
 from sentrio.cluster.router.sessions.transactions import TransactionRouter
@@ -25,6 +26,7 @@ from sentrio.node.engine.admission import NEVER_QUEUED, SUBSCRIBED_ALLOWED
 from sentrio.node.engine.command import (
     BLOCKING,
     MODULE,
+    PUBSUB,
     Command,
 )
 from sentrio.node.engine.forwarded import ForwardedCall
@@ -95,6 +97,7 @@ class RouterGuard:
         broadcasting: Broadcasting,
         blocking: BlockingRouter,
         module_commands: KeylessModuleRouter,
+        pending: PendingChanges,
     ) -> None:
         self.is_fully_ordered = True  # whether `router-order` is `full`
         self._handlers = handlers
@@ -105,6 +108,7 @@ class RouterGuard:
         self._broadcasting = broadcasting
         self._blocking = blocking
         self._module_commands = module_commands
+        self._pending = pending
         self._routes: dict[Command, _Route] = {}
 
     def admit(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
@@ -124,6 +128,7 @@ class RouterGuard:
             and not client.is_fenced
             and client.count < client.window
             and session.out_size < MAX_UNREAD_BYTES
+            and not (self._pending.is_active and self._pending.must_hold(client, command, argv))
         ):
             forwarded = client.call = ForwardedCall(session, command, argv)
             request = client.make_request(command, argv, key_slot(argv[1]))
@@ -138,7 +143,10 @@ class RouterGuard:
         client.resumed = None
         if call is None or call.argv is not argv:
             call = Call(command, argv)
-        return self._route(client, call, route)
+        reply = self._route(client, call, route)
+        if command.flags & PUBSUB and command.name in SUBSCRIPTION_COMMANDS:
+            self._pending.note_command(call, session.blocked is not None, session.engine.ended_ns)
+        return reply
 
     def _classify(self, command: Command) -> _Route:
         if command.name in self._handlers:
@@ -179,6 +187,8 @@ class RouterGuard:
             return None
         if client.count and (client.has_unordered or not route.keeps_order):
             return client.wait_for_replies(call)
+        if self._pending.is_active and self._hold_behind_subscriptions(client, call):
+            return NO_REPLY
         client.has_unordered = False
         call.is_postponed = False
         forwarded = client.call = ForwardedCall(session, command, call.argv)
@@ -191,6 +201,14 @@ class RouterGuard:
         if client.count and not route.keeps_order:
             client.fence()
         return reply
+
+    def _hold_behind_subscriptions(self, client: Client, call: Call) -> bool:
+        if call.follows_subscriptions or call.command.name in SUBSCRIPTION_COMMANDS:
+            return False
+        if not self._pending.must_hold(client, call.command, call.argv):
+            return False
+        self._pending.hold(client, call)
+        return True
 
     def _update_identity(self, client: Client, call: Call) -> Reply:
         """Note the client's login, protocol, database and modes for its next requests.

@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.managed.feeds.frames import MESSAGE, ROUTER_ID_BYTES
 from sentrio.cluster.router.call import Call
 from sentrio.cluster.router.client import Client, Handlers
-from sentrio.cluster.router.sessions.pubsub.feed import Counts, NodeFeed
+from sentrio.cluster.router.sessions.pubsub.feed import MAX_LAG_NS, Counts, NodeFeed
 from sentrio.cluster.router.sessions.pubsub.ordering import MessageOrder
+from sentrio.cluster.router.sessions.pubsub.pending import PendingChanges
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import UNBOUND
 from sentrio.cluster.router.upstream.node import UpstreamNode
@@ -76,6 +77,7 @@ class Subscriptions:
     def __init__(self, server: Server, handlers: Handlers, dispatcher: Dispatcher) -> None:
         self.feeds: dict[UpstreamNode, NodeFeed] = {}
         self.order = MessageOrder(self._deliver)
+        self.pending = PendingChanges()
         self._engine = server.engine
         self._dispatcher = dispatcher
         self._router_id = server.engine.keyspace.random.randbytes(ROUTER_ID_BYTES // 2).hex()
@@ -180,6 +182,7 @@ class Subscriptions:
         self._count(kind, name, self._subscribers[session].user, 1 if session in current else -1)
 
     def _count(self, kind: int, name: bytes, user: bytes, change: int) -> None:
+        self.pending.note_change(kind, name, self._version + 1)
         key = kind, name, user
         count = self._changed[key] = self._counts.pop(key, 0) + change
         if count:
@@ -208,6 +211,8 @@ class Subscriptions:
 
         A new subscription also waits for every master that has not failed.
         """
+        if self.pending.is_active:
+            self._release_publishers()
         if not self._subscribing and not self._unsubscribing:
             return
         versions = [feed.version for feed in self.feeds.values() if feed.is_responsive]
@@ -222,6 +227,12 @@ class Subscriptions:
             self._set_confirmed(version if self._counts else 0)
             while waiting and waiting[0].version <= version:
                 waiting.popleft().send()
+
+    def _release_publishers(self) -> None:
+        # A silent master is not awaited, because its fault would stop the scripts of all shards.
+        feeds = [self.feeds[each] for each in self._list_live_masters() if each in self.feeds]
+        version = min([feed.version for feed in feeds if feed.is_responsive], default=self._version)
+        self.pending.release(version, self._engine.ended_ns - MAX_LAG_NS)
 
     def _set_confirmed(self, version: int) -> None:
         if not self._confirmed:
@@ -277,7 +288,7 @@ class Subscriptions:
     @property
     def is_active(self) -> bool:
         """Whether :meth:`tick` has work to do."""
-        return bool(self.feeds or self._subscribing)
+        return bool(self.feeds or self._subscribing or self.pending.is_active)
 
     def tick(self, now_ns: int) -> None:
         """Reconnect, send heartbeats, and apply the timeouts."""
@@ -286,7 +297,7 @@ class Subscriptions:
         if not self._counts and not self._subscribing and now_ns - self._used_ns > MAX_UNUSED_NS:
             while self.feeds:
                 self.feeds.popitem()[1].close()
-        else:
+        elif self.feeds or self._subscribing:
             self._connect()
         masters = set(self._list_live_masters())
         for target, feed in self.feeds.items():
