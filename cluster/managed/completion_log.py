@@ -29,6 +29,7 @@ from sentrio.cluster.transactions.protocol.completions import (
     read_serial,
 )
 from sentrio.cluster.transactions.protocol.state import ParticipantState
+from sentrio.cluster.transactions.shard.in_place import COMPLETION
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.recording import NOT_KEPT, RecordedStream, tag_stream
@@ -197,6 +198,24 @@ class CompletionLog(Component):
         if records is not None and records.chunks and not stream.is_ended:
             self._acknowledged[stream] = None
 
+    def log_wait(self, record: list[bytes]) -> None:
+        """Log the reply to a blocked command, given as a stream's name, an index and the reply.
+
+        The record is kept until the router has acknowledged all replies so far. If a transaction
+        has outlived the connection, the record is kept for as long as the stream.
+        """
+        name, index, wire = record
+        stream = self._by_name.get(name)
+        floor, last = (0, int(index)) if stream is None else (stream.floor, stream.last_index)
+        self._log(encode_add(name, floor, last, b"%b %d %b" % (index, len(wire), wire)))
+
+    def _has_undecided_waits(self, name: bytes) -> bool:
+        return any(
+            change[0] == COMPLETION and change[3] == name
+            for part in self._participant.parts.values()
+            for change in part.changes
+        )
+
     def session_closed(self, session: Session) -> None:
         stream = self._streams.pop(session, None)
         if stream is not None:
@@ -234,6 +253,8 @@ class CompletionLog(Component):
         stream = self._by_name.get(name)
         if stream is not None and stream.session is not session and stream.session.close:
             stream.session.close()
+        if self._has_undecided_waits(name):
+            return [LATER]
         found = self.table.find(epoch, name)
         if found is None:
             return [UNKNOWN]

@@ -25,6 +25,9 @@ from sentrio.cluster.managed.sharing.libraries import SharedLibraries
 from sentrio.cluster.managed.sharing.settings import SharedSettings
 from sentrio.cluster.managed.slot_returns import SlotReturns
 from sentrio.cluster.managed.timings import MIN_REPORTED_NS, report_timing
+from sentrio.cluster.managed.waits.execution import WaitExecutor
+from sentrio.cluster.managed.waits.queues import WaitQueues
+from sentrio.cluster.managed.waits.transactions import TransactionWaits
 from sentrio.cluster.member.composition import install_member
 from sentrio.node.engine.component import Component
 
@@ -68,8 +71,21 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         FeedCommand(engine, cluster),
         RouterRegistry(engine, cluster),
         TransactionCommands(engine, cluster, open_slots),
-        WaiterRegistry(engine, cluster, node.replication.master_side.acknowledgements),
+        _make_waiters(cluster, node, completions),
         shards,
         ModuleCommands(engine, shards),
         MixedReleases(cluster, node.modules),
     ]
+
+
+def _make_waiters(
+    cluster: ManagedCluster, node: NodeComponents, completions: CompletionLog
+) -> WaiterRegistry:
+    engine, transactions = cluster.engine, cluster.transactions
+    locks, in_place = transactions.participant.locks, transactions.workspace.in_place
+    executor = WaitExecutor(engine, node.tracking, locks, in_place, completions.log_wait)
+    queues = WaitQueues(engine, cluster.state, executor)
+    transactions.workspace.observers.append(
+        TransactionWaits(queues, executor, locks, in_place, transactions.try_to_lock_key)
+    )
+    return WaiterRegistry(engine, queues, node.replication.master_side.acknowledgements)

@@ -49,6 +49,7 @@ class Client(Sender):
     - ``watch``: its watched keys, or None.
     - ``withdraw``: a callback that tries to cancel its blocking command before the command takes
       effect, or None.
+    - ``on_wait_end``: called once when that command ends, with whether CLIENT UNBLOCK ended it.
     - ``pop_depth``: the 1-based position of the key that served its last blocking command at once.
       It is 0 if that command had to wait, and the next one is then expected to wait, too.
     - ``home_slot``: the slot whose owner executes its keyless requests. It differs between clients.
@@ -67,6 +68,7 @@ class Client(Sender):
         "watch",
         "login",
         "withdraw",
+        "on_wait_end",
         "pop_depth",
         "home_slot",
         "is_new_login",
@@ -84,6 +86,7 @@ class Client(Sender):
         self.watch: ClientWatch | None = None
         self.login = ANONYMOUS
         self.withdraw: Callable[[], None] | None = None
+        self.on_wait_end: list[Callable[[bool], None]] = []
         self.pop_depth = 1
         self.home_slot = key_slot(b"%d" % self.session.id)
         self.is_new_login = False

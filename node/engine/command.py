@@ -23,7 +23,7 @@ The declarations follow Redis's ``src/commands/*.json`` and the replies of ``COM
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from librt.vecs import vec
 from mypy_extensions import i64
@@ -32,6 +32,9 @@ from sentrio.node.acl.categories import CATEGORIES
 from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Error
+
+if TYPE_CHECKING:
+    from sentrio.node.engine.blocking_arguments import BlockingArguments
 
 # Flags, in the order in which COMMAND INFO lists them.
 WRITE: Final = 1 << 0
@@ -286,6 +289,7 @@ def _is_simple_range(spec: KeySpec) -> bool:
 
 Handler = Callable[..., Any]
 KeyFinder = Callable[[Sequence[bytes]], list[tuple[int, tuple[str, ...]]]]
+WaitParser = Callable[[list[bytes], int], "BlockingArguments"]
 F = TypeVar("F", bound=Handler)
 
 
@@ -306,6 +310,7 @@ class CommandSpec:
         "complexity",
         "summary",
         "syntax",
+        "awaits",
         "categories",
         "tips",
         "history",
@@ -330,6 +335,7 @@ class CommandSpec:
         complexity: str,
         summary: str,
         syntax: str,
+        awaits: WaitParser | None,
         categories: frozenset[str],
         tips: Sequence[str],
         history: Sequence[tuple[str, str]],
@@ -349,6 +355,7 @@ class CommandSpec:
         self.complexity = complexity
         self.summary = summary
         self.syntax = syntax
+        self.awaits = awaits
         self.categories = categories
         self.tips = tuple(tips)
         self.history = tuple(history)
@@ -546,6 +553,7 @@ class Group:
         complexity: str = "",
         summary: str,
         syntax: str = "",
+        awaits: WaitParser | None = None,
         categories: str = "",
         group: str = "",
         tips: Sequence[str] = (),
@@ -566,6 +574,8 @@ class Group:
         keys         where the keys are, for cluster routing and ACL
         key_finder   returns (index, flags) of a request's keys if ``keys`` cannot describe them
         syntax       the arguments without the name, in the notation of :mod:`.syntax`
+        awaits       for a command that blocks on keys: takes a request and the time in Unix
+                     milliseconds, and returns what it waits for, or raises ReplyError
         categories   ACL categories to add to those that the flags and the group imply, or to
                      remove ("-keyspace"); ValueError for an unknown one
         group        overrides the group's name for this command
@@ -585,6 +595,7 @@ class Group:
                 complexity=complexity,
                 summary=summary,
                 syntax=syntax,
+                awaits=awaits,
                 categories=categories,
                 group=group or self.name,
                 tips=tips,
@@ -634,6 +645,7 @@ class Group:
         key_finder: KeyFinder | None = None,
         complexity: str = "",
         syntax: str = "",
+        awaits: WaitParser | None = None,
         categories: str = "",
         tips: Sequence[str] = (),
         history: Sequence[tuple[str, str]] = (),
@@ -662,6 +674,7 @@ class Group:
                 complexity=complexity,
                 summary=summary,
                 syntax=syntax,
+                awaits=awaits,
                 categories=self._adjust_categories(name, implied, categories),
                 tips=tips,
                 history=history,

@@ -17,7 +17,6 @@ and :mod:`.listing`, WATCH is in :mod:`.watches`, and per-type indexes are in
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
 from sentrio.node.keyspace.key_index import KeyIndex
@@ -566,7 +565,7 @@ class Database:
             keyspace.ready.append((self, key))
             keyspace.pending = True
         else:
-            keyspace.undo_log.call_on_commit(partial(self.signal_ready, key))
+            keyspace.undo_log.hold_ready(self, key)
 
     def changed_quietly(self, key: bytes, value: Collection, dirty: int = 1) -> None:
         """Record a change that fails no watches and emits no event, e.g. in a consumer group."""

@@ -11,6 +11,7 @@ describes what is recorded for each type.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from sentrio.node.keyspace.kept_keys import KeptKeys
@@ -18,6 +19,7 @@ from sentrio.node.keyspace.observer import KeyspaceEvent
 from sentrio.node.structures.journal import RECORD_BYTES
 
 if TYPE_CHECKING:
+    from sentrio.node.keyspace.database import Database
     from sentrio.node.keyspace.keyspace import Keyspace
 
 
@@ -64,7 +66,15 @@ class UndoLog:
     After a rollback, the caller must therefore drop the deletions from the command log as well.
     """
 
-    __slots__ = ("kept", "_keyspace", "_earlier", "_events", "_on_commit", "_on_roll_back")
+    __slots__ = (
+        "kept",
+        "_keyspace",
+        "_earlier",
+        "_events",
+        "_ready",
+        "_on_commit",
+        "_on_roll_back",
+    )
 
     def __init__(self, keyspace: Keyspace) -> None:
         self.kept = KeptKeys()  # the keys changed since the last flush or swap
@@ -72,6 +82,7 @@ class UndoLog:
         # Each flush or swap so far, with the keys that had changed before it.
         self._earlier: list[tuple[KeptKeys, ReplacementRecord]] = []
         self._events: list[KeyspaceEvent] = []
+        self._ready: list[tuple[Database, bytes]] = []
         self._on_commit: list[Callable[[], None]] = []
         self._on_roll_back: list[Callable[[], None]] = []
 
@@ -90,6 +101,16 @@ class UndoLog:
         """Remove and return the keyspace events held back, for a caller that emits them itself."""
         events, self._events = self._events, []
         return events
+
+    def hold_ready(self, db: Database, key: bytes) -> None:
+        """Note that a key may have data for blocked clients, and signal that at the commit."""
+        self._ready.append((db, key))
+        self._on_commit.append(partial(db.signal_ready, key))
+
+    def take_ready(self) -> list[tuple[Database, bytes]]:
+        """Return the keys that have become ready since the last call."""
+        ready, self._ready = self._ready, []
+        return ready
 
     def call_on_commit(self, function: Callable[[], None]) -> None:
         """Postpone a side effect until the commit. A rollback drops it."""
@@ -181,6 +202,7 @@ class UndoLog:
             self._events = []
         if self._on_commit:
             self._on_commit = []
+            self._ready = []
         if self._on_roll_back:
             self._on_roll_back = []
 

@@ -63,6 +63,9 @@ DRAMATIQ: Final = Application("Dramatiq", "https://dramatiq.io", "dramatiq")
 DJANGO: Final = Application("Django", "https://docs.djangoproject.com", "django", needs=())
 REDIS_PY: Final = Application("redis-py", "https://redis.readthedocs.io", "redis", in_clusters=True)
 LIMITS: Final = Application("limits", "https://limits.readthedocs.io", "limits", in_clusters=True)
+REDIS_LOCK: Final = Application(
+    "python-redis-lock", "https://python-redis-lock.readthedocs.io", "python-redis-lock"
+)
 BULLMQ: Final = Application(
     "BullMQ",
     "https://docs.bullmq.io",
@@ -97,7 +100,7 @@ REDIS_OM: Final = Application(
 
 APPLICATIONS: Final = (
     *(CELERY, RQ, DRAMATIQ, DJANGO, REDIS_PY),
-    *(LIMITS, BULLMQ, IOREDIS, REDLOCK),
+    *(LIMITS, REDIS_LOCK, BULLMQ, IOREDIS, REDLOCK),
     *(REDISVL, LANGGRAPH, LANGCHAIN, REDIS_OM),
 )
 

@@ -6,77 +6,30 @@ All scenarios run whole servers in virtual time. The tags {b} and {c} belong to 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from typing import Final
 
 import pytest
 import trio
 
-from sentrio.cluster.managed.wait_queues import MAX_RESERVATION_NS
-from sentrio.node.client.codec import Reply
+from sentrio.cluster.managed.waits.queues import MAX_RESERVATION_NS
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
-from sentrio.node.client.info import parse_info
 from tests.plugins.suites import long
+from tests.simulation.blocked_clients import (
+    SETTLE_SECONDS,
+    Workers,
+    count_blocked,
+    play_with_workers,
+    read_counter,
+    send,
+)
 from tests.simulation.routed import Scene, count_calls, play
 from tests.workload.platform import Process
 
 POP: Final = "BRPOP {a}urgent {b}jobs {a}low 0"
 PUSH: Final = "LPUSH {b}jobs job"
 READ_GROUP: Final = "XREADGROUP GROUP g me COUNT 1 BLOCK 0 STREAMS {a}urgent {b}jobs > >"
-SETTLE_SECONDS: Final = 0.2  # for all messages to arrive, and less than a reservation lasts
-
-
-async def read_counter(client: AsyncConnection, name: str = "router_distributed_requests") -> int:
-    return int(parse_info(await client.call("INFO", "router"))[name])
-
-
-async def count_blocked(client: AsyncConnection) -> int:
-    return int(parse_info(await client.call("INFO", "clients"))["blocked_clients"])
-
-
-class Workers:
-    """Clients that each send one request. ``replies`` are by the order of their arrival."""
-
-    def __init__(self, scene: Scene, nursery: trio.Nursery, stack: ExitStack) -> None:
-        self.replies: dict[int, Reply] = {}
-        self._count = 0
-        self._scene = scene
-        self._nursery = nursery
-        self._stack = stack
-
-    async def add(self, request: str, count: int = 1, router: Process | None = None) -> None:
-        """Let clients send a request in turn. Semicolons separate it from earlier ones."""
-        for _ in range(count):
-            client = self._stack.enter_context(self._scene.connect(router))
-            *setup, last = (each.split() for each in request.split(";"))
-            await client.pipeline([*setup, ["PING"]])
-            self._nursery.start_soon(self._call, self._count, client, last)
-            self._count += 1
-            await trio.sleep(0.05)
-        await trio.sleep(SETTLE_SECONDS)
-
-    async def _call(self, number: int, client: AsyncConnection, words: list[str]) -> None:
-        (self.replies[number],) = await client.pipeline([words])
-
-
-def play_with_workers(
-    scenario: Callable[[Scene, AsyncConnection, Workers], Awaitable[None]], *lines: str
-) -> None:
-    async def run(scene: Scene, client: AsyncConnection) -> None:
-        with ExitStack() as stack:
-            async with trio.open_nursery() as nursery:
-                await scenario(scene, client, Workers(scene, nursery, stack))
-                nursery.cancel_scope.cancel()
-
-    play(run, *lines)
-
-
-async def send(client: AsyncConnection, *requests: str) -> None:
-    for request in requests:
-        await client.call(*request.split())
-    await trio.sleep(SETTLE_SECONDS)
 
 
 async def create_groups(client: AsyncConnection) -> None:
@@ -170,7 +123,7 @@ def test_a_blocked_client_is_served_before_the_next_request_of_the_pusher() -> N
 
 def test_a_client_keeps_its_place_if_its_element_is_taken_away() -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
-        await workers.add("BRPOP {b}jobs 0", 2)
+        await workers.add(POP, 2)
         await client.pipeline([PUSH.split(), ["DEL", "{b}jobs"]])
         await send(client, PUSH)
         assert list(workers.replies) == [0]

@@ -45,7 +45,8 @@ class Shop:
 
         self.bank = name(b"{a}ann", b"{a}abe", b"{b}bob", b"{b}bea", b"{c}cy", b"{c}cat")
         self.stock, *self.sold = name(b"{b}stock", b"{a}sold", b"{b}sold", b"{c}sold")
-        self.queue, self.done = name(b"{b}orders", b"{a}shipped")
+        # In some rounds one node has both lists, and serves the blocked consumers itself.
+        self.queue, self.done = name(b"{b}orders", b"{%c}shipped" % b"cab"[number % 3])
         # A journal that moves from one of these keys to another with each of its tokens.
         self.shelves = name(b"{a}shelf", b"{b}shelf", b"{c}shelf")
         # One pipeline increments these in order. A failed one may skip some.

@@ -234,7 +234,10 @@ class ShopClient(Client):
     async def _produce(self, link: Link, tag: bytes) -> None:
         order = self._begin_order(link, "RPUSH")
         order.appends = [self._shop.queue]
-        await self._request(link, tag, order, [("RPUSH", self._shop.queue, order.token)])
+        push = ("RPUSH", self._shop.queue, order.token)
+        touch = ("INCRBY", self._shop.bank[0], 0)  # makes the push part of a transaction
+        forms: list[list[Sequence[Word]]] = [[push], _make_transaction(order, [touch])]
+        await self._request(link, tag, order, self._draw.choice(forms))
 
     async def _consume(self, link: Link, tag: bytes) -> None:
         name = self._draw.choice(["LMOVE", "BLMOVE"])

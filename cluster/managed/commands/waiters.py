@@ -1,65 +1,71 @@
-"""CLUSTER AWAIT_KEYS and AWAIT_ACKS, with which a router registers what its clients wait for.
+"""CLUSTER AWAIT_KEYS, AWAIT_ACKS and AWAIT_CANCEL, with which a router's clients wait at a node.
 
-Neither command blocks, so all waits of a router can share a connection. The router gives each wait
-an ID, and the node reports on it with the push message ``wait <id> [<number> ...]``. A registration
-replaces an earlier one with the same ID, and ends with its connection.
+None of them blocks, so all waits of a router can share a connection. The router gives each wait an
+ID, by which the node's push messages refer to it (`cluster/managed/waits/messages.py`). A
+registration replaces an earlier one with the same ID, and ends with its connection.
 """
 
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.managed.commands.family import ManagedFamily, refuse_unmanaged
-from sentrio.cluster.managed.wait_queues import STREAM, TYPES, RemoteWaiter, WaitQueues, report
-from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, integer, positive_integer
-from sentrio.node.engine.command import Group, keys_counted
-from sentrio.node.engine.component import SLOW_TICK_SECONDS
-from sentrio.node.protocol.resp import OK, Reply, ReplyError
-from sentrio.node.protocol.slots import key_slot
-from sentrio.node.types.stream.entry_id import parse_id
+from sentrio.cluster.managed.commands.family import refuse_unmanaged
+from sentrio.cluster.managed.waits.messages import report
+from sentrio.cluster.managed.waits.queues import WaitQueues
+from sentrio.cluster.managed.waits.waiter import RemoteWaiter
+from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, integer
+from sentrio.node.engine.command import Command, Group, keys_counted
+from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
+from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.reply_marks import ACCESS_WRITE
+from sentrio.node.engine.session import Session
+from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError
 
 if TYPE_CHECKING:
-    from sentrio.cluster.managed.component import ManagedCluster
-    from sentrio.node.engine.engine import Engine
-    from sentrio.node.engine.session import Session
-    from sentrio.node.keyspace.database import Database
     from sentrio.node.replication.acknowledgements import Acknowledgements, WaitCondition
 
 GROUP: Final = Group("cluster")
 FLAGS: Final = "admin noscript no_multi skip_monitor skip_slowlog"
 
 
-class WaiterRegistry(ManagedFamily):
-    """Keeps the waits of routers' clients, and reports when they can end."""
+class WaiterRegistry(Component):
+    """Keeps the waits of routers' clients. ``queues`` is None on an unmanaged node."""
 
-    def __init__(
-        self, engine: Engine, cluster: ManagedCluster | None, acks: Acknowledgements
-    ) -> None:
-        super().__init__(engine, cluster)
-        self._queues = WaitQueues(engine, self._is_served)
+    def __init__(self, engine: Engine, queues: WaitQueues | None, acks: Acknowledgements) -> None:
+        super().__init__(engine)
+        self._queues = queues
         self._acks = acks
         # The waits for acknowledgements by connection and ID, each with its last reported counts.
         self._conditions: dict[tuple[Session, int], tuple[WaitCondition, list[int]]] = {}
-        if cluster is not None:
+        if queues is not None:
             acks.on_progress.append(self._report_acks)
             engine.blocking.remote_counters.append(self._count_waits)
 
+    def _require_queues(self) -> WaitQueues:
+        if self._queues is None:
+            raise refuse_unmanaged(self.engine)
+        return self._queues
+
     def _count_waits(self) -> int:
-        return self._queues.count + len(self._conditions)
+        return self._require_queues().count + len(self._conditions)
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
 
     def tick(self, now_ns: int) -> None:
-        self._queues.check(now_ns)
+        if self._queues is not None:
+            self._queues.check(now_ns)
         self._report_acks()
 
     def idle_time(self) -> float:
-        return 0.0 if self._queues.queues or self._conditions else SLOW_TICK_SECONDS
+        has_queues = self._queues is not None and len(self._queues.queues) > 0
+        return 0.0 if has_queues or self._conditions else SLOW_TICK_SECONDS
 
     def session_closed(self, session: Session) -> None:
-        self._queues.remove_all(session)
+        if self._queues is not None:
+            self._queues.remove_all(session)
         for name in [name for name in self._conditions if name[0] is session]:
             del self._conditions[name]
 
@@ -70,60 +76,79 @@ class WaiterRegistry(ManagedFamily):
         keys=[keys_counted("RO", 3)],
         since="8.8.0",
         complexity="O(N) where N is the number of keys",
-        summary="Tells a router when a key has data for one of its blocked clients.",
-        syntax="id:integer numkeys:integer key [key ...] [arg [arg ...]]",
+        summary="Serves or wakes a router's blocked client when one of its keys has data.",
+        syntax="id:integer numkeys:integer key [key ...] arg [arg ...]",
         categories="-read",
         doc_flags=("syscmd",),
     )
     def await_keys(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Execute ``id numkeys key ... [waited-us is-new kind group min-idle demand need ...]``.
+        """Execute ``id numkeys key ... waited-us is-new <WAKE | AS identity ...> command ...``.
 
-        Each key has a ``need``: the least number of elements, or XREAD's ID. The node reports once,
-        with the position of a key that is ready. The reply is an array: 1 if there is data for
-        earlier clients only and otherwise 0, followed by XREAD's IDs with ``$`` resolved.
+        With WAKE, the node only reports which of the keys has data. With ``AS user proof protocol
+        modes``, it executes the command if it can. The keys are then all of the command's, so that
+        no client joins a queue while a transaction is changing one of them.
 
-        Without the optional part, the request ends the wait. Its key then only routes it.
+        The reply is an array: 1 if there is data for earlier clients only and otherwise 0, followed
+        by XREAD's IDs with ``$`` resolved.
         """
-        if self._cluster is None:
-            raise refuse_unmanaged(self.engine)
-        wait_id, end = integer(argv[2]), 4 + bounded_integer(argv[3], 1, len(argv) - 4)
-        released = self._queues.remove(ctx, wait_id)
-        reply: Reply = OK
-        if end < len(argv):
-            reply = self._add(ctx, wait_id, argv[4:end], argv[end:])
-        else:
-            ctx.marks.next = 0  # a reply that waited for replicas would hold up later reports
-        if released is not None:
-            self._queues.serve(released.name, None)
+        queues = self._require_queues()
+        end = 4 + bounded_integer(argv[3], 1, len(argv) - 4)
+        waiter = self._parse_waiter(ctx, integer(argv[2]), argv[end:])
+        arguments = waiter.arguments
+        if (arguments.keys if waiter.identity else arguments.awaited) != argv[4:end]:
+            raise ReplyError(SYNTAX_ERROR)
+        if waiter.may_run_here:
+            # If the replicas do not confirm the reply, it must not turn into an error that says
+            # that nothing has happened.
+            ctx.marks.next |= ACCESS_WRITE
+        reply: list[Reply] = [int(queues.add(waiter, argv[end + 1] == b"1"))]
+        if not waiter.is_write:
+            reply.extend(arguments.argv[arguments.ids_at :])
         return reply
 
-    def _add(self, ctx: Session, wait_id: int, keys: list[bytes], words: list[bytes]) -> Reply:
-        if len(words) != 6 + len(keys) or words[2] not in TYPES:
+    def _parse_waiter(self, ctx: Session, wait_id: int, words: list[bytes]) -> RemoteWaiter:
+        if len(words) > 7 and words[2] == b"AS":
+            identity, request = words[3:7], words[7:]
+        elif len(words) > 3 and words[2] == b"WAKE":
+            identity, request = [], words[3:]
+        else:
             raise ReplyError(SYNTAX_ERROR)
-        waited_us, is_new, kind, group, min_idle, demand, *needs = words
+        command = self.engine.table.find(request)
+        if type(command) is not Command:
+            assert type(command) is Error
+            raise ReplyError(command.text)
+        awaits = command.spec.awaits
+        if awaits is None or not command.accepts(len(request)):
+            raise ReplyError(SYNTAX_ERROR)
         # The router sends a duration, so the routers' clocks may differ.
-        arrived_ns = self.engine.ended_ns - 1000 * integer(waited_us)
-        waiter = RemoteWaiter(ctx, wait_id, arrived_ns, positive_integer(demand))
-        min_idle_ms = integer(min_idle)
-        minimums = [] if kind == STREAM else [integer(need) for need in needs]
-        queues = [self._queues.find((ctx.db, key, kind, group, min_idle_ms)) for key in keys]
-        ids: list[bytes] = []
-        if kind == STREAM:
-            ids = [queue.resolve_id(need) for queue, need in zip(queues, needs, strict=True)]
-            # `+` and invalid IDs need nothing, since the command has its reply at once.
-            minimums = [0 if (last := parse_id(each, 0)) is None else last + 1 for each in ids]
-        places = list(zip(queues, minimums, strict=True))
-        return [int(self._queues.add(waiter, places, is_new == b"1")), *ids]
+        arrived_ns = self.engine.ended_ns - 1000 * integer(words[0])
+        link = self._require_queues().hear_from(ctx)
+        return RemoteWaiter(link, wait_id, arrived_ns, command, awaits(request, 0), identity)
 
-    def _is_served(self, db: Database, key: bytes) -> bool:
-        state, slot = self._mode.state, key_slot(key)
-        if state.owners[slot] is not state.myself:
-            return slot in state.importing
-        return slot not in state.migrating or key in db.table
+    @GROUP.command(
+        "cluster|await_cancel",
+        -2,
+        f"loading stale allow_busy {FLAGS}",
+        since="8.8.0",
+        complexity="O(N) where N is the number of keys of the waits",
+        summary="Ends the waits of a router's clients, and shows that the router is alive.",
+        syntax="[id:integer [id:integer ...]]",
+        doc_flags=("syscmd",),
+    )
+    def await_cancel(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """End waits. For a wait for keys, a push message tells whether it has been served."""
+        queues = self._require_queues()
+        link = queues.hear_from(ctx)
+        for wait_id in [integer(word) for word in argv[2:]]:
+            self._conditions.pop((ctx, wait_id), None)
+            waiter = link.waiters.get(wait_id)
+            if waiter is not None:
+                queues.cancel(waiter)
+        return OK
 
     @GROUP.command(
         "cluster|await_acks",
-        -3,
+        -5,
         FLAGS,
         since="8.8.0",
         complexity="O(1)",
@@ -131,20 +156,17 @@ class WaiterRegistry(ManagedFamily):
         doc_flags=("syscmd",),
     )
     def await_acks(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Execute ``id [[numlocal] numreplicas timeout]``, like WAIT or WAITAOF.
+        """Execute ``id [numlocal] numreplicas timeout``, like WAIT or WAITAOF.
 
         The node reports the numbers of that command's reply at once, and after each change until
-        they suffice. The router handles the timeout, and ends the wait by sending only its ID.
+        they suffice. The router handles the timeout.
         """
-        if self._cluster is None:
-            raise refuse_unmanaged(self.engine)
-        if len(argv) not in (3, 5, 6):
+        self._require_queues()
+        if len(argv) > 6:
             raise ReplyError(SYNTAX_ERROR)
         name = ctx, integer(argv[2])
-        self._conditions.pop(name, None)
-        if len(argv) > 3:
-            self._conditions[name] = self._acks.parse_condition(argv[3:]), []
-            self._report(ctx, name[1])
+        self._conditions[name] = self._acks.parse_condition(argv[3:]), []
+        self._report(ctx, name[1])
         if name in self._conditions:
             self._acks.request_acks()
         return OK

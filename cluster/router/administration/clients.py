@@ -21,6 +21,7 @@ import trio
 from sentrio.cluster.router.administration.peers import Peers, find_id_base
 from sentrio.cluster.router.call import Call
 from sentrio.cluster.router.client import Client, Handler, Handlers
+from sentrio.cluster.router.sessions.blocking.registry import GRACE_MS
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import NO_NODE
 from sentrio.cluster.router.upstream.identity import ROUTER_LOGIN, Login
@@ -186,6 +187,10 @@ class ClusterClients:
     async def _unblock(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         reply = command.handler(client.session, argv)
         wanted = int(argv[2])
+        target = self._engine.sessions.get(wanted)
+        if reply and target is not None and target.blocked is not None:
+            assert isinstance(target.promises, Client)
+            return await _await_unblocking(target.promises)
 
         async def unblock_at_node(
             connection: AsyncConnection, _: UpstreamNode, process: ServerInstance
@@ -347,6 +352,16 @@ def _raise_first(replies: list[PlainReply]) -> list[PlainReply]:
         if isinstance(reply, ErrorReply):
             raise reply
     return replies
+
+
+async def _await_unblocking(client: Client) -> int:
+    """Return the reply to CLIENT UNBLOCK: 0 if the client's node has served it first, else 1."""
+    sender, receiver = trio.open_memory_channel[bool](1)
+    client.on_wait_end.append(sender.send_nowait)
+    client.dispatcher.flush()
+    with trio.move_on_after(GRACE_MS / 1000):
+        return int(await receiver.receive())
+    return 1
 
 
 def _disconnect(session: Session, gets_reply: bool) -> None:

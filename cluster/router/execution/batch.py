@@ -329,6 +329,7 @@ class TransactionBatch:
         engine = self._dispatcher.engine
         began_ns = engine.ended_ns
         plans: list[RunningPlan] = []
+        turn = 0
         samples: list[tuple[RunningPlan, int]] = []  # the sampled plans and their weights
         interleaving = Interleaving(attempt) if attempt.shortcuts & INTERLEAVING else None
         try:
@@ -341,7 +342,8 @@ class TransactionBatch:
                 job.commits = self._commits
                 home_slot = self._dispatcher.slots.find_live_slot(job.client.home_slot)
                 weight = self._driver.patterns.take_sample(engine.ended_ns)
-                running = RunningPlan(job, self._planned, home_slot, weight > 0)
+                running = RunningPlan(job, turn, home_slot, weight > 0)
+                turn += 1 + len(job.followers)
                 plans.append(running)
                 if weight:
                     samples.append((running, weight))

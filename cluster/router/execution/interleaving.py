@@ -16,14 +16,13 @@ from typing import Final
 from sentrio.cluster.router.execution.job import Job
 from sentrio.cluster.transactions.protocol.coordinator import Coordinator
 from sentrio.cluster.transactions.protocol.locks import Locks, share_a_lock
+from sentrio.cluster.transactions.protocol.messages import RANKS_PER_REQUEST
 from sentrio.cluster.transactions.protocol.steps import Finish, Plan, Rounds, reply_with
 from sentrio.cluster.transactions.protocol.turns import Turns
 
 # The limit for the plans that wait for replies at the same time. Each waiting script occupies an
 # interpreter.
 MAX_WAITING: Final = 16
-
-RANKS_PER_TURN: Final = 1 << 32  # each plan's steps rank after those of all earlier plans
 
 
 class RunningPlan:
@@ -33,7 +32,7 @@ class RunningPlan:
 
     def __init__(self, job: Job, turn: int, home_slot: int, is_sampled: bool) -> None:
         self.job = job
-        self.turn = turn
+        self.turn = turn  # the number of earlier requests in the batch
         self.plan: Plan | None = None
         self.context = job.context
         self.home_slot = home_slot
@@ -47,7 +46,7 @@ class RunningPlan:
         job = self.job
         attempt.context = self.context
         attempt.home_slot = self.home_slot
-        attempt.rank = self.turn * RANKS_PER_TURN + attempt.rank % RANKS_PER_TURN
+        attempt.rank = self.turn * RANKS_PER_REQUEST + attempt.rank % RANKS_PER_REQUEST
         attempt.is_ending = False
         attempt.is_abandoned = job.is_abandoned
         state = job.request.script_state

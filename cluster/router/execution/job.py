@@ -11,7 +11,7 @@ from sentrio.cluster.router.planning.planner import choose_lock, find_accesses
 from sentrio.cluster.router.upstream.errors import DISCARDED
 from sentrio.cluster.router.upstream.request import SCRIPT_ERROR, Request
 from sentrio.cluster.transactions.protocol.locks import Locks, add_lock, key_lock
-from sentrio.cluster.transactions.protocol.messages import READ, WRITE
+from sentrio.cluster.transactions.protocol.messages import RANKS_PER_REQUEST, READ, WRITE
 from sentrio.cluster.transactions.protocol.steps import (
     Execution,
     Finish,
@@ -126,6 +126,7 @@ class Job:
             )
             step.is_request = True
             execution.lock(follower.lock, follower.is_write)
+            execution.rank += RANKS_PER_REQUEST
             execution.defer(step)
             steps.append(step)
         return partial(self._keep_replies, steps, finish)

@@ -23,6 +23,7 @@ from mypy_extensions import i64
 
 from sentrio.cluster.managed.feeds.frames import RECEIPT
 from sentrio.cluster.managed.timings import TIMING
+from sentrio.cluster.managed.waits.messages import SERVED
 from sentrio.cluster.router.upstream.errors import DISCARDED
 from sentrio.cluster.router.upstream.identity import ROUTER
 from sentrio.cluster.router.upstream.node import UNKNOWN, UpstreamNode
@@ -63,7 +64,10 @@ ACK_IDLE_NS: Final = 1_000_000_000
 class Transport:
     """State that all connections share: the event loop, and the connections to be flushed."""
 
-    __slots__ = ("engine", "loop", "pipelines", "to_flush", "before_flush", "origin", "receipts")
+    __slots__ = (
+        *("engine", "loop", "pipelines", "to_flush", "before_flush"),
+        *("origin", "source", "receipts"),
+    )
 
     def __init__(self, engine: Engine, loop: EventLoop) -> None:
         self.engine = engine
@@ -74,6 +78,7 @@ class Transport:
         self.to_flush: list[PipelinedConnection] = []
         self.before_flush: Callable[[], None] | None = None  # a callback that may queue requests
         self.origin = UNKNOWN  # the server whose replies are being passed on
+        self.source: PipelinedConnection | None = None  # the connection that was read last
         self.receipts = Receipts()
         loop.barriers.add(BARRIER_ROUTER, self.flush)
 
@@ -170,7 +175,7 @@ class PipelinedConnection:
         # Set when the node refuses all further data requests on this connection, so that a new
         # connection is needed.
         self.is_outdated = False
-        # The replies to all but the first command of each `RequestGroup`.
+        # The replies to all but the first command of each `RequestGroup`, and to blocked commands.
         self._extra_replies = 0
         self._acknowledged = 0  # the number of replies that the node may forget
         self._unacknowledged_bytes = 0
@@ -300,6 +305,7 @@ class PipelinedConnection:
 
     def _sort_push(self, wire: bytes) -> None:
         if not wire.startswith(RECEIPT):
+            self._extra_replies += wire.startswith(SERVED)
             self._take_push(wire)
             return
         receipts = self.transport.receipts
@@ -415,6 +421,7 @@ class PipelinedConnection:
         self.last_read_ns = self.transport.engine.ended_ns
         self._unacknowledged_bytes += len(data)
         self.transport.origin = self.process
+        self.transport.source = self
         sent = self._sent
         at: i64 = self._answered
         replies = self.splitter.feed(data)

@@ -14,6 +14,9 @@ from sentrio.node.server.event_loop import EventLoop
 from sentrio.node.services.tracking.invalidations import REPORT
 from sentrio.node.system.wire import Wire
 
+RecordsCallback = Callable[[dict[int, bytes], bool], None]
+"""Takes completion records by index, and whether they are all that the router has not received."""
+
 
 class ConnectionEvents:
     """What connections report to the layer above the dispatcher (:mod:`.supervisor`)."""
@@ -28,6 +31,10 @@ class ConnectionEvents:
 
     def reroute(self, upstream: Upstream) -> None:
         """Retry the requests of a broken connection where that is safe, and fail the others."""
+        raise NotImplementedError
+
+    def fetch(self, upstream: Upstream, slot: int, start: int, on_end: RecordsCallback) -> None:
+        """Fetch a broken connection's records from the index ``start`` on. It served ``slot``."""
         raise NotImplementedError
 
     def claim(

@@ -10,7 +10,7 @@ executed, and is sent again. If the shard has discarded the records, or has no m
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.cluster.router.encoded import read_items, read_number, read_text
 from sentrio.cluster.router.upstream.dispatcher import (
@@ -27,16 +27,12 @@ from sentrio.cluster.router.upstream.errors import (
 )
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.overtaking import find_overtaken, is_step, may_write
-from sentrio.cluster.router.upstream.pool import Pool, Upstream
+from sentrio.cluster.router.upstream.pool import Pool, RecordsCallback, Upstream
 from sentrio.cluster.router.upstream.request import Callback, Request
 from sentrio.cluster.transactions.protocol.completions import ELSEWHERE, FOUND, UNKNOWN
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import QUEUED
 from sentrio.node.protocol.retries import DENIALS, NOT_EXECUTED
-
-if TYPE_CHECKING:
-    pass
-
 
 # Errors from CLUSTER COMPLETIONS FETCH that a retry would not change.
 FINAL_ERRORS: Final = (b"-ERR ", b"-REFUSED", b"-NOREPLY", *DENIALS)
@@ -52,7 +48,7 @@ class Recoveries:
     """
 
     def __init__(self, dispatcher: Dispatcher) -> None:
-        self.running: dict[Recovery, None] = {}
+        self.running: dict[RecordFetch, None] = {}
         self.count = 0  # the total number of recoveries started
         self._dispatcher = dispatcher
         # On a shared connection, CLUSTER COMPLETIONS FETCH could wait behind a request that in turn
@@ -66,7 +62,14 @@ class Recoveries:
         ``sent`` pairs each request with the index of its last reply, counted as the node numbers
         the connection's recorded replies.
         """
-        self.running[Recovery(self._dispatcher, upstream, sent, self._pool)] = None
+        self._add(Recovery(self._dispatcher, upstream, sent, self._pool))
+
+    def fetch(self, upstream: Upstream, slot: int, start: int, on_end: RecordsCallback) -> None:
+        """Start fetching the records of replies that a node sends without a request."""
+        self._add(PushRecovery(self._dispatcher, upstream, slot, start, self._pool, on_end))
+
+    def _add(self, recovery: RecordFetch) -> None:
+        self.running[recovery] = None
         self.count += 1
         self._dispatcher.retry_needed.set()
 
@@ -82,34 +85,24 @@ class Recoveries:
         return bool(self.running)
 
 
-class Recovery:
-    """Recovers the replies to the in-flight requests of one broken connection.
+class RecordFetch:
+    """Fetches the completion records of one broken connection, over ``pool``.
 
-    It fetches the shard's completion records over ``pool``.
+    ``slot`` is one that the connection has served, and ``start`` is the first index of interest.
     """
 
     def __init__(
-        self,
-        dispatcher: Dispatcher,
-        upstream: Upstream,
-        sent: list[tuple[int, Request]],
-        pool: Pool,
+        self, dispatcher: Dispatcher, upstream: Upstream, slot: int, start: int, pool: Pool
     ) -> None:
         self.has_ended = False
         self._dispatcher = dispatcher
         self._upstream = upstream
-        self._sent = sent
+        self._slot = slot
+        self._start = start
         self._pool = pool
         self._deadline_ns = dispatcher.engine.clock.monotonic_ns() + dispatcher.timeout_ns
-        self._next_failure_ns = 0
         self._asked: set[UpstreamNode] = set()  # nodes whose answer is awaited
         self._foreign: set[UpstreamNode] = set()  # nodes of other shards, or that refuse to answer
-        self._refused = [request for request, _ in upstream.refused]
-        requests = self._refused + [request for _, request in sent]
-        self._holds = {request.slot: upstream.pool.hold(request.slot) for request in requests}
-        for hold in self._holds.values():
-            hold.reasons += 1
-            hold.recoveries += 1
 
     def poll(self) -> None:
         """Ask the nodes that may be the shard's master for the recorded replies, or give up."""
@@ -122,15 +115,8 @@ class Recovery:
         if not nodes or now_ns > self._deadline_ns:
             self._end(None, {}, False)
             return
-        if now_ns >= self._next_failure_ns:
-            # The wait for the recorded replies counts towards each request's own timeout.
-            self._next_failure_ns = now_ns + FAILURE_INTERVAL_NS
-            held = [request for hold in self._holds.values() for request in hold.requests]
-            for request in [*held, *self._refused, *(request for _, request in self._sent)]:
-                dispatcher.record_failure(request)
         dispatcher.slots.refresh_soon()
-        start = self._sent[0][0] - self._sent[0][1].reply_count + 1
-        argv = [b"CLUSTER", b"COMPLETIONS", b"FETCH", self._upstream.stream, b"%d" % start]
+        argv = [b"CLUSTER", b"COMPLETIONS", b"FETCH", self._upstream.stream, b"%d" % self._start]
         for node in nodes:
             if node not in self._asked:
                 self._asked.add(node)
@@ -139,11 +125,11 @@ class Recovery:
     def _find_nodes(self) -> list[UpstreamNode]:
         """Return the nodes to ask for the broken connection's recorded replies.
 
-        Normally, only the owner of the first request's slot is asked. If the slot has no owner or
+        Normally, only the slot's owner is asked. If the slot has no owner or
         has moved to another shard, every node that has not been ruled out is asked.
         """
         dispatcher = self._dispatcher
-        owner = dispatcher.slots.owners[self._sent[0][1].slot]
+        owner = dispatcher.slots.owners[self._slot]
         if owner is not None and owner not in self._foreign:
             return [owner]
         masters = [node for _, node in dispatcher.slots.masters()]
@@ -174,6 +160,70 @@ class Recovery:
             self._foreign.add(node)
 
     def _note_outage(self) -> None:
+        """Note that the shard has no master."""
+
+    def _end(self, floor: int | None, records: dict[int, bytes], is_same_server: bool) -> None:
+        """Use the records, and set ``has_ended``.
+
+        Records with an index below ``floor`` may have been discarded. ``floor`` is None if no
+        records could be fetched.
+        """
+        raise NotImplementedError
+
+
+class PushRecovery(RecordFetch):
+    """Recovers the replies to blocked commands, which a node sends as push messages."""
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        upstream: Upstream,
+        slot: int,
+        start: int,
+        pool: Pool,
+        on_end: RecordsCallback,
+    ) -> None:
+        super().__init__(dispatcher, upstream, slot, start, pool)
+        self._received = upstream.received
+        self._on_end = on_end
+
+    def _end(self, floor: int | None, records: dict[int, bytes], is_same_server: bool) -> None:
+        self.has_ended = True
+        self._on_end(records, floor is not None and floor <= self._received)
+
+
+class Recovery(RecordFetch):
+    """Recovers the replies to the in-flight requests of one broken connection."""
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        upstream: Upstream,
+        sent: list[tuple[int, Request]],
+        pool: Pool,
+    ) -> None:
+        last, first = sent[0]
+        super().__init__(dispatcher, upstream, first.slot, last - first.reply_count + 1, pool)
+        self._sent = sent
+        self._next_failure_ns = 0
+        self._refused = [request for request, _ in upstream.refused]
+        requests = self._refused + [request for _, request in sent]
+        self._holds = {request.slot: upstream.pool.hold(request.slot) for request in requests}
+        for hold in self._holds.values():
+            hold.reasons += 1
+            hold.recoveries += 1
+
+    def poll(self) -> None:
+        super().poll()
+        now_ns = self._dispatcher.engine.clock.monotonic_ns()
+        if not self.has_ended and now_ns >= self._next_failure_ns:
+            # The wait for the recorded replies counts towards each request's own timeout.
+            self._next_failure_ns = now_ns + FAILURE_INTERVAL_NS
+            held = [request for hold in self._holds.values() for request in hold.requests]
+            for request in [*held, *self._refused, *(request for _, request in self._sent)]:
+                self._dispatcher.record_failure(request)
+
+    def _note_outage(self) -> None:
         """Mark the waiting requests as stalled, so they are dropped if their clients disconnect."""
         for hold in self._holds.values():
             if not hold.is_outage:
@@ -184,11 +234,7 @@ class Recovery:
             request.is_stalled = True
 
     def _end(self, floor: int | None, records: dict[int, bytes], is_same_server: bool) -> None:
-        """Answer or resend each request, according to the replies that the shard has recorded.
-
-        Records with an index below ``floor`` may have been discarded. ``floor`` is None if no
-        records could be fetched.
-        """
+        """Answer or resend each request, according to the replies that the shard has recorded."""
         self.has_ended = True
         dispatcher = self._dispatcher
         replies: dict[Request, bytes] = {}

@@ -41,7 +41,7 @@ from sentrio.cluster.router.upstream.overtaking import (
     is_step,
     may_write,
 )
-from sentrio.cluster.router.upstream.pool import ConnectionEvents, Hold, Upstream
+from sentrio.cluster.router.upstream.pool import ConnectionEvents, Hold, RecordsCallback, Upstream
 from sentrio.cluster.router.upstream.recovery import Recoveries
 from sentrio.cluster.router.upstream.request import (
     CUSTOM_ERROR_COMMANDS,
@@ -78,6 +78,9 @@ class ConnectionSupervisor(ConnectionEvents):
     def connect(self, upstream: Upstream) -> None:
         self._start(partial(self._connector.open, upstream))
 
+    def fetch(self, upstream: Upstream, slot: int, start: int, on_end: RecordsCallback) -> None:
+        self.recoveries.fetch(upstream, slot, start, on_end)
+
     def claim(
         self, upstream: Upstream, request: Request, ticket: bytes, later: list[Request]
     ) -> None:
@@ -101,13 +104,13 @@ class ConnectionSupervisor(ConnectionEvents):
         upstream.executed_while_stopped = []
         upstream.is_stopped = False
         if upstream.is_outdated:
-            if pool.on_loss is not None:
-                pool.on_loss(upstream.target)
             # The node accepts no more data requests on this connection. If it also declined to
             # record the connection's replies (`stream` is empty), it may not serve again soon, so
             # treat it as lost.
             upstream.target.is_lost = not upstream.stream
             upstream.close()
+            if pool.on_loss is not None:
+                pool.on_loss(upstream.target)
         else:
             self._dispatcher.notify(upstream, HELLO)
         waiting.sort(key=_get_first_serial)

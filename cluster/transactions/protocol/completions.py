@@ -11,7 +11,8 @@ the sequence of requests on one router connection. An entry is one or more of th
     DROP <stream>
 
 A stream's name is ``<serial>-<secret>``, and serials increase. Records are ``<index> <length>
-<reply>``, with indices up to ``last``. They stay unparsed until a router asks for them.
+<reply>``, and are needed until the router has the reply number ``last``. They stay unparsed until a
+router asks for them.
 
 The invariant is that **the table knows which records it may have dropped.** A request without a
 record was not executed, unless its index is below the stream's *floor*, or the stream is missing

@@ -581,7 +581,8 @@ class Coordinator(Execution):
             add_step(argv, DURABLE, [])
         if WHOLE_SHARD in shard.missing:
             add_step(argv, SLOT_COUNT, [b"%d" % self._driver.count_slots(shard.node)])
-        if shard.steps and shard.is_changed and ending != COMMIT:
+        is_writing_batch = self.is_shared and not self.may_offload
+        if shard.steps and (is_writing_batch or (shard.is_changed and ending != COMMIT)):
             add_step(argv, RANKS, [format_numbers([step.rank for step in shard.steps])])
         self._add_steps(argv, shard)
         shard.missing = {}

@@ -60,8 +60,9 @@ CONTEXT: Final = b"AS"
 OOM_CONTEXT: Final = b"AS_OOM"
 SLOT_COUNT: Final = b"SLOTS"  # how many slots the coordinator thinks the shard has
 # One word with a number for each following step, except for the contexts. These ranks order the
-# messages and keyspace events of all shards.
+# messages and keyspace events of all shards, and show where the requests of a batch end.
 RANKS: Final = b"RANKS"
+RANKS_PER_REQUEST: Final = 1 << 32  # a request's steps rank after those of all earlier requests
 GIVE: Final = b"GIVE"  # another shard's key and its value, as input for the next command
 USE: Final = b"USE"  # keys of this shard that the next command uses without naming them
 # Steps that have a reply.
@@ -141,6 +142,7 @@ REPLIED: Final = b"REPLIED"
 # Refuses a step that may need linked keys. The next attempt uses LINKED for all such commands.
 NEEDS_LINKS: Final = b"-TRYAGAIN The transaction must follow links\r\n"
 NEEDS_ROUTER: Final = b"-TRYAGAIN The router must run the script\r\n"  # refuses a SCRIPT step
+NEEDS_SEPARATION: Final = b"-TRYAGAIN The requests of the batch must run separately\r\n"
 STEP_TICKET: Final = b"-DEFERRED "
 STEP_CROWDED: Final = retries.TRY_AGAIN
 

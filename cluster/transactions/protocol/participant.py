@@ -41,6 +41,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     IS_PREPARED,
     KEEP,
     LOCKED,
+    LOGGED_ENDINGS,
     LOST,
     MAX_CLOCK_SKEW_MS,
     MORE,
@@ -109,6 +110,9 @@ class ParticipantDriver(Protocol):
 
         Return False if the coordinator's slot map is out of date, or another attempt is needed.
         """
+
+    def end_steps(self, part: TransactionPart) -> None:
+        """Complete the changes of a part that gets no more steps. Raises StepRefused."""
 
     def prepare(self, part: TransactionPart) -> None:
         """Note that a part is about to be prepared. This may set its ``needs_commit``."""
@@ -226,6 +230,8 @@ class Participant(ParticipantState):
         try:
             if request.steps and not self._driver.execute(part, request.steps, replies):
                 return UNAVAILABLE
+            if part.changes and request.ending in LOGGED_ENDINGS:
+                self._driver.end_steps(part)
         except StepRefused as refusal:
             if refusal.wire.startswith(MIXED_RELEASES):  # the whole transaction is tried again
                 replies[:] = [refusal.wire]

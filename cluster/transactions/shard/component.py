@@ -216,8 +216,15 @@ class ShardTransactions(TaskComponent):
 
     # Locks.
 
-    def _try_to_lock(self, part: TransactionPart, lock: int) -> bool:
-        table, locks = self.participant.locks, {lock: True}
+    def try_to_lock_key(self, part: TransactionPart, key: bytes, is_exclusive: bool) -> bool:
+        """Add a key to the locks of an open part. Return False if it is taken, or not served."""
+        lock = key_lock(key)
+        if self.participant.locks.held[part.txid].get(lock):
+            return True
+        return self.may_lock({lock: is_exclusive}) and self._try_to_lock(part, lock, is_exclusive)
+
+    def _try_to_lock(self, part: TransactionPart, lock: int, is_exclusive: bool = True) -> bool:
+        table, locks = self.participant.locks, {lock: is_exclusive}
         if lock not in table.held[part.txid] and self.has_expired_keys(locks, part.time):
             return False
         return table.acquire(part.txid, locks)
@@ -311,6 +318,9 @@ class ShardTransactions(TaskComponent):
             return False
         return True
 
+    def end_steps(self, part: TransactionPart) -> None:
+        self.workspace.end_steps(part)
+
     def prepare(self, part: TransactionPart) -> None:
         if self._routed.prepare(part.txid, list_publications(part, self._node.pubsub)):
             part.needs_commit = True
@@ -328,6 +338,8 @@ class ShardTransactions(TaskComponent):
             self._routed.finish(part.txid, False if self.participant.is_active else None)
         self.workspace.in_place.undo(part.txid)
         self.workspace.transfers.discard(part)
+        for observer in self.workspace.observers:
+            observer.discard(part, self.participant.is_active or not part.slots)
         self._guard.is_due = True
 
     def append(self, entry: bytes) -> None:

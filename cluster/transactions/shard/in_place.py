@@ -37,6 +37,7 @@ EFFECT: Final = b"effect"  # a single-slot command that a write would have logge
 EVENT: Final = b"event"  # a key and an event that a command has emitted
 PUBLICATION: Final = b"message"  # a PUBLISH or SPUBLISH whose reply has already been given
 METADATA: Final = b"metadata"  # the chunks of a revision of the modules' metadata
+COMPLETION: Final = b"completion"  # the recorded reply of a blocked client that the part has served
 
 WORD_BYTES: Final = 48  # the memory overhead of each argument
 # If applying a part's changes again has taken more than MIN_REDO_NS, the part may run undisturbed
@@ -51,7 +52,7 @@ def add_change(
     """Append a change to this shard's part of a transaction, and count the change's memory."""
     for word in words:
         part.size += len(word) + WORD_BYTES
-    if kind not in (EFFECT, EVENT):
+    if kind not in (EFFECT, EVENT, COMPLETION):
         part.needs_commit = True
     part.changes.append([kind, b"%d" % db if db else b"0", b"3" if protocol == 3 else b"2", *words])
 
@@ -192,6 +193,11 @@ class InPlaceWrites:
         now_ns = clock.monotonic_ns()
         if now_ns - began_ns > MIN_REDO_NS:
             applied.kept_until_ns = now_ns + PROGRESS_FACTOR * (now_ns - began_ns)
+
+    def take_ready(self, part: TransactionPart) -> list[tuple[Database, bytes]]:
+        """Return the keys with blocked clients that a part has written since the last call."""
+        applied = self._applied.get(part.txid)
+        return [] if applied is None else applied.undo.take_ready()
 
     def may_undo(self) -> bool:
         """Return whether a request that can wait may call :meth:`undo_all` now."""

@@ -38,6 +38,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     PERMIT,
     QUICK,
     RANKS,
+    RANKS_PER_REQUEST,
     READ,
     RECEIVE,
     RECEIVED,
@@ -55,6 +56,7 @@ from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.events import decode_events
 from sentrio.cluster.transactions.shard.gathered import GatheredCommands
 from sentrio.cluster.transactions.shard.in_place import (
+    COMPLETION,
     DEFERRED,
     EFFECT,
     EVENT,
@@ -63,6 +65,7 @@ from sentrio.cluster.transactions.shard.in_place import (
     InPlaceWrites,
     add_change,
 )
+from sentrio.cluster.transactions.shard.observer import PartObserver
 from sentrio.cluster.transactions.shard.scratch import make_session
 from sentrio.cluster.transactions.shard.transfers import Transfers
 from sentrio.node.acl.user import User
@@ -99,7 +102,7 @@ class Workspace:
     """Executes the steps of all transactions on one node.
 
     ``check_script`` returns a script's source and Lua's memory limit, as the reply to a CHECK step.
-    Other components add their kinds of steps to ``handlers``.
+    Other components add their kinds of steps to ``handlers``, and follow parts as ``observers``.
     """
 
     def __init__(
@@ -111,6 +114,7 @@ class Workspace:
         routed: RoutedSubscribers,
     ) -> None:
         self.handlers: dict[bytes, StepHandler] = {}
+        self.observers: list[PartObserver] = []
         self.in_place = InPlaceWrites(engine)
         self.transfers = Transfers(engine, self.in_place)
         self.gathered = GatheredCommands(engine, data_groups, self.transfers)
@@ -161,42 +165,69 @@ class Workspace:
             ranks = steps.pop(0)[1][0].split()[::-1]
         try:
             for kind, words in steps:
-                if ranks and kind not in (CONTEXT, OOM_CONTEXT):
-                    part.ranks[len(part.changes)] = int(ranks.pop())
-                if kind in (READ, WRITE, DEFER):
-                    command = self._admit(part, words)
-                    if kind == DEFER:
-                        has_deferred = True
-                        session = self._session
-                        add_change(part, DEFERRED, session.db.index, session.protocol, words)
-                    else:
-                        replies.append(self._encode(self._run_command(part, kind, command, words)))
-                elif kind in (CONTEXT, OOM_CONTEXT):
+                if kind in (CONTEXT, OOM_CONTEXT):
                     self._set_context(part, words)
                     self._allows_oom = kind == OOM_CONTEXT
-                elif kind == SCRIPT:
-                    command = self._admit(part, words, False)
-                    if has_deferred or not command.flags & commands.NO_MANDATORY_KEYS:
-                        raise StepRefused(NEEDS_ROUTER)  # it would overtake the deferred commands
-                    self._admit_write(part, command, words)
-                    replies.append(self._encode(self.handlers[kind](part, self._session, words)))
-                elif kind == GIVE:
-                    gathered.given[words[0]] = b"".join(words[1:])
-                elif kind == USE:
-                    gathered.used += words
-                elif kind in (OFFLOAD, QUICK):
-                    reply = self._offload(part, words[0], words[1:], kind == OFFLOAD)
-                    replies.append(self._encode(reply))
-                else:
-                    replies.append(self._encode(self._run(part, kind, words)))
-                    if self._modes and kind in (STORE, EXPORT, ADOPT):
-                        self.in_place.catch_up(part)  # NOLOOP and NO-TOUCH apply to these changes
+                    continue
+                rank = int(ranks.pop()) if ranks else 0
+                request = rank // RANKS_PER_REQUEST
+                for observer in self.observers:
+                    observer.before_step(part, request, kind, words, not self._is_checked)
+                if rank:
+                    part.ranks[len(part.changes)] = rank
+                has_deferred = has_deferred or kind == DEFER
+                self._execute_step(part, kind, words, replies, has_deferred)
+                for observer in self.observers:
+                    observer.after_step(part, request)
         finally:
             keyspace.now = now
             self._act_as(self._operator, b"")
             if gathered.given or gathered.used:
                 gathered.given = {}
                 gathered.used = []
+
+    def _execute_step(
+        self,
+        part: TransactionPart,
+        kind: bytes,
+        words: list[bytes],
+        replies: list[bytes],
+        has_deferred: bool,
+    ) -> None:
+        if kind in (READ, WRITE, DEFER):
+            command = self._admit(part, words)
+            if kind == DEFER:
+                session = self._session
+                add_change(part, DEFERRED, session.db.index, session.protocol, words)
+            else:
+                replies.append(self._encode(self._run_command(part, kind, command, words)))
+        elif kind == SCRIPT:
+            command = self._admit(part, words, False)
+            if has_deferred or not command.flags & commands.NO_MANDATORY_KEYS:
+                raise StepRefused(NEEDS_ROUTER)  # it would overtake the deferred commands
+            self._admit_write(part, command, words)
+            replies.append(self._encode(self.handlers[kind](part, self._session, words)))
+        elif kind == GIVE:
+            self.gathered.given[words[0]] = b"".join(words[1:])
+        elif kind == USE:
+            self.gathered.used += words
+        elif kind in (OFFLOAD, QUICK):
+            reply = self._offload(part, words[0], words[1:], kind == OFFLOAD)
+            replies.append(self._encode(reply))
+        else:
+            replies.append(self._encode(self._run(part, kind, words)))
+            if self._modes and kind in (STORE, EXPORT, ADOPT):
+                self.in_place.catch_up(part)  # NOLOOP and NO-TOUCH apply to these changes
+
+    def end_steps(self, part: TransactionPart) -> None:
+        """Let the observers complete a part's changes. Raises StepRefused."""
+        keyspace = self._engine.keyspace
+        now, keyspace.now = keyspace.now, part.time
+        try:
+            for observer in self.observers:
+                observer.end_steps(part)
+        finally:
+            keyspace.now = now
 
     def _run_command(
         self, part: TransactionPart, kind: bytes, command: Command, argv: list[bytes]
@@ -520,13 +551,15 @@ class Workspace:
                 if at < applied and change[0] == EFFECT:
                     db = 0 if change[1] == b"0" else int(change[1])
                     engine.propagation.add_to_unit(db, change[3:])
-                else:
+                elif change[0] != COMPLETION:
                     self._routed.is_muted = len(part.slots) > 0 and change[0] in (
                         EVENT,
                         PUBLICATION,
                     )
                     self._execute_change(change, replies)
                     self._routed.is_muted = False
+            for observer in self.observers:
+                observer.commit(part)
             entry = make_entry(replies)
             if entry:
                 engine.propagation.log_entry(LOG_NAME, entry)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.node.engine.arguments import find_typed_for_write, timeout_ms
+from sentrio.node.engine.blocking_arguments import LIST, BlockingArguments, await_many, await_one
 from sentrio.node.engine.command import Group, key, keys_counted
 from sentrio.node.engine.options import parse_multi_pop
 from sentrio.node.engine.session import Session
@@ -29,11 +30,39 @@ from sentrio.node.types.list.value import List
 GROUP: Final = Group("list")
 
 
+def _await_pop(argv: list[bytes], now: int) -> BlockingArguments:
+    return await_one(argv, LIST, now)
+
+
+def _await_multi_pop(argv: list[bytes], now: int) -> BlockingArguments:
+    return await_many(argv, LIST, ENDS, now)
+
+
+def _await_pop_push(argv: list[bytes], now: int) -> BlockingArguments:
+    return _await_source(argv, 3, now)
+
+
+def _await_move(argv: list[bytes], now: int) -> BlockingArguments:
+    options = ListMoveOptions(argv, 6)
+    arguments = _await_source(argv, 5, now)
+    arguments.demand = options.count
+    arguments.minimum = options.count if options.exact else 1
+    return arguments
+
+
+def _await_source(argv: list[bytes], timeout_at: int, now: int) -> BlockingArguments:
+    arguments = BlockingArguments(argv, LIST, 1, 1)
+    arguments.keys = argv[1:3]
+    arguments.parse_timeout(timeout_at, now)
+    return arguments
+
+
 @GROUP.command(
     "blpop",
     -3,
     "write blocking",
     keys=[key("RW access delete", last=-2)],
+    awaits=_await_pop,
     since="2.0.0",
     complexity="O(N) for N keys.",
     summary="Pops the first element of the first non-empty list, blocking until there is one.",
@@ -49,6 +78,7 @@ def blpop(ctx: Session, argv: list[bytes]) -> Reply:
     -3,
     "write blocking",
     keys=[key("RW access delete", last=-2)],
+    awaits=_await_pop,
     since="2.0.0",
     complexity="O(N) for N keys.",
     summary="Pops the last element of the first non-empty list, blocking until there is one.",
@@ -85,6 +115,7 @@ def _pop_or_wait(ctx: Session, argv: list[bytes], left: bool) -> Reply:
     -5,
     "write blocking",
     keys=[keys_counted("RW access delete", 2)],
+    awaits=_await_multi_pop,
     since="7.0.0",
     complexity="O(N+M) for N keys and M elements taken.",
     summary="Pops elements of the first non-empty list, blocking until there is one.",
@@ -104,6 +135,7 @@ def blmpop(ctx: Session, argv: list[bytes]) -> Reply:
     6,
     "write denyoom blocking",
     keys=[key("RW access delete"), key("RW insert", 2)],
+    awaits=_await_move,
     since="6.2.0",
     complexity="O(1)",
     summary="Moves an element between lists like LMOVE, blocking until there is one.",
@@ -116,7 +148,7 @@ def blmove(ctx: Session, argv: list[bytes]) -> Reply:
     element = move(ctx.db, argv[1], argv[2], from_left, to_left)
     if element is None:
         return _wait_for_source(ctx, argv, timeout)
-    ctx.propagate([b"LMOVE", argv[1], argv[2], argv[3], argv[4]])
+    _propagate_move(ctx, [b"LMOVE", *argv[1:5]], from_left, to_left, [element])
     return element
 
 
@@ -125,6 +157,7 @@ def blmove(ctx: Session, argv: list[bytes]) -> Reply:
     -6,
     "write denyoom blocking",
     keys=[key("RW access delete"), key("RW insert", 2)],
+    awaits=_await_move,
     since="8.10.0",
     complexity="O(N) for N elements moved.",
     summary="Moves several elements between lists like LMOVEM, blocking until there are enough.",
@@ -142,7 +175,8 @@ def blmovem(ctx: Session, argv: list[bytes]) -> Reply:
             ctx, argv, [options.source], List, timeout, NULL_ARRAY, wakes_on_replace=options.exact
         )
     order = b"OBO" if options.one_by_one else b"BULK"
-    ctx.propagate([b"LMOVEM", *argv[1:5], b"EXACTLY", b"%d" % len(elements), order])
+    logged = [b"LMOVEM", *argv[1:5], b"EXACTLY", b"%d" % len(elements), order]
+    _propagate_move(ctx, logged, options.from_left, options.to_left, elements)
     return elements
 
 
@@ -151,6 +185,7 @@ def blmovem(ctx: Session, argv: list[bytes]) -> Reply:
     4,
     "write denyoom blocking",
     keys=[key("RW access delete"), key("RW insert", 2)],
+    awaits=_await_pop_push,
     since="2.2.0",
     complexity="O(1)",
     summary="Moves an element between lists like RPOPLPUSH, blocking until there is one.",
@@ -165,8 +200,24 @@ def brpoplpush(ctx: Session, argv: list[bytes]) -> Reply:
     element = move(ctx.db, argv[1], argv[2], False, True)
     if element is None:
         return _wait_for_source(ctx, argv, timeout)
-    ctx.propagate([b"RPOPLPUSH", argv[1], argv[2]])
+    _propagate_move(ctx, [b"RPOPLPUSH", argv[1], argv[2]], False, True, [element])
     return element
+
+
+def _propagate_move(
+    ctx: Session, argv: list[bytes], from_left: bool, to_left: bool, elements: list[bytes]
+) -> None:
+    """Log a move as ``argv``. ``elements`` are in their order in the destination.
+
+    Under an undo log, the pop and the push are logged separately. They reach the log only at the
+    commit, when one of their slots may have begun to migrate without the other.
+    """
+    if ctx.db.keyspace.undo_log is None or argv[1] == argv[2]:
+        ctx.propagate(argv)
+        return
+    ctx.propagate([b"LPOP" if from_left else b"RPOP", argv[1], b"%d" % len(elements)])
+    pushed = elements[::-1] if to_left else elements
+    ctx.propagate([b"LPUSH" if to_left else b"RPUSH", argv[2], *pushed])
 
 
 def _wait_for_source(ctx: Session, argv: list[bytes], timeout: int) -> Reply:

@@ -15,6 +15,7 @@ from librt.strings import BytesWriter
 from mypy_extensions import mypyc_attr
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR, cut_at_nul, find_typed, integer
+from sentrio.node.engine.blocking_arguments import CONSUMER_GROUP, STREAM, BlockingArguments
 from sentrio.node.engine.command import Group, KeySpec
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.meter import OVERSIZED
@@ -230,11 +231,32 @@ class _ReadReply:
         return Encoded(b"%b%d\r\n%b" % (kind, self._count, self._out.getvalue()))
 
 
+def _await_entries(argv: list[bytes], now: int) -> BlockingArguments:
+    return _await_streams(argv, STREAM, now)
+
+
+def _await_group(argv: list[bytes], now: int) -> BlockingArguments:
+    return _await_streams(argv, CONSUMER_GROUP, now)
+
+
+def _await_streams(argv: list[bytes], kind: int, now: int) -> BlockingArguments:
+    options = ReadOptions(argv, kind == CONSUMER_GROUP, now)
+    count = len(options.keys)
+    arguments = BlockingArguments(argv.copy(), kind, options.ids_index - count, count)
+    arguments.ids_at = options.ids_index
+    arguments.timeout_ms = options.timeout
+    arguments.group = options.group
+    arguments.min_idle_ms = options.min_idle
+    arguments.demand = options.count if kind == CONSUMER_GROUP else 0
+    return arguments
+
+
 @GROUP.command(
     "xread",
     -4,
     "readonly blocking",
     keys=[KeySpec("RO access", keyword=b"STREAMS", start=1, last=-1, limit=2)],
+    awaits=_await_entries,
     since="5.0.0",
     complexity="O(N) for N entries returned.",
     summary="Returns the entries of streams after given IDs, blocking until there are some.",
@@ -300,6 +322,7 @@ def xread(ctx: Session, argv: list[bytes]) -> Reply:
     -7,
     "write blocking",
     keys=[KeySpec("RO access", keyword=b"STREAMS", start=4, last=-1, limit=2)],
+    awaits=_await_group,
     since="5.0.0",
     complexity="O(N) for N entries returned.",
     summary=(

@@ -14,6 +14,12 @@ from sentrio.node.engine.arguments import (
     positive_integer,
     timeout_ms,
 )
+from sentrio.node.engine.blocking_arguments import (
+    SORTED_SET,
+    BlockingArguments,
+    await_many,
+    await_one,
+)
 from sentrio.node.engine.command import Group, key, keys_counted
 from sentrio.node.engine.options import parse_multi_pop
 from sentrio.node.engine.session import Session
@@ -108,11 +114,20 @@ def zmpop(ctx: Session, argv: list[bytes]) -> Reply:
     return NULL_ARRAY if reply is None else reply
 
 
+def _await_pop(argv: list[bytes], now: int) -> BlockingArguments:
+    return await_one(argv, SORTED_SET, now)
+
+
+def _await_multi_pop(argv: list[bytes], now: int) -> BlockingArguments:
+    return await_many(argv, SORTED_SET, SCORE_ENDS, now)
+
+
 @GROUP.command(
     "bzmpop",
     -5,
     "write blocking",
     keys=[keys_counted("RW access delete", 2)],
+    awaits=_await_multi_pop,
     since="7.0.0",
     complexity="O(K) + O(M*log(N)) for M members taken out of N, K keys being given.",
     summary="Pops members like ZMPOP, blocking until one of the sorted sets has any.",
@@ -144,6 +159,7 @@ def _pop_or_wait(ctx: Session, argv: list[bytes], highest: bool) -> Reply:
     -3,
     "write fast blocking",
     keys=[key("RW access delete", last=-2)],
+    awaits=_await_pop,
     since="5.0.0",
     complexity="O(log(N)) for N members.",
     summary="Pops the lowest member of a sorted set like ZPOPMIN, blocking until there is one.",
@@ -159,6 +175,7 @@ def bzpopmin(ctx: Session, argv: list[bytes]) -> Reply:
     -3,
     "write fast blocking",
     keys=[key("RW access delete", last=-2)],
+    awaits=_await_pop,
     since="5.0.0",
     complexity="O(log(N)) for N members.",
     summary="Pops the highest member of a sorted set like ZPOPMAX, blocking until there is one.",

@@ -150,6 +150,9 @@ class Shard:
                 part.changes.append([kind, *words])
         return True
 
+    def end_steps(self, part: TransactionPart) -> None:
+        assert not part.slots
+
     def prepare(self, part: TransactionPart) -> None:
         """Do nothing, because this shard publishes no messages."""
 

@@ -1,28 +1,35 @@
 """Keeps the waits of blocked clients registered with the nodes.
 
-All waits share one connection to each node. It carries no client's request, so the node's reports
-do not queue behind replies to writes. Nodes neither log nor migrate registrations, so the
-router sends them again when a connection breaks, or when a node asks for that.
+All waits share one connection to each node. It carries no other request of a client, so the node's
+messages do not queue behind replies to writes. Nodes neither log nor migrate registrations, so the
+router sends them again when a node gives them back, or when their connection breaks.
+
+A node may have popped an element just before the connection broke. Such a wait is therefore sent
+again only once the shard's completion records show that it was not served.
 `cluster/managed/commands/waiters.py` is the nodes' side.
 """
 
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
-from sentrio.cluster.router.encoded import read_items, read_number
+from sentrio.cluster.managed.waits.messages import FIRST_WAIT_INDEX, HEARTBEAT_INTERVAL_NS, SERVED
+from sentrio.cluster.router.encoded import read_items, read_number, read_text
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.cluster.router.upstream.errors import UNCERTAIN
 from sentrio.cluster.router.upstream.identity import ROUTER, ROUTER_LOGIN, Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
-from sentrio.cluster.router.upstream.pool import Pool
-from sentrio.cluster.router.upstream.request import Receiver, Request
+from sentrio.cluster.router.upstream.pool import Upstream
+from sentrio.cluster.router.upstream.request import Callback, Receiver, Request
 from sentrio.node.protocol import refusals, retries
+from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_error
 
 # How long after a client's timeout the router still waits for nodes that have not answered.
 GRACE_MS: Final = 1000
-MAX_UNUSED_NS: Final = 60_000_000_000  # the connections are closed after this idle time
+CANCEL: Final = [b"CLUSTER", b"AWAIT_CANCEL"]  # without IDs, it is a heartbeat
 
 
 class Registration(Receiver):
@@ -32,64 +39,117 @@ class Registration(Receiver):
         registry.last_id += 1
         self.id = registry.last_id
         self.slot = slot
+        self.is_recovering = False  # its connection has broken, and it may have been served
         self._registry = registry
         self._identity = Identity(ROUTER_LOGIN, 3, db) if db else ROUTER
         self._request: Request | None = None  # the latest request, until it is answered
-        self._is_ended = False
+        self._upstream: Upstream | None = None  # the connection that has answered that request
+        self._is_cancelled = False
         registry.active[self.id] = self
 
-    def make_argv(self, is_removal: bool) -> list[bytes]:
-        """Return the request that adds the registration, or that removes it."""
+    # What a subclass defines.
+
+    def make_argv(self) -> list[bytes]:
+        """Return the request that adds the registration."""
         raise NotImplementedError
+
+    def may_change_data(self) -> bool:
+        """Return whether the node may execute a write for the registration."""
+        return False
 
     def take_reply(self, wire: bytes) -> None:
         """Handle the encoded reply to the request that adds the registration."""
         raise NotImplementedError
 
     def take_report(self, numbers: list[int]) -> None:
-        """Handle a push message from the node. It may arrive before the reply."""
+        """Handle a ``wait`` message from the node. It may arrive before the reply."""
         raise NotImplementedError
 
+    def take_result(self, wire: bytes) -> None:
+        """Handle the client's reply, after the node has executed the command."""
+        raise NotImplementedError
+
+    def take_back(self) -> None:
+        """Continue after the node has dropped the registration without serving it."""
+        self.send()
+
+    # Its life at the node.
+
     def send(self) -> None:
-        """Add or replace the registration at the node, or remove it there if it has ended."""
+        """Add or replace the registration at the node."""
         registry = self._registry
-        registry.postponed.pop(self, None)
-        if self._request is not None:
-            self._request.cancel()
-        request = registry.dispatcher.make(self.make_argv(self._is_ended), self.slot, True)
+        self.detach()
+        request = registry.dispatcher.make(self.make_argv(), self.slot, True)
         request.identity = self._identity
         request.receiver = self
-        request.is_optional = self._is_ended  # a failed node has lost its registrations
         self._request = request
-        registry.dispatcher.send(registry.find_pool(), request)
+        registry.send(request)
 
     def send_later(self) -> None:
         """Call :meth:`send` at the next tick."""
+        self.detach()
         self._registry.postponed[self] = None
 
-    def restore(self) -> None:
-        """Send the registration again, unless it is on its way."""
-        if self._request is None and not self._is_ended:
-            self.send()
+    def detach(self) -> None:
+        """Forget the connection that has the registration, and stop sending it."""
+        self._registry.postponed.pop(self, None)
+        if self._request is not None:
+            self._request.cancel()
+        self._request = self._upstream = None
+        self.is_recovering = self._is_cancelled = False
+
+    def find_upstream(self) -> Upstream | None:
+        """Return the connection over which a node may have got the registration."""
+        upstream = self._upstream if self._request is None else self._request.connection
+        return upstream if isinstance(upstream, Upstream) and upstream.sock is not None else None
+
+    def cancel(self) -> bool:
+        """Ask the node to give the registration back. Return True if no node has it.
+
+        Otherwise one of the ``take_...`` methods is called when the node has decided.
+        """
+        if self.is_recovering:
+            return False
+        upstream = self.find_upstream()
+        if upstream is None:
+            self.detach()
+        elif not self._is_cancelled:
+            self._is_cancelled = True
+            if self._request is not None:
+                self._request.cancel()  # a redirect would lead it away from the cancellation
+            self._registry.post(upstream, [*CANCEL, b"%d" % self.id])
+        return upstream is None
 
     def end(self, is_at_node: bool = True) -> None:
         """Stop waiting. Pass False if the node is known not to have the registration."""
-        if not self._is_ended:
-            self._is_ended = True
-            del self._registry.active[self.id]
+        if self._registry.active.pop(self.id, None) is not None:
             if is_at_node:
-                self.send()
+                self.cancel()
+            self.detach()
+
+    def leave(self, node: UpstreamNode) -> None:
+        """Take a pop back from a node that has lost the slot, before their connection is closed.
+
+        A shard that has given away its last slot could not say afterwards what it has served.
+        """
+        if self._upstream is not None and self._upstream.target is node and self.may_change_data():
+            self.cancel()
+
+    def note_loss(self) -> None:
+        """Handle the loss of the connection, over which the node has changed nothing."""
+        if self._request is None:  # the dispatcher retries an unanswered request
+            self.detach()
+            self.take_back()
 
     def take(self, request: Request, wire: bytes) -> None:
         if request is not self._request:
             return
         self._request = None
-        if wire.startswith((retries.BUSY, retries.UNCONFIRMED)):
-            self.send_later()
-        elif not self._is_ended:
-            if wire.startswith(retries.DENIALS):
-                wire = encode_error(refusals.ROUTER_LACKS_RIGHTS % wire[1:-2])
-            self.take_reply(wire)
+        if wire[0] != ERROR:
+            self._upstream = self._registry.find_origin()
+        elif wire.startswith(retries.DENIALS):
+            wire = encode_error(refusals.ROUTER_LACKS_RIGHTS % wire[1:-2])
+        self.take_reply(wire)
 
 
 class Registry:
@@ -102,35 +162,89 @@ class Registry:
         self.postponed: dict[Registration, None] = {}
         # The number of blocked clients that wait for a key, by database and key.
         self.awaited: dict[tuple[int, bytes], int] = {}
-        self._pool: Pool | None = None
-        self._used_ns = 0
+        self._pool = dispatcher.open_pool(on_loss=self._note_loss)
+        self._refusing: dict[Upstream, None] = {}  # connections that have refused a cancellation
+        self._heartbeat_ns = 0
+        dispatcher.slots.on_move.append(self._note_move)
 
-    def find_pool(self) -> Pool:
-        """Return the connections for registrations."""
-        self._used_ns = self.dispatcher.engine.ended_ns
-        if self._pool is None:
-            self._pool = self.dispatcher.open_pool(self._take_push, self._note_loss)
-        return self._pool
+    def send(self, request: Request) -> None:
+        """Send a registration to the owner of its slot."""
+        if self._pool.on_push is None:
+            self._pool.on_push = self._take_push
+        self.dispatcher.send(self._pool, request)
+
+    def post(self, upstream: Upstream, argv: list[bytes]) -> None:
+        """Send a cancellation. If the node refuses it, closing the connection takes its place."""
+        self.dispatcher.notify(upstream, argv, Callback(partial(self._check_reply, upstream)))
+
+    def _check_reply(self, upstream: Upstream, wire: bytes) -> None:
+        if wire[0] == ERROR:
+            self._refusing[upstream] = None
+
+    def find_origin(self) -> Upstream:
+        """Return the connection whose reply is being handled."""
+        upstream = self.dispatcher.source
+        assert isinstance(upstream, Upstream)
+        return upstream
 
     def tick(self, now_ns: int) -> None:
-        """Send the postponed registrations, and close unused connections."""
+        """Send the postponed registrations, and heartbeats."""
+        while self._refusing:
+            self._refusing.popitem()[0].fail()
         for registration in list(self.postponed):
             registration.send()
-        if self._pool is not None and not self.active and now_ns - self._used_ns > MAX_UNUSED_NS:
-            self.dispatcher.close_pool(self._pool)
-            self._pool = None
+        if not self.active:
+            self._pool.on_push = None  # the watchdog probes the nodes of a pool that has a handler
+        elif now_ns - self._heartbeat_ns >= HEARTBEAT_INTERVAL_NS:
+            self._heartbeat_ns = now_ns
+            for upstream in self._pool.upstreams.values():
+                if not upstream.queue:
+                    self.dispatcher.notify(upstream, CANCEL)
 
     def _take_push(self, wire: bytes) -> None:
-        numbers = [read_number(item) for item in read_items(wire)[1:]]
-        registration = self.active.get(numbers[0])
-        if registration is None:
+        items = read_items(wire)
+        registration = self.active.get(read_number(items[1]))
+        if registration is None or registration.find_upstream() is not self.find_origin():
             return
-        if len(numbers) > 1:
-            registration.take_report(numbers[1:])
+        if wire.startswith(SERVED):
+            registration.take_result(read_text(items[2]))
+        elif len(items) > 2:
+            registration.take_report([read_number(item) for item in items[2:]])
         else:
-            registration.send()
+            registration.detach()
+            registration.take_back()
+
+    # Slot moves and broken connections.
+
+    def _note_move(self, former: UpstreamNode, slots: set[int]) -> None:
+        for registration in list(self.active.values()):
+            if registration.slot in slots:
+                registration.leave(former)
 
     def _note_loss(self, node: UpstreamNode) -> None:
-        # The slot map cannot tell which registrations the node had, since it may have changed.
+        uncertain: dict[Upstream, list[Registration]] = {}
         for registration in list(self.active.values()):
-            registration.restore()
+            upstream = registration.find_upstream()
+            if upstream is None or upstream.target is not node:
+                continue
+            if upstream.stream and registration.may_change_data():
+                registration.detach()
+                registration.is_recovering = True
+                uncertain.setdefault(upstream, []).append(registration)
+            else:
+                registration.note_loss()
+        for broken, registrations in uncertain.items():
+            on_end = partial(self._take_records, registrations)
+            self.dispatcher.events.fetch(broken, registrations[0].slot, FIRST_WAIT_INDEX, on_end)
+
+    def _take_records(
+        self, registrations: list[Registration], records: dict[int, bytes], is_complete: bool
+    ) -> None:
+        for registration in registrations:
+            if registration.is_recovering:
+                registration.detach()
+                wire = records.get(FIRST_WAIT_INDEX + registration.id)
+                if wire is None and is_complete:
+                    registration.take_back()
+                else:
+                    registration.take_result(wire or UNCERTAIN)

@@ -14,7 +14,7 @@ from sentrio.cluster.router.sessions.blocking.registry import GRACE_MS, Registra
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import Encoded, Reply
-from sentrio.node.protocol.retries import CLUSTER_FAULTS
+from sentrio.node.protocol.retries import BUSY, CLUSTER_FAULTS
 
 
 class AckRegistration(Registration):
@@ -26,12 +26,11 @@ class AckRegistration(Registration):
         self.has_reported = False
         self._waiter = waiter
 
-    def make_argv(self, is_removal: bool) -> list[bytes]:
-        head = [b"CLUSTER", b"AWAIT_ACKS", b"%d" % self.id]
-        return head if is_removal else head + self._waiter.wait.argv[1:]
+    def make_argv(self) -> list[bytes]:
+        return [b"CLUSTER", b"AWAIT_ACKS", b"%d" % self.id, *self._waiter.wait.argv[1:]]
 
     def take_reply(self, wire: bytes) -> None:
-        if wire.startswith(CLUSTER_FAULTS):
+        if wire.startswith((BUSY, *CLUSTER_FAULTS)):
             self.send_later()
         elif wire[0] == ERROR:
             self._waiter.finish(Encoded(wire))

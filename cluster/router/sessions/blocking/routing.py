@@ -5,8 +5,7 @@ from __future__ import annotations
 
 from sentrio.cluster.router.call import NO_SLOT, Call
 from sentrio.cluster.router.client import Client, Handlers
-from sentrio.cluster.router.sessions.blocking.arguments import BlockingArguments
-from sentrio.cluster.router.sessions.blocking.registry import Registry
+from sentrio.cluster.router.sessions.blocking.registry import GRACE_MS, Registry
 from sentrio.cluster.router.sessions.blocking.replicas import ReplicaWaiter
 from sentrio.cluster.router.sessions.blocking.waiter import Waiter
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests
@@ -27,9 +26,10 @@ class BlockingRouter:
         """Route a command that may wait for keys. The client has no unanswered request."""
         if call.slot == NO_SLOT:
             return client.forward(call, NO_SLOT)  # malformed, so a node reports the error
+        awaits = call.command.spec.awaits
+        assert awaits is not None, "a command that blocks on keys must declare what it awaits"
         try:
-            now = self._dispatcher.engine.keyspace.now
-            arguments = BlockingArguments(call.command, call.argv, now)
+            arguments = awaits(call.argv, self._dispatcher.engine.keyspace.now + GRACE_MS)
         except ReplyError as error:
             return Error(error.text)
         if arguments.timeout_ms < 0:

@@ -7,13 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.managed.wait_queues import MAX_RESERVATION_NS
+from sentrio.cluster.managed.waits.queues import MAX_RESERVATION_NS
 from sentrio.node.protocol.slots import key_slot
 from tests.support.clients.wire import Push, Reply
 from tests.support.engine.cluster_node import MINE, LocalNode
 from tests.support.engine.inprocess import LocalClient, read_all
 
 MINUTE_US = 60_000_000
+POP = f"BLPOP {MINE} 0"
 
 
 @pytest.fixture
@@ -23,9 +24,9 @@ def node(tmp_path: Path) -> Iterator[LocalNode]:
     local.close()
 
 
-def register(router: LocalClient, wait_id: int, minutes: int = 0, kind: str = "list") -> None:
-    condition = (kind, "group", -1, 1, 1)
-    router.send("CLUSTER", "AWAIT_KEYS", wait_id, 1, MINE, minutes * MINUTE_US, 1, *condition)
+def register(router: LocalClient, wait_id: int, minutes: int = 0, request: str = POP) -> None:
+    words = f"1 {MINE} {minutes * MINUTE_US} 1 WAKE {request}".split()
+    router.send("CLUSTER", "AWAIT_KEYS", wait_id, *words)
 
 
 def read_reports(router: LocalClient) -> list[list[Reply]]:
@@ -50,7 +51,7 @@ def test_an_element_that_is_not_taken_wakes_the_next_client(node: LocalNode, end
     register(second, 2)
     assert read_reports(second) == []
     if end == "removed":
-        first.send("CLUSTER", "AWAIT_KEYS", 1, 1, MINE)
+        first.send("CLUSTER", "AWAIT_CANCEL", 1)
     elif end == "disconnected":
         first.close()
         node.advance(0)
@@ -64,7 +65,7 @@ def test_the_loss_of_a_group_wakes_all_its_consumers(node: LocalNode, loss: str)
     router, client = node.connect(), node.connect()
     client("XGROUP", "CREATE", MINE, "group", "$", "MKSTREAM")
     for wait_id in (1, 2):
-        register(router, wait_id, kind="group")
+        register(router, wait_id, request=f"XREADGROUP GROUP group me BLOCK 0 STREAMS {MINE} >")
     assert read_reports(router) == []
     client(*loss.split())
     assert read_reports(router) == [[1, 0], [2, 0]]
@@ -85,5 +86,5 @@ def test_a_wait_for_replicas_is_kept_only_while_it_is_unmet(node: LocalNode) -> 
         router.send("CLUSTER", "AWAIT_ACKS", replicas, replicas, 0)
     assert read_reports(router) == [[0, 0], [1, 0]]
     assert node.info("clients")["blocked_clients"] == "1"
-    router.send("CLUSTER", "AWAIT_ACKS", 1)
+    router.send("CLUSTER", "AWAIT_CANCEL", 1)
     assert node.info("clients")["blocked_clients"] == "0"

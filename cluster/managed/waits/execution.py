@@ -1,0 +1,158 @@
+"""Executes a blocked command on behalf of a router's client, and delivers the reply."""
+
+# Compiled by mypyc with -O2.
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from sentrio.cluster.managed.waits.messages import FIRST_WAIT_INDEX, send_reply
+from sentrio.cluster.managed.waits.waiter import RemoteWaiter
+from sentrio.cluster.transactions.protocol.locks import LockTable, key_lock
+from sentrio.cluster.transactions.protocol.state import TransactionPart
+from sentrio.cluster.transactions.shard.in_place import InPlaceWrites
+from sentrio.cluster.transactions.shard.scratch import make_session
+from sentrio.node.engine.admission import check_rights
+from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.guards import STAGE_MEMORY, STAGE_PAUSE, STAGE_REPLICA, STAGE_SHUTDOWN
+from sentrio.node.engine.impersonation import Impersonation
+from sentrio.node.engine.meter import OVERSIZED, is_oversized
+from sentrio.node.engine.proxies import CROWDED
+from sentrio.node.engine.recording import MAX_RECORD_BYTES, NOT_KEPT
+from sentrio.node.engine.session import GATE_NO_TOUCH
+from sentrio.node.protocol.resp import NULL_ARRAY, Error, Reply, encode
+from sentrio.node.services.tracking.commands import Tracking
+
+
+class WaitExecutor:
+    """Runs blocked commands as their clients, without blocking.
+
+    The methods return the encoded reply, b"" if the command has found nothing, or None if it may
+    not run now. The router then sends it as an ordinary request, which can wait or be redirected.
+
+    ``log_record`` logs the result of :func:`make_record`.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        tracking: Tracking,
+        locks: LockTable,
+        in_place: InPlaceWrites,
+        log_record: Callable[[list[bytes]], None],
+    ) -> None:
+        self.log_record = log_record
+        self._engine = engine
+        self._tracking = tracking
+        self._locks = locks
+        self._in_place = in_place
+        self._session = make_session(engine)
+
+    def list_locked(self, keys: list[bytes], is_write: bool) -> list[bytes]:
+        """Return the keys that cannot be read, or written, because of a transaction."""
+        locks = self._locks
+        if not locks.has_holders():
+            return []
+        return [key for key in keys if locks.find_holder(key_lock(key), is_write)]
+
+    def run(self, waiter: RemoteWaiter, argv: list[bytes]) -> bytes | None:
+        """Execute a request on unlocked keys, and send the reply.
+
+        The changes and the completion record are logged atomically. If there is a reply, the client
+        stays claimed, and the caller must remove it from its queues.
+        """
+        waiter.is_claimed = True  # an eviction or the command itself may serve the queue again
+        wire: bytes | None = None
+        if self._passes_guards(waiter, argv, STAGE_SHUTDOWN, STAGE_PAUSE):
+            propagation = self._engine.propagation
+            propagation.begin_unit()
+            try:
+                wire = self._call(waiter, argv, None)
+                if wire:
+                    send_reply(waiter.link.session, waiter.id, wire)
+                    if waiter.is_write:
+                        self.log_record(make_record(waiter, wire))
+                propagation.settle_background()
+            finally:
+                propagation.end_unit()
+        waiter.is_claimed = bool(wire)
+        return wire
+
+    def run_in_transaction(
+        self, waiter: RemoteWaiter, argv: list[bytes], part: TransactionPart
+    ) -> bytes | None:
+        """Execute a request as a step of the transaction that has locked its keys."""
+        waiter.is_claimed = True
+        wire: bytes | None = None
+        if self._passes_guards(waiter, argv, STAGE_MEMORY, STAGE_REPLICA):
+            wire = self._call(waiter, argv, part)
+        waiter.is_claimed = bool(wire)
+        return wire
+
+    def _passes_guards(
+        self, waiter: RemoteWaiter, argv: list[bytes], first: int, last: int
+    ) -> bool:
+        engine, session = self._engine, self._session
+        session.db = waiter.db
+        session.wake = waiter.link.session.wake  # a pause exempts the sessions that cannot wait
+        refusal = engine.guards.ask(first, last, session, waiter.command, argv)
+        if session.blocked is not None:
+            engine.blocking.cancel(session.blocked)
+        return refusal is None
+
+    def _call(
+        self, waiter: RemoteWaiter, argv: list[bytes], part: TransactionPart | None
+    ) -> bytes | None:
+        engine, session, link = self._engine, self._session, waiter.link.session
+        reply = self._act_as(waiter, argv)
+        if reply is None:
+            keyspace = engine.keyspace
+            gated, touches_keys = engine.gated, keyspace.touches_keys
+            engine.gated, keyspace.touches_keys = session, not session.gate & GATE_NO_TOUCH
+            try:
+                reply = self._call_handler(waiter, argv, part)
+            finally:
+                engine.gated, keyspace.touches_keys = gated, touches_keys
+        if reply is CROWDED:
+            return None  # a slow read needs a child process
+        if reply is None or reply is NULL_ARRAY:
+            return b""
+        if is_oversized(reply, session.protocol, engine.output_limits.find_reply_limit(link)):
+            reply = OVERSIZED
+        return encode(reply, session.protocol)
+
+    def _act_as(self, waiter: RemoteWaiter, argv: list[bytes]) -> Reply:
+        """Give the session a client's identity. Return an error if its current rights forbid it."""
+        session, link = self._session, waiter.link.session
+        login = Impersonation(link.principal)
+        login.name, login.proof, protocol, modes = waiter.identity
+        session.user = login.find_user(self._engine.users)
+        session.db = waiter.db
+        session.protocol = 3 if protocol == b"3" else 2
+        session.socket.address = link.socket.address
+        self._tracking.apply_modes(link, session, modes)
+        if login.refusal:
+            return Error(login.refusal)
+        if session.user.unlimited:
+            return None
+        denial = check_rights(session, waiter.command, argv, b"toplevel")
+        return None if denial is None else Error(b"NOPERM " + denial.explain(session.user.name))
+
+    def _call_handler(
+        self, waiter: RemoteWaiter, argv: list[bytes], part: TransactionPart | None
+    ) -> Reply:
+        engine, session, command = self._engine, self._session, waiter.command
+        if part is not None:
+            return self._in_place.write(part, session, command, argv)
+        if waiter.is_write:
+            return engine.call(session, command, argv)
+        read = partial(engine.call, session, command, argv)
+        return engine.offloading.run_step(waiter.link.session, session, command, argv, read, False)
+
+
+def make_record(waiter: RemoteWaiter, wire: bytes) -> list[bytes]:
+    """Return the completion record of a wait: its stream's name, its index, and the reply."""
+    stream = waiter.link.session.stream
+    assert stream is not None
+    index = b"%d" % (FIRST_WAIT_INDEX + waiter.id)
+    return [stream.name, index, wire if len(wire) <= MAX_RECORD_BYTES else NOT_KEPT]

@@ -1,0 +1,68 @@
+"""Clients that block behind the router of a :mod:`.routed` scene."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
+from typing import Final
+
+import trio
+
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.info import parse_info
+from tests.simulation.routed import Scene, play
+from tests.workload.platform import Process
+
+SETTLE_SECONDS: Final = 0.2  # for all messages to arrive, and less than a reservation lasts
+
+
+async def read_counter(client: AsyncConnection, name: str = "router_distributed_requests") -> int:
+    return int(parse_info(await client.call("INFO", "router"))[name])
+
+
+async def count_blocked(client: AsyncConnection) -> int:
+    return int(parse_info(await client.call("INFO", "clients"))["blocked_clients"])
+
+
+class Workers:
+    """Clients that each send one request. ``replies`` are by the order of their arrival."""
+
+    def __init__(self, scene: Scene, nursery: trio.Nursery, stack: ExitStack) -> None:
+        self.replies: dict[int, Reply] = {}
+        self._count = 0
+        self._scene = scene
+        self._nursery = nursery
+        self._stack = stack
+
+    async def add(self, request: str, count: int = 1, router: Process | None = None) -> None:
+        """Let clients send a request in turn. Semicolons separate it from earlier ones."""
+        for _ in range(count):
+            client = self._stack.enter_context(self._scene.connect(router))
+            *setup, last = (each.split() for each in request.split(";"))
+            await client.pipeline([*setup, ["PING"]])
+            self._nursery.start_soon(self._call, self._count, client, last)
+            self._count += 1
+            await trio.sleep(0.05)
+        await trio.sleep(SETTLE_SECONDS)
+
+    async def _call(self, number: int, client: AsyncConnection, words: list[str]) -> None:
+        (self.replies[number],) = await client.pipeline([words])
+
+
+def play_with_workers(
+    scenario: Callable[[Scene, AsyncConnection, Workers], Awaitable[None]], *lines: str
+) -> None:
+    async def run(scene: Scene, client: AsyncConnection) -> None:
+        with ExitStack() as stack:
+            async with trio.open_nursery() as nursery:
+                await scenario(scene, client, Workers(scene, nursery, stack))
+                nursery.cancel_scope.cancel()
+
+    play(run, *lines)
+
+
+async def send(client: AsyncConnection, *requests: str) -> None:
+    for request in requests:
+        await client.call(*request.split())
+    await trio.sleep(SETTLE_SECONDS)

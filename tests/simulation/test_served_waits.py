@@ -1,0 +1,289 @@
+"""A node serves a router's blocked client within the write, and exactly once.
+
+All scenarios run whole servers in virtual time. The tags {b} and {c} belong to the first shard, and
+{a} to the second.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pytest
+import trio
+
+from sentrio.cluster.managed.waits.messages import MAX_SILENCE_NS
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.connection import AsyncConnection
+from tests.plugins.suites import long
+from tests.simulation.blocked_clients import (
+    SETTLE_SECONDS,
+    Workers,
+    count_blocked,
+    play_with_workers,
+    send,
+)
+from tests.simulation.routed import Scene
+from tests.simulation.two_shards import get_participant
+
+POP: Final = "BLPOP {b}q 0"
+MOVE: Final = "BLMOVE {b}q {c}taken LEFT RIGHT 0"
+PUSH: Final = "RPUSH {b}q job"
+JOB: Final = [b"{b}q", b"job"]
+ENTRY: Final = [[b"{b}q", [[b"1-1", [b"text", b"first"]]]]]
+ADD: Final = "XADD {b}q 1-1 text first"
+CREATE_GROUP: Final = "XGROUP CREATE {b}q g $ MKSTREAM"
+WARM_UP: Final = "MSET {a}x 0 {b}x 0"  # afterwards, a transaction prepares in its first round
+TRANSACTION: Final = f"MULTI; INCR {{a}}x; {PUSH}; EXEC"
+
+
+def parse(text: str) -> list[list[str]]:
+    return [request.split() for request in text.split(";")]
+
+
+async def read_blocked_id(client: AsyncConnection) -> bytes:
+    lines = (await client.call("CLIENT", "LIST")).splitlines()
+    return bytes(next(line for line in lines if b" flags=b " in line).split()[0][len("id=") :])
+
+
+@pytest.mark.parametrize("frame", ["%s", "INCR {a}x; %s; INCR {a}x"], ids=["node", "transaction"])
+def test_a_client_is_served_before_the_next_request_of_a_pipeline(frame: str) -> None:
+    cases: list[tuple[str, str, Reply, Reply]] = [
+        ("XREAD BLOCK 0 STREAMS {b}q $", f"{ADD}; DEL {{b}}q", ENTRY, 1),
+        (f"{CREATE_GROUP}; XREADGROUP GROUP g me BLOCK 0 STREAMS {{b}}q >",
+         f"{ADD}; XACK {{b}}q g 1-1", ENTRY, 1),
+        (POP, f"{PUSH}; SETNX {{b}}q done", JOB, 1),
+        ("BLMPOP 0 2 {c}q {b}q LEFT COUNT 5", f"{PUSH}; {PUSH}", [b"{b}q", [b"job"]], 1),
+        ("BZPOPMIN {b}q 0", "ZADD {b}q 2 job; ZADD {b}q 1 job", [*JOB, b"2"], 1),
+        (MOVE, f"{PUSH}; LPOP {{c}}taken", b"job", b"job"),
+        (POP, "RPUSH {a}q job; RENAME {a}q {b}q; EXISTS {b}q", JOB, 0),
+    ]  # fmt: skip
+
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        for number, (request, pipeline, expected, last) in enumerate(cases):
+            await workers.add(request)
+            replies = await client.pipeline(parse(frame % pipeline))
+            await send(client, "DEL {b}q")
+            assert workers.replies.get(number) == expected, request
+            assert replies[-1 if frame == "%s" else -2] == last, request
+
+    play_with_workers(scenario)
+
+
+def test_no_client_is_served_in_the_middle_of_a_transaction() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add(POP)
+        replies = await client.pipeline(parse(TRANSACTION.replace("EXEC", "LPOP {b}q; EXEC")))
+        assert replies[-1] == [1, 1, b"job"]
+        assert await count_blocked(client) == 1
+
+    play_with_workers(scenario)
+
+
+def test_producers_share_a_transaction_although_workers_are_blocked() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add(POP, 4)
+        participant = get_participant(scene.master)
+        before = participant.committed
+        replies = await client.pipeline(parse("; ".join([f"INCR {{a}}x; {PUSH}"] * 6)))
+        await send(client)
+        assert replies[1::2] == [1, 1, 1, 1, 1, 2]
+        assert workers.replies == dict.fromkeys(range(4), JOB)
+        assert (participant.committed - before, participant.aborted) == (1, 0)
+
+    play_with_workers(scenario)
+
+
+def test_interleaved_scripts_see_no_pop_between_their_commands() -> None:
+    script = """
+        local before = redis.call('LLEN', KEYS[2])
+        redis.call('RPUSH', KEYS[2], redis.call('INCR', KEYS[1]))
+        redis.call('INCR', KEYS[1])
+        return redis.call('LLEN', KEYS[2]) - before
+    """
+
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        for queue in ("{b}q", "{c}q"):
+            await workers.add(f"BLPOP {queue} 0")
+        calls = [("EVAL", script, 2, "{a}x", "{b}q"), ("EVAL", script, 2, "{d}x", "{c}q")]
+        assert await client.pipeline(calls) == [1, 1]
+        await send(client)
+        assert len(workers.replies) == 2
+
+    play_with_workers(scenario)
+
+
+def test_a_served_move_invalidates_the_elements_that_the_router_has_read_ahead() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add(MOVE)
+        await send(client, "RPUSH {c}taken 1 2 3")
+        take = "LMOVE {c}taken {a}done RIGHT RIGHT"
+        await client.pipeline(parse(f"{take}; {take}; {PUSH}; {take}; {take}"))
+        assert await client.call("LRANGE", "{a}done", 0, -1) == [b"3", b"2", b"job", b"1"]
+
+    play_with_workers(scenario)
+
+
+@pytest.mark.parametrize("fails_over", [False, True])
+def test_a_signal_that_expires_during_a_slow_commit_is_delivered(fails_over: bool) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await send(client, WARM_UP)
+        await workers.add(POP, 2)
+        other = scene.cluster.second[0]
+        other.freeze(True)
+        async with trio.open_nursery() as nursery:
+            release = TRANSACTION.replace("EXEC", "PEXPIRE {b}q 10; EXEC")
+            nursery.start_soon(client.pipeline, parse(release))
+            await trio.sleep(0.1)
+            assert get_participant(scene.replica).prepared
+            assert not workers.replies
+            if fails_over:
+                scene.kill()
+            other.freeze(False)
+        await scene.cluster.wait_until(lambda: bool(workers.replies))
+        await send(client, "RPUSH {b}q next")
+        assert workers.replies == {0: JOB, 1: [b"{b}q", b"next"]}
+
+    play_with_workers(scenario)
+
+
+def test_a_client_keeps_its_place_if_the_transaction_aborts() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await send(client, WARM_UP)
+        await workers.add(POP, 2)
+        await scene.cluster.call(scene.cluster.second[0], "CONFIG", "SET", "maxmemory", 1)
+        await client.pipeline(parse(TRANSACTION))
+        await send(client, "RPUSH {b}q next")
+        assert get_participant(scene.master).aborted
+        assert workers.replies == {0: [b"{b}q", b"next"]}
+
+    play_with_workers(scenario)
+
+
+@pytest.mark.parametrize("request_", [POP, long(MOVE)])
+@pytest.mark.parametrize("loss", ["lose_replies", "lose_writes"])
+def test_a_failover_neither_loses_nor_doubles_an_element(loss: str, request_: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add(request_, 2)
+        getattr(scene, loss)()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(scene.send_and_kill, client, parse(PUSH))
+            await trio.sleep(SETTLE_SECONDS)
+            assert not workers.replies
+        await send(client)
+        assert workers.replies == {0: JOB if request_ == POP else b"job"}
+        assert await client.call("LLEN", "{b}q") == 0
+        assert await client.call("LLEN", "{c}taken") == (request_ == MOVE)
+
+    play_with_workers(scenario)
+
+
+@pytest.mark.parametrize("pipeline", [PUSH, TRANSACTION])
+@pytest.mark.parametrize("end", ["timeout", "unblock"])
+def test_a_pop_wins_against_a_later_end_of_the_wait(end: str, pipeline: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        async def unblock() -> None:
+            with scene.connect() as admin:
+                assert await admin.call("CLIENT", "UNBLOCK", blocked) == 0
+
+        await send(client, WARM_UP)
+        await workers.add("BLPOP {b}q 0.4" if end == "timeout" else POP)
+        blocked = await read_blocked_id(client)
+        scene.replica.freeze(True)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(client.pipeline, parse(pipeline))
+            await trio.sleep(0.05)
+            if end == "unblock":
+                nursery.start_soon(unblock)
+            await trio.sleep(0.2)
+            assert not workers.replies
+            scene.replica.freeze(False)
+        await send(client)
+        assert workers.replies == {0: JOB}
+
+    play_with_workers(scenario)
+
+
+def test_a_push_does_not_wait_for_the_locked_destination_of_a_move() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await send(client, WARM_UP)
+        await workers.add(MOVE)
+        await workers.add("BLPOP {c}taken {b}other 0")
+        other = scene.cluster.second[0]
+        other.freeze(True)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(client.pipeline, parse("MULTI; INCR {a}x; DEL {c}taken; EXEC"))
+            await trio.sleep(0.02)
+            with scene.connect() as producer:
+                pushes = parse(f"RPUSH {{b}}other job; DEL {{b}}other; {PUSH}")
+                assert await producer.pipeline(pushes) == [1, 0, 1]
+            assert get_participant(scene.master).prepared
+            assert 0 not in workers.replies
+            other.freeze(False)
+        await send(client)
+        assert workers.replies == {0: b"job", 1: [b"{b}other", b"job"]}
+
+    play_with_workers(scenario)
+
+
+def test_nothing_is_popped_for_a_silent_router() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        other = scene.cluster.start_router("other")
+        await scene.cluster.order(other, "PING")
+        await workers.add(POP, 1, other)
+        await workers.add(POP)
+        other.freeze(True)
+        await trio.sleep(MAX_SILENCE_NS / 1e9 + SETTLE_SECONDS)
+        assert await client.pipeline(parse(f"{PUSH}; {PUSH}")) == [1, 1]
+        await send(client)
+        assert workers.replies == {1: JOB}
+        assert await client.call("LLEN", "{b}q") == 1
+        other.freeze(False)
+        await scene.cluster.wait_until(lambda: 0 in workers.replies)
+
+    play_with_workers(scenario)
+
+
+@pytest.mark.parametrize("pipeline", [PUSH, TRANSACTION])
+def test_the_command_runs_with_the_current_rights_of_its_client(pipeline: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await send(client, "ACL SETUSER worker on >secret ~* +blpop +ping")
+        await workers.add(f"AUTH worker secret; {POP}")
+        await workers.add(POP)
+        await send(client, "ACL SETUSER worker -blpop")
+        await client.pipeline(parse(pipeline))
+        await send(client)
+        assert (workers.replies[0].code, workers.replies[1]) == ("NOPERM", JOB)
+
+    play_with_workers(scenario)
+
+
+def test_nothing_is_popped_while_the_node_pauses_writes() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await send(client, PUSH)
+        await scene.cluster.call(scene.master, "CLIENT", "PAUSE", 60_000, "WRITE")
+        await workers.add(POP)
+        assert await scene.cluster.call(scene.master, "LLEN", "{b}q") == 1
+        await scene.cluster.call(scene.master, "CLIENT", "UNPAUSE")
+        await send(client)
+        assert workers.replies == {0: JOB}
+
+    play_with_workers(scenario)
+
+
+@pytest.mark.parametrize("change", ["failover", "handover", "move"])
+def test_the_new_owner_of_the_keys_serves_the_client_within_the_write(change: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add(POP if change == "move" else "BLPOP {c}q {b}q 0")
+        if change == "move":
+            await scene.cluster.move(scene.cluster.second, key_by_key=False)
+        elif change == "handover":
+            await scene.cluster.call(scene.replica, "CLUSTER", "FAILOVER")
+        else:
+            scene.kill()
+        await send(client, "DEL {b}q")
+        await trio.sleep(2)
+        assert await client.pipeline(parse(f"{PUSH}; DEL {{b}}q")) == [1, 0]
+        await send(client)
+        assert workers.replies == {0: JOB}
+
+    play_with_workers(scenario)
