@@ -10,12 +10,15 @@ import trio
 
 from sentrio.cluster.managed.commands import completions
 from sentrio.cluster.managed.feeds.frames import MAX_BACKLOG_BYTES
+from sentrio.cluster.router.router import Router
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.login import Credentials
-from tests.simulation.everything import Node
+from sentrio.node.engine.component import find_component
+from sentrio.node.server.barriers import BARRIER_SUBSCRIPTIONS
+from tests.simulation.everything import Helper, Node
 from tests.simulation.two_shards import BUSY_KEY, TwoShards, is_recorded, run_scenario
 from tests.workload.messages import MessageClient, Messages
 from tests.workload.platform import Broken, Process
@@ -286,5 +289,23 @@ def test_a_silent_master_delays_only_matching_requests_and_only_briefly() -> Non
             assert await publisher.pipeline([("INCR", "a"), ("PUBLISH", "a", 1)]) == [1, 0]
         with trio.fail_after(1):
             assert await publisher.call("EVAL", PUBLISHING, 1, "a") == 1
+
+    play(scenario)
+
+
+def test_the_first_subscription_is_confirmed_if_a_tick_opens_the_feeds() -> None:
+    async def scenario(scene: Scene) -> None:
+        assert isinstance(scene.near, Helper)
+        server = scene.near.server
+        assert server is not None
+        router = find_component(server.engine.components, Router)
+
+        def tick_first() -> None:
+            if BARRIER_SUBSCRIPTIONS in server.loop.barriers:
+                router.tick(server.engine.ended_ns)
+
+        server.loop.barriers.add(BARRIER_SUBSCRIPTIONS - 1, tick_first)
+        with trio.fail_after(1):
+            await scene.connect(scene.near, ("SUBSCRIBE", "news"))
 
     play(scenario)

@@ -201,9 +201,7 @@ class Subscriptions:
         for feed in self.feeds.values():
             feed.send(changed, self._version)
         if self._subscribing and not self.feeds:
-            self._knows_nodes = False
-            self._dispatcher.slots.refresh(self._finish_refresh)
-            self._connect()
+            self._open_feeds()
         self.confirm_due()
 
     def confirm_due(self) -> None:
@@ -263,6 +261,11 @@ class Subscriptions:
                 feed.note_promotion()
         self._dispatcher.slots.refresh(self._finish_refresh)
 
+    def _open_feeds(self) -> None:
+        self._knows_nodes = False
+        self._dispatcher.slots.refresh(self._finish_refresh)
+        self._connect()
+
     def _finish_refresh(self) -> None:
         self._knows_nodes = True
         self._connect()
@@ -297,8 +300,10 @@ class Subscriptions:
         if not self._counts and not self._subscribing and now_ns - self._used_ns > MAX_UNUSED_NS:
             while self.feeds:
                 self.feeds.popitem()[1].close()
-        elif self.feeds or self._subscribing:
+        elif self.feeds:
             self._connect()
+        elif self._subscribing:
+            self._open_feeds()
         masters = set(self._list_live_masters())
         for target, feed in self.feeds.items():
             feed.tick(target in masters)
