@@ -287,3 +287,17 @@ def test_the_new_owner_of_the_keys_serves_the_client_within_the_write(change: st
         assert workers.replies == {0: JOB}
 
     play_with_workers(scenario)
+
+
+def test_nothing_is_popped_for_a_client_that_has_just_left() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        scene.simulation.set_latency(0.0005)
+        with scene.connect(scene.master) as direct:
+            for seconds in (0.13, 0.26, 0.39):
+                await direct.call("DEL", "{b}q")
+                with scene.connect() as worker, trio.move_on_after(seconds):
+                    await worker.call(*POP.split())
+                await trio.sleep(0.005)
+                assert await direct.pipeline(parse(f"{PUSH}; LLEN {{b}}q")) == [1, 1]
+
+    play_with_workers(scenario)

@@ -118,6 +118,8 @@ class Registration(Receiver):
             if self._request is not None:
                 self._request.cancel()  # a redirect would lead it away from the cancellation
             self._registry.post(upstream, [*CANCEL, b"%d" % self.id])
+            if self.may_change_data():
+                upstream.flush()  # what the node pops for a client that has left is lost
         return upstream is None
 
     def end(self, is_at_node: bool = True) -> None:
