@@ -5,30 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.client.url import ServerUrl, parse_address_or_url
-from sentrio.node.config import ConfigFileError, cluster, directives, durability, replication
+from sentrio.node.config import ConfigFileError
 
 if TYPE_CHECKING:
     from sentrio.node.client.address import Address
     from sentrio.node.config import Config
 
-# A router keeps no data, so it refuses the directives in these configuration sections.
-# ROUTER_DIRECTIVES are the exceptions: directives in these sections that also apply to a router.
-NODE_SECTIONS: Final = (
-    *(directives.MONITORING, directives.MEMORY, directives.ENCODINGS),
-    *(section for _, section in (*durability.SECTIONS, *replication.SECTIONS, *cluster.SECTIONS)),
-)
-ROUTER_DIRECTIVES: Final = frozenset(
-    (
-        *("masterauth", "masteruser", "cluster-secret", "cluster-previous-secret"),
-        "maxmemory-clients",
-    )
-)
-# Directives that only apply to nodes, although they are not in NODE_SECTIONS.
-NODE_DIRECTIVES: Final = (
-    *("aclfile", "acl-pubsub-default", "acllog-max-len", "tls-auth-clients-user"),
-    "tracking-table-max-keys",
-    *("slow-read-threshold", "slow-read-max-children", "slow-read-max-memory"),
-)
 # Maps redis-py's TLS parameters in a URL to the equivalent directives.
 URL_FILES: Final = {
     "ssl_ca_certs": "tls-ca-cert-file",
@@ -43,12 +25,12 @@ def refuse_ignored(config: Config) -> None:
         raise statement.refuse("A router has no users. Define them on the nodes.")
     for statement in config.statements("rename-command"):
         raise statement.refuse("A router cannot rename commands. Deny them to users of the nodes.")
-    names = [directive.name for section in NODE_SECTIONS for directive in section]
-    for name in (*names, *NODE_DIRECTIVES):
-        directive = config.find(name)
-        assert directive is not None
+    for directive in config.directives():
+        if directive.scope.governs_routers or directive.router_copy or not directive.has_effect:
+            continue
+        name = directive.name
         is_off = name == "save" and not config.save_points()
-        if name not in ROUTER_DIRECTIVES and config.value(name) != directive.default and not is_off:
+        if config.value(name) != directive.default and not is_off:
             raise ConfigFileError(
                 f"'{name}' has no effect on a router, which keeps no data and has no users. Set it "
                 "on the nodes."

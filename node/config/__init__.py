@@ -11,6 +11,7 @@ from sentrio.node.config.directive import (
     Integer,
     Memory,
     Octal,
+    Scope,
     Text,
     Value,
 )
@@ -35,6 +36,7 @@ __all__ = [
     "LoadingError",
     "Memory",
     "Octal",
+    "Scope",
     "SetError",
     "Statement",
     "Text",

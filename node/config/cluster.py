@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from sentrio.node.config.directive import Scope
 from sentrio.node.config.checks import (
     check_address,
     check_client_ipv4,
@@ -38,7 +39,7 @@ CLUSTER: Final[list[Directive]] = [
         "cluster-config-file",
         "nodes.conf",
         "File in which the node saves the state of the cluster.",
-        mutable=False,
+        mutable=False, scope=Scope.NODE,
     ),
     Integer(
         "cluster-node-timeout",
@@ -69,7 +70,7 @@ CLUSTER: Final[list[Directive]] = [
         0,
         MAX_PORT,
         "Port of the cluster bus; 0 for `port` + 10000.",
-        mutable=False,
+        mutable=False, scope=Scope.NODE,
     ),
     Text(
         "cluster-secret",
@@ -77,19 +78,19 @@ CLUSTER: Final[list[Directive]] = [
         "Secret that a node must know to use the cluster bus, which is then encrypted. Redis and "
         "Valkey nodes cannot join. As a password, it gives all rights.",
         sensitive=True,
-        absent_if_empty=True,
+        absent_if_empty=True, scope=Scope.NODE, router_copy=True,
     ),
     Text(
         "cluster-previous-secret",
         "",
         "A second secret to accept while `cluster-secret` is being rotated.",
         sensitive=True,
-        absent_if_empty=True,
+        absent_if_empty=True, scope=Scope.NODE, router_copy=True,
     ),
     Bool(
         "cluster-secret-optional",
         False,
-        "Keep talking to nodes without `cluster-secret`, while it is being introduced.",
+        "Keep talking to nodes without `cluster-secret`, while it is being introduced.", scope=Scope.NODE,
     ),
     Integer(
         "cluster-replica-validity-factor",
@@ -191,60 +192,60 @@ CLUSTER: Final[list[Directive]] = [
         "",
         "Address to announce to other nodes.",
         absent_if_empty=True,
-        check=check_address,
+        check=check_address, scope=Scope.NODE,
     ),
-    Integer("cluster-announce-port", 0, 0, MAX_PORT, "Port to announce to other nodes."),
-    Integer("cluster-announce-tls-port", 0, 0, MAX_PORT, "TLS port to announce to other nodes."),
-    Integer("cluster-announce-bus-port", 0, 0, MAX_PORT, "Bus port to announce to other nodes."),
+    Integer("cluster-announce-port", 0, 0, MAX_PORT, "Port to announce to other nodes.", scope=Scope.NODE),
+    Integer("cluster-announce-tls-port", 0, 0, MAX_PORT, "TLS port to announce to other nodes.", scope=Scope.NODE),
+    Integer("cluster-announce-bus-port", 0, 0, MAX_PORT, "Bus port to announce to other nodes.", scope=Scope.NODE),
     ClientRoutes(
         "cluster-announce-for",
         (),
         "Address at which clients from a network reach this node: `CIDR ENDPOINT PORT "
         "[TLS-PORT]`, where `*` is the node's own address or port. The most specific network "
         "wins.",
-        multiple=True,
+        multiple=True, scope=Scope.NODE,
     ),
     Text(
         "cluster-announce-client-ipv4",
         "",
         "Address to announce to clients that use IPv4, if it differs from the one for other nodes.",
         absent_if_empty=True,
-        check=check_client_ipv4,
+        check=check_client_ipv4, scope=Scope.NODE,
     ),
     Text(
         "cluster-announce-client-ipv6",
         "",
         "Address to announce to clients that use IPv6, if it differs from the one for other nodes.",
         absent_if_empty=True,
-        check=check_client_ipv6,
+        check=check_client_ipv6, scope=Scope.NODE,
     ),
     Integer(
         "cluster-announce-client-port",
         0,
         0,
         MAX_PORT,
-        "Port to announce to clients, if it differs from the one for other nodes.",
+        "Port to announce to clients, if it differs from the one for other nodes.", scope=Scope.NODE,
     ),
     Integer(
         "cluster-announce-client-tls-port",
         0,
         0,
         MAX_PORT,
-        "TLS port to announce to clients, if it differs from the one for other nodes.",
+        "TLS port to announce to clients, if it differs from the one for other nodes.", scope=Scope.NODE,
     ),
     Text(
         "cluster-announce-hostname",
         "",
         "Host name to announce to other nodes.",
         absent_if_empty=True,
-        check=check_host_name,
+        check=check_host_name, scope=Scope.NODE,
     ),
     Text(
         "cluster-announce-human-nodename",
         "",
         "Name of this node in the logs of other nodes.",
         absent_if_empty=True,
-        check=check_node_name,
+        check=check_node_name, scope=Scope.NODE,
     ),
     Enum(
         "cluster-preferred-endpoint-type",

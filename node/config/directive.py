@@ -5,6 +5,7 @@ with Redis's message if the value is invalid. `write` converts the value to the 
 and `lines` to the lines of CONFIG REWRITE. A directive does not hold its value; `Config` does.
 """
 
+import enum
 from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias, TypedDict, Unpack
 
@@ -31,10 +32,42 @@ class ConfigError(Exception):
     """An invalid value. The text is Redis's message, without any prefix."""
 
 
+class Scope(enum.Enum):
+    """Which servers of a managed cluster a directive governs.
+
+    CLUSTER   All nodes and routers. The catalog stores a change, and the routers copy the value
+              from the nodes.
+    NODES     All nodes. The catalog stores a change.
+    NODE      Each node by itself: its files, its identity, or what it needs before it has the
+              catalog. A change through a router reaches only the running nodes.
+    ENDPOINT  The server that clients connect to, so `sentrio up` and the fixtures pass it to the
+              router. A router reports its own value, and refuses to change it.
+    PROCESS   Each process by itself. A router reports its own value, and refuses to change it.
+    """
+
+    CLUSTER = "cluster"
+    NODES = "nodes"
+    NODE = "node"
+    ENDPOINT = "endpoint"
+    PROCESS = "process"
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether the catalog stores a change that is made through a router."""
+        return self in (Scope.CLUSTER, Scope.NODES)
+
+    @property
+    def governs_routers(self) -> bool:
+        """Whether a router's clients are subject to the router's value, rather than the nodes'."""
+        return self not in (Scope.NODES, Scope.NODE)
+
+
 class DirectiveOptions(TypedDict, total=False):
     """The keyword arguments that every kind of directive accepts. See :class:`Directive`."""
 
     aliases: tuple[str, ...]
+    scope: Scope
+    router_copy: bool
     mutable: bool
     hidden: bool
     protected: bool
@@ -50,6 +83,8 @@ class Directive:
     default       the value when nothing sets it
     help          a short description for the reference documentation
     aliases       other names for the same directive; CONFIG GET lists them, too
+    scope         which servers of a managed cluster it governs
+    router_copy   although it governs the nodes, a router may be started with a value of its own
     mutable       CONFIG SET may change it
     hidden        CONFIG GET returns it only for its exact name, not for a pattern
     protected     CONFIG SET may change it only as `enable-protected-configs` allows
@@ -71,6 +106,8 @@ class Directive:
         "mutable",
         "name",
         "protected",
+        "router_copy",
+        "scope",
         "sensitive",
         "volatile",
     )
@@ -84,6 +121,8 @@ class Directive:
         help: str,
         *,
         aliases: tuple[str, ...] = (),
+        scope: Scope = Scope.NODES,
+        router_copy: bool = False,
         mutable: bool = True,
         hidden: bool = False,
         protected: bool = False,
@@ -96,6 +135,8 @@ class Directive:
         self.default = default
         self.help = help
         self.aliases = aliases
+        self.scope = scope
+        self.router_copy = router_copy
         self.mutable = mutable
         self.hidden = hidden
         self.protected = protected

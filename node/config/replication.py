@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from sentrio.node.config.directive import Scope
 from sentrio.node.config.directive import (
     INT_MAX,
     Bool,
@@ -108,7 +109,7 @@ LINKS: Final[list[Directive]] = [
         "Host and port of the master to replicate.",
         aliases=("slaveof",),
         mutable=False,
-        multiple=True,
+        multiple=True, scope=Scope.NODE,
     ),
     Text(
         "masterauth",
@@ -116,7 +117,7 @@ LINKS: Final[list[Directive]] = [
         "Password for authentication with the master.",
         aliases=("primaryauth",),
         sensitive=True,
-        absent_if_empty=True,
+        absent_if_empty=True, router_copy=True,
     ),
     Text(
         "masteruser",
@@ -124,7 +125,7 @@ LINKS: Final[list[Directive]] = [
         "User name for authentication with the master.",
         aliases=("primaryuser",),
         sensitive=True,
-        absent_if_empty=True,
+        absent_if_empty=True, router_copy=True,
     ),
     Bool(
         "replica-serve-stale-data",
@@ -164,7 +165,7 @@ LINKS: Final[list[Directive]] = [
         "",
         "Address to announce to the master.",
         aliases=("slave-announce-ip",),
-        absent_if_empty=True,
+        absent_if_empty=True, scope=Scope.NODE,
     ),
     Integer(
         "replica-announce-port",
@@ -172,7 +173,7 @@ LINKS: Final[list[Directive]] = [
         0,
         MAX_PORT,
         "Port to announce to the master.",
-        aliases=("slave-announce-port",),
+        aliases=("slave-announce-port",), scope=Scope.NODE,
     ),
     Enum(
         "repl-diskless-load",
@@ -200,7 +201,7 @@ LINKS: Final[list[Directive]] = [
         "bind-source-addr",
         "",
         "Local address for outgoing connections.",
-        absent_if_empty=True,
+        absent_if_empty=True, scope=Scope.NODE,
     ),
 ]
 
@@ -218,14 +219,14 @@ SYNCHRONOUS: Final[list[Directive]] = [
         False,
         "Reply to a write only when all in-sync replicas have it, and promote no other replica. "
         "In a cluster, `sync-sentinels` decides this.",
-        deny_loading=True,
+        deny_loading=True, scope=Scope.NODE,
     ),
     ServerAddresses(
         "sync-sentinels",
         (),
         "The sentinels that store the in-sync set. It changes only while most of them answer. "
         "They make a cluster a managed one.",
-        multiple=True,
+        multiple=True, scope=Scope.NODE,
     ),
     Text(
         "sync-master-name",
@@ -238,14 +239,14 @@ SYNCHRONOUS: Final[list[Directive]] = [
         "",
         "User name for authentication with `sync-sentinels`.",
         sensitive=True,
-        absent_if_empty=True,
+        absent_if_empty=True, scope=Scope.NODE,
     ),
     Text(
         "sync-sentinel-pass",
         "",
         "Password for authentication with `sync-sentinels`.",
         sensitive=True,
-        absent_if_empty=True,
+        absent_if_empty=True, scope=Scope.NODE,
     ),
     Integer(
         "min-sync-replicas",
@@ -273,7 +274,7 @@ SYNCHRONOUS: Final[list[Directive]] = [
         "sync-state-file",
         "sync-state.json",
         "File in which the node keeps its identity in the in-sync set.",
-        mutable=False,
+        mutable=False, scope=Scope.NODE,
     ),
 ]
 

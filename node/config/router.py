@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from sentrio.node.config.directive import Scope
 from sentrio.node.config.checks import check_nodes
 from sentrio.node.config.directive import Bool, Directive, Enum, Integer, Text
 from sentrio.node.config.syntax import INT64_MAX
@@ -17,12 +18,12 @@ ROUTER: Final[list[Directive]] = [
         "A `redis://` or `rediss://` URL also sets the login and TLS for them.",
         mutable=False,
         absent_if_empty=True,
-        check=check_nodes,
+        check=check_nodes, scope=Scope.PROCESS,
     ),
     Bool(
         "router-colocation",
         True,
-        "Whether the router moves hot slots that requests keep using together to one shard.",
+        "Whether the router moves hot slots that requests keep using together to one shard.", scope=Scope.ENDPOINT,
     ),
     Integer(
         "router-colocation-threshold",
@@ -30,7 +31,7 @@ ROUTER: Final[list[Directive]] = [
         1,
         INT64_MAX,
         "How many requests per second must use the same slots of several shards before these are "
-        "moved together.",
+        "moved together.", scope=Scope.ENDPOINT,
     ),
     Integer(
         "router-drain-timeout",
@@ -38,14 +39,14 @@ ROUTER: Final[list[Directive]] = [
         0,
         INT64_MAX,
         "How many milliseconds a stopping router may take to answer its clients and close their "
-        "connections. After a restart, the old process first serves them for as long again.",
+        "connections. After a restart, the old process first serves them for as long again.", scope=Scope.ENDPOINT,
     ),
     Enum(
         "router-order",
         "full",
         ("key", "full"),
         "Which pipelined requests of a client take effect in order: all of them, or only those for "
-        "the same key, which is cheaper.",
+        "the same key, which is cheaper.", scope=Scope.ENDPOINT,
     ),
     Integer(
         "router-timeout",
@@ -53,7 +54,7 @@ ROUTER: Final[list[Directive]] = [
         0,
         INT64_MAX,
         "How many milliseconds requests wait for a shard without a master before they get "
-        "CLUSTERDOWN.",
+        "CLUSTERDOWN.", scope=Scope.ENDPOINT,
     ),
     Integer(
         "router-workers",
@@ -62,7 +63,7 @@ ROUTER: Final[list[Directive]] = [
         MAX_WORKERS,
         "How many processes serve the router's clients. 0 means one for each shard, as far as the "
         "cores and the memory that the router may use allow.",
-        mutable=False,
+        mutable=False, scope=Scope.ENDPOINT,
     ),
 ]
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.node.acl.users import DEFAULT
+from sentrio.node.config.directives import find_scope
 from sentrio.node.config.syntax import decode
 from sentrio.node.engine.command import Command
 
@@ -19,14 +20,6 @@ NOTHING: Final = "no"  # the node has a password, so it distrusts sentinels that
 NO_PASSWORDS: Final = "no-passwords"
 EVERYTHING: Final = "yes"
 
-# Prefixes of the directives that are never shared. They name a node's own addresses, files or
-# location, or the node needs them before it has the sentinels' catalog of shared settings: to reach
-# the sentinels, or to load the right data file.
-NODE_DIRECTIVES: Final = (
-    *("availability-zone", "bind", "cluster-announce-", "dbfilename", "dir", "metrics-", "port"),
-    *("replica-announce-", "tls-", "sync-replication", "sync-sentinel", "appendonly"),
-    *("cluster-secret", "cluster-previous-secret", "protected-control"),
-)
 PASSWORD_DIRECTIVES: Final = ("requirepass", "masterauth", "primaryauth")
 USER_CHANGES: Final = (b"acl|setuser", b"acl|deluser")
 LIBRARY_CHANGES: Final = (
@@ -39,7 +32,7 @@ def is_shared_directive(name: str, scope: str) -> bool:
     """Return whether a directive is shared with all nodes through the sentinels' catalog."""
     if scope == NO_PASSWORDS and name in PASSWORD_DIRECTIVES:
         return False
-    return scope != NOTHING and not name.startswith(NODE_DIRECTIVES)
+    return scope != NOTHING and find_scope(name).is_shared
 
 
 def is_shared_user(name: bytes, scope: str) -> bool:
