@@ -30,6 +30,7 @@ from sentrio.cluster.managed.waits.queues import WaitQueues
 from sentrio.cluster.managed.waits.transactions import TransactionWaits
 from sentrio.cluster.member.composition import install_member
 from sentrio.node.engine.component import Component
+from sentrio.node.server.limits import LINK_RESERVE
 
 if TYPE_CHECKING:
     from sentrio.node.composition import NodeComponents
@@ -40,6 +41,7 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
     """Make the components. Raises ConfigFileError if `nodes.conf` is unusable."""
     engine = server.engine
     engine.observers.observe_slow(report_timing, MIN_REPORTED_NS)
+    server.loop.limits.reserve = LINK_RESERVE
     cluster = ManagedCluster(server, node)
     shared = install_member(server, node, cluster)
     completions = CompletionLog(

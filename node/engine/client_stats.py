@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 CLIENT: Final = 0
 MASTER: Final = 1  # the link to this server's master
 REPLICA: Final = 2
+LINK: Final = 3  # ``ClientModes.is_link``
 DISCONNECTED: Final = -1  # not counted: the client has disconnected
 
 # How long the largest buffers are remembered, in seconds (CLIENTS_PEAK_MEM_USAGE_SLOTS).
@@ -46,8 +47,8 @@ class ClientStatistics:
         self._sessions = sessions
         self._remaining: list[Session] = []  # sessions still to be counted in the current round
         self._last_info_ns = 0  # the time of the last :meth:`recount_for_info`
-        self._counts = [0, 0, 0]  # the number of sessions of each kind
-        self._bytes = [0, 0, 0]  # the sum of ``ClientAccount.counted`` for each kind
+        self._counts = [0, 0, 0, 0]  # the number of sessions of each kind
+        self._bytes = [0, 0, 0, 0]  # the sum of ``ClientAccount.counted`` for each kind
         # The largest buffer sizes in each of the last PEAK_SECONDS seconds, indexed by the second
         # modulo PEAK_SECONDS.
         self._input_peaks = [0] * PEAK_SECONDS
@@ -83,6 +84,8 @@ class ClientStatistics:
             kind = MASTER
         elif session.client_class == CLASS_REPLICA and not session.monitor:
             kind = REPLICA
+        elif session.modes.is_link:
+            kind = LINK
         size = session.memory
         if kind == before and size == session.account.counted and size == SESSION_MEMORY:
             return  # the usual case: an idle client
@@ -130,7 +133,12 @@ class ClientStatistics:
     @property
     def clients(self) -> int:
         """The number of clients, including the link to a master, without replicas."""
-        return self._counts[CLIENT] + self._counts[MASTER]
+        return self._counts[CLIENT] + self._counts[MASTER] + self._counts[LINK]
+
+    @property
+    def links(self) -> int:
+        """The number of connections from routers, sentinels and other shards."""
+        return self._counts[LINK]
 
     @property
     def evictable_memory(self) -> int:
@@ -144,7 +152,7 @@ class ClientStatistics:
         The output buffers of replicas do not count against maxmemory. Otherwise eviction would feed
         itself, because every evicted key adds a DEL to those buffers.
         """
-        return self._bytes[CLIENT] + self._bytes[MASTER] + self.tracking_memory
+        return self._bytes[CLIENT] + self._bytes[MASTER] + self._bytes[LINK] + self.tracking_memory
 
     @property
     def replicas_memory(self) -> int:

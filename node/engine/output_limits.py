@@ -29,6 +29,12 @@ from sentrio.node.system.log import Log
 MAX_UNAUTHENTICATED_OUTPUT_BYTES: Final = 1024
 # A proxy's further requests wait while its unsent replies exceed this size (:mod:`.proxies`).
 MAX_PROXY_OUTPUT_BYTES: Final = 1024 * 1024
+# Lower limits do not apply to a link between servers. A router applies them to each of its clients.
+MIN_LINK_OUTPUT_BYTES: Final = 128 * 1024 * 1024
+
+
+def _widen_for_link(limit: int) -> int:
+    return max(limit, MIN_LINK_OUTPUT_BYTES) if limit else 0
 
 
 class OutputLimits:
@@ -77,6 +83,8 @@ class OutputLimits:
         hard, soft, seconds = self._by_class[kind]
         if session.gate & GATE_UNAUTHENTICATED:
             hard = MAX_UNAUTHENTICATED_OUTPUT_BYTES
+        elif session.modes.is_link:
+            hard, soft = _widen_for_link(hard), _widen_for_link(soft)
         return hard, soft, seconds
 
     def find_hard_limit(self, session: Session) -> int:
@@ -97,6 +105,8 @@ class OutputLimits:
             return 0
         hard = self._find(session)[0]
         memory = 0 if session.modes.no_evict else self._client_memory
+        if session.modes.is_link:
+            memory = _widen_for_link(memory)
         if hard and not 0 < memory < hard:
             return max(hard, LARGE_REPLY + 1)
         return memory

@@ -36,13 +36,15 @@ class ClientInfo:
 class ClientModes:
     """The modes that a client has chosen."""
 
-    __slots__ = ("no_evict", "read_only", "follows_redirects", "is_restoring")
+    __slots__ = ("no_evict", "read_only", "follows_redirects", "is_restoring", "is_link")
 
     def __init__(self) -> None:
         self.no_evict = False  # CLIENT NO-EVICT
         self.read_only = False  # READONLY: a replica serves reads instead of redirecting them
         self.follows_redirects = False  # CLIENT CAPA redirect, outside of a cluster
         self.is_restoring = False  # REPLCONF restore: requests may have any size
+        # The connection of a router, a sentinel or another node, which clients' limits spare.
+        self.is_link = False
 
 
 class ClientSubscriptions:

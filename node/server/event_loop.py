@@ -46,7 +46,7 @@ from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_error
 from sentrio.node.server.barriers import Barriers
 from sentrio.node.server.confirmer import Confirmer
 from sentrio.node.server.connection import Connection
-from sentrio.node.server.limits import ConnectionLimits, NetworkStatistics
+from sentrio.node.server.limits import MIN_LINK_INPUT_BYTES, ConnectionLimits, NetworkStatistics
 from sentrio.node.server.read_handlers import ReadHandlers
 from sentrio.node.system.network import Network
 from sentrio.node.system.poller import READABLE, WRITABLE
@@ -257,9 +257,12 @@ class EventLoop:
 
         A half-closed client's socket may be closed to make room.
         """
-        if len(self.connections) - self._socketless >= self.limits.max_clients:
+        limit = self.limits.max_clients
+        if self.limits.reserve:
+            limit += self.limits.reserve + self.engine.client_stats.links
+        if len(self.connections) - self._socketless >= limit:
             self._close_half_closed()
-        return len(self.connections) - self._socketless < self.limits.max_clients
+        return len(self.connections) - self._socketless < limit
 
     def adopt(
         self,
@@ -793,9 +796,23 @@ class EventLoop:
     def set_restoring(self, session: Session, is_restoring: bool) -> None:
         """Exempt a client from the limits on the size of requests, or end that exemption."""
         session.modes.is_restoring = session.modes.no_evict = is_restoring
+        self.update_bulk_limit(session)
+
+    def set_link(self, session: Session, is_link: bool) -> None:
+        """Note whether a connection is another server's, which the limits for clients spare."""
+        session.modes.is_link = is_link
+        self.engine.client_stats.recount(session)
+        self.update_bulk_limit(session)
+
+    def update_bulk_limit(self, session: Session) -> None:
+        """Apply `proto-max-bulk-len` to a client."""
         connection = self.connections.get(session.socket.fd)
         if connection is not None:
-            limit = MAX_LOGGED_BULK_BYTES if is_restoring else self.limits.bulk_size
+            limit = self.limits.bulk_size
+            if session.modes.is_restoring:
+                limit = MAX_LOGGED_BULK_BYTES
+            elif session.modes.is_link:
+                limit = max(limit, MIN_LINK_INPUT_BYTES)
             connection.parser.bulk_limit = limit
 
     def _check_query_limit(self, connection: Connection) -> None:
@@ -805,6 +822,8 @@ class EventLoop:
         session = connection.session
         size = session.query_size + session.queued_memory
         if size > self.limits.query_buffer and not session.modes.is_restoring:
+            if session.modes.is_link and size <= MIN_LINK_INPUT_BYTES:
+                return
             self.statistics.query_limit_disconnections += 1
             self.engine.log.warning(
                 "Closing client that reached max query buffer length: "

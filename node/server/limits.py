@@ -3,6 +3,14 @@
 # Compiled by mypyc.
 from __future__ import annotations
 
+from typing import Final
+
+# The room above `maxclients` for replicas, tools, and links that have not named themselves yet.
+LINK_RESERVE: Final = 32
+# A link carries the requests of many clients, and values that move between shards. Lower settings
+# of `client-query-buffer-limit` and `proto-max-bulk-len` therefore do not apply to it.
+MIN_LINK_INPUT_BYTES: Final = 1024 * 1024 * 1024
+
 
 class ConnectionLimits:
     """The limits of connections, copied from the configuration for fast access."""
@@ -11,6 +19,7 @@ class ConnectionLimits:
         "query_buffer",
         "bulk_size",
         "max_clients",
+        "reserve",
         "keep_alive",
     )
 
@@ -18,6 +27,7 @@ class ConnectionLimits:
         self.query_buffer = 1024 * 1024 * 1024  # the most bytes of requests a client may queue
         self.bulk_size = 512 * 1024 * 1024  # the maximum size of an argument, in bytes
         self.max_clients = 10000
+        self.reserve = 0  # how many connections are accepted beyond `max_clients`
         self.keep_alive = 300  # seconds
 
 

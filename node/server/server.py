@@ -276,8 +276,7 @@ class Server:
         limits.query_buffer = config.integer("client-query-buffer-limit")
         limits.bulk_size = config.integer("proto-max-bulk-len")
         for connection in self.loop.connections.values():
-            if not connection.session.modes.is_restoring:
-                connection.parser.bulk_limit = limits.bulk_size
+            self.loop.update_bulk_limit(connection.session)
         limits.keep_alive = config.integer("tcp-keepalive")
         self.engine.output_limits.limit_buffers(list(config.output_buffer_limits().values()))
 

@@ -45,6 +45,9 @@ from tests.support.deployments.servers import node_command
 DIRECTIVES = ("--cluster-databases", "32", "--busy-reply-threshold", "50")
 EVERYTHING = Push([b"invalidate", NULL])
 
+# With 3 MB in the key, the reply exceeds MIN_LINK_OUTPUT_BYTES.
+OVERSIZED = [b"MGET", *[b"a"] * 50]
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
@@ -162,7 +165,7 @@ def test_a_connection_to_a_busy_node_is_not_kept(cluster: Cluster) -> None:
         assert text_of(refusal).startswith(b"BUSY")
         call(cluster[1], "CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0")
         try:
-            large, count = client.pipeline([[b"GET", b"a"], [b"INCR", b"{a}count"]])
+            large, count = client.pipeline([OVERSIZED, [b"INCR", b"{a}count"]])
         finally:
             call(cluster[1], "CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0")
         assert b"client-output-buffer-limit" in text_of(large)
@@ -281,26 +284,15 @@ def test_push_message_is_not_mistaken_for_a_reply(router: int) -> None:
         assert client("MGET", "x", "y") == [NULL, NULL]
 
 
-@pytest.mark.long
-def test_a_request_that_breaks_connections_is_given_up() -> None:
-    """A node closes a connection on which a request exceeds its limit."""
-    with (
-        make_managed_cluster(1, "--client-query-buffer-limit", "1mb") as cluster,
-        Client(cluster.form(1).router) as client,
-    ):
-        assert b"see its log" in text_of(client("GET", b"x" * 20_000_000))
-        assert client("DEL", "a") == 0
-
-
 def test_large_replies_do_not_fail_other_requests(cluster: Cluster, process: RouterProcess) -> None:
-    """One reply exceeds the node's limit, and so do the others together."""
+    """One reply exceeds even the limit for links, and the others together that for clients."""
     with Client(process) as client:
         assert client("FLUSHALL") == OK
         assert client("SETRANGE", "a", 3_000_000, "x") == 3_000_001
         assert client("SET", "{a}page", b"x" * 500_000) == OK
         call(cluster[1], "CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0")
         try:
-            reads = [[b"GET", b"a"], *[[b"GET", b"{a}page"]] * 40]
+            reads = [OVERSIZED, *[[b"GET", b"{a}page"]] * 40]
             first, *pages, count = client.pipeline([*reads, [b"INCR", b"{a}count"]])
         finally:
             call(cluster[1], "CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0")

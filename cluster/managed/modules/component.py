@@ -50,6 +50,7 @@ class ClusterShards(Component):
         self._state = cluster.state
         self._modules = modules
         self._metadata = modules.metadata
+        self._loop = server.loop
         self._links = Links(server, cluster)
         catalog = CatalogedMetadata(cluster, modules.metadata)
         self._agreement = Agreement(cluster.state, self._links, modules.metadata, catalog)
@@ -103,6 +104,8 @@ class ClusterShards(Component):
             raise ReplyError(IS_REPLICA)
         if link.resumed:
             return self._modules.coroutines.resume(link)
+        if not link.modes.is_link:
+            self._loop.set_link(link, True)
         word, data = argv[2].upper(), b"".join(argv[3:])
         if word == CALL:
             try:

@@ -417,6 +417,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         session.set_gate(GATE_REPLY, True)
         session.set_gate(GATE_RESTRICTED, False)
         session.reply_mode = REPLY_ERRORS_OBSERVED
+        self._loop.set_link(session, True)
         self._loop.prefer(session, True)
         self._senders[session.id] = move
         self._update_priority()

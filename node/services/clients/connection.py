@@ -18,7 +18,7 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.impersonation import WRONG_PASSWORD
-from sentrio.node.engine.proxies import ROUTER_NAME, is_internal_name, is_sentinel
+from sentrio.node.engine.proxies import ROUTER_NAME, is_internal_name, is_sentinel, may_be_sentinel
 from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
@@ -107,6 +107,9 @@ def set_client_name(loop: EventLoop, session: Session, name: bytes) -> None:
     If the name marks a sentinel, the event loop serves the client first under high load, because a
     sentinel considers a slow server to be down.
     """
+    # A router repeats its HELLO while it acts as one of its clients, who has fewer rights.
+    if name != session.info.name and not session.is_routed:
+        loop.set_link(session, is_internal_name(name) and may_be_sentinel(session))
     session.info.name = name
     loop.prefer(session, is_sentinel(session))
 

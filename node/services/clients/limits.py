@@ -47,7 +47,9 @@ class ClientLimits(Component):
         self.timeout = 0  # the idle timeout in seconds; 0 disables it
         self._sweep: list[Connection] = []  # the connections left to check in this second
         self._clients_per_tick = MIN_CLIENTS_PER_TICK  # connections to check in each tick
-        self.limit = 0  # `maxmemory-clients` in bytes; 0 means no limit
+        self.configured_limit = 0  # `maxmemory-clients` in bytes; 0 means no limit
+        self.limit = 0  # the part of it that this process may use
+        self._nodes_maxmemory = 0  # only on a router, which has no `maxmemory` of its own
         self._nothing_evictable = False  # usage exceeds the limit, but no client may be evicted
         self.evicted = 0
         self.engine.output_limits.on_eviction.append(self._report_eviction)
@@ -63,17 +65,22 @@ class ClientLimits(Component):
     def reset_statistics(self) -> None:
         self.evicted = 0
 
+    def set_maxmemory(self, size: int) -> None:
+        """Give a router the bytes to which a percentage in `maxmemory-clients` refers."""
+        self._nodes_maxmemory = size
+        self._configure()
+
     def _configure(self) -> None:
         self.timeout = self._config.integer("timeout")
         limit = self._config.integer("maxmemory-clients")
         if limit < 0:
-            limit = self._config.integer("maxmemory") * -limit // 100
+            limit = (self._nodes_maxmemory or self._config.integer("maxmemory")) * -limit // 100
         limit = max(limit, MIN_LIMIT_BYTES) if limit else 0
         if limit:
             self._loop.barriers.add(BARRIER_CLIENT_MEMORY, self.account_batch)
         else:
             self._loop.barriers.remove(BARRIER_CLIENT_MEMORY)
-        self.limit = limit
+        self.limit = self.configured_limit = limit
         self.engine.output_limits.limit_memory(limit)
         if limit:
             self._evict()
@@ -155,11 +162,12 @@ class ClientLimits(Component):
 def can_time_out(session: Session) -> bool:
     """Return whether the idle `timeout` applies to a client.
 
-    Blocked clients, subscribers, monitors, masters and replicas are exempt.
+    Clients that await a reply, subscribers, monitors and other servers are exempt.
     """
     return (
         session.blocked is None
-        and (session.no_pending_replies or session.is_routed)
+        and session.no_pending_replies
+        and not session.modes.is_link
         and not session.gate & GATE_NO_KEYSPACE
         and client_class_of(session) == CLASS_NORMAL
         and not session.from_master
