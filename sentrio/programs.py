@@ -165,6 +165,7 @@ def run_router(arguments: Sequence[str]) -> int:
 def run_worker(server: Server) -> None:
     """Run a worker of a router until its main process stops it."""
     OomScore(server.config, server.log, lambda: MASTER)
+    server.config.on_change("maxclients", lambda: allow_more_clients(server.config, server.log))
     tune_collector()
     trio.run(run_server, server, None, None, [collect_garbage])
 

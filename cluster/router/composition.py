@@ -94,7 +94,7 @@ def compose(
             connections,
             RouterClients(server),
             tracking := Tracking(server),
-            ClientLimits(server),
+            limits := ClientLimits(server),
             Transactions(server),
             Pause(server, STAGE_ROUTER_PAUSE),
             CertificateRenewal(server),
@@ -107,7 +107,7 @@ def compose(
         siblings = None if role is None else role(server)
         if siblings is not None:
             components.append(siblings)
-        router = Router(server, seeds, connections, tracking, telemetry, siblings)
+        router = Router(server, seeds, connections, limits, tracking, telemetry, siblings)
         server.engine.guards.add(STAGE_ROUTE, router.guard.admit)
         for group in REMOTE:
             server.engine.table.install(group, router)

@@ -8,13 +8,13 @@ import trio
 
 from sentrio.cluster.router.administration.clients import ClusterClients
 from sentrio.cluster.router.administration.colocation import Colocation
-from sentrio.cluster.router.administration.command_logs import LogSettings
 from sentrio.cluster.router.administration.drain import Drain
 from sentrio.cluster.router.administration.info import ROUTER_SECTION, RouterInfo
 from sentrio.cluster.router.administration.monitoring import MonitorRouting
 from sentrio.cluster.router.administration.peers import Peers
 from sentrio.cluster.router.administration.reports import list_report_merges
 from sentrio.cluster.router.administration.server_commands import add_server_handlers
+from sentrio.cluster.router.administration.settings import ConfigRouting, SettingsFollower
 from sentrio.cluster.router.administration.worker_state import WorkerState
 from sentrio.cluster.router.administration.worker_totals import WorkerTotals
 from sentrio.cluster.router.client import Client
@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.connection import Connection
     from sentrio.node.server.server import Server
     from sentrio.node.services.clients.connection import Connections
+    from sentrio.node.services.clients.limits import ClientLimits
     from sentrio.node.telemetry.telemetry import Telemetry
 
 
@@ -67,6 +68,7 @@ class Router(Component):
         server: Server,
         seeds: Iterable[Address],
         connections: Connections,
+        limits: ClientLimits,
         tracking: Tracking,
         telemetry: Telemetry,
         siblings: Siblings | None,
@@ -90,7 +92,7 @@ class Router(Component):
         self._isolation = IsolationDetector(self.discovery, server.network, server.log, self._start)
 
         self._info = RouterInfo(server.engine)
-        self._log_settings = LogSettings(server.engine, self.discovery)
+        self._settings = SettingsFollower(dispatcher, self.discovery, limits)
         broadcasts = Broadcasts(dispatcher, list_report_merges(dispatcher, self._info))
         scripts = ScriptPlans(dispatcher, broadcasts)
         self.coordination = Coordination(dispatcher, scripts.planner, self._start)
@@ -98,9 +100,6 @@ class Router(Component):
         handlers = make_refusing_handlers()
         broadcasting = Broadcasting(handlers, dispatcher, self.discovery, broadcasts, self._start)
         broadcasting.reply_filters[b"config|resetstat"] = self._reset_statistics
-        broadcasting.reply_filters[b"config|set"] = lambda argv, wire: self._log_settings.follow(
-            argv, auth_gate.follow_password(argv, wire)
-        )
         self._subscriptions = Subscriptions(server, handlers, dispatcher)
         logins = Logins(handlers, dispatcher, auth_gate, self._subscriptions.note_login)
         self.rights = Rights(server, dispatcher, broadcasting)
@@ -128,6 +127,9 @@ class Router(Component):
         clients = ClusterClients(handlers, dispatcher, self._peers, self._start)
         broadcasting.observers[b"acl|deluser"] = clients.disconnect_users
         broadcasting.observers[b"script|flush"] = clients.flush_scripts_elsewhere
+        ConfigRouting(
+            handlers, dispatcher, broadcasting, self._settings, auth_gate, clients, siblings
+        )
         self._monitoring = MonitorRouting(handlers, dispatcher, self._peers, scripts, self._start)
         affinity = self.coordination.affinity
         self._colocation = Colocation(dispatcher, self.discovery, affinity, self._start)
@@ -269,7 +271,7 @@ class Router(Component):
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self.discovery.run)
             self._start(self._peers.run)
-            self._start(self._log_settings.run)
+            self._start(self._settings.run)
             if self._totals is not None:
                 self._start(self._totals.run)
             self._nursery.start_soon(self._drain.run)

@@ -6,7 +6,6 @@ own. Defaults and bounds are those of Redis 7.4.
 
 from typing import Final
 
-from sentrio.node.config.directive import Scope
 from sentrio.node.config import cluster, durability, replication, router, telemetry, tls
 from sentrio.node.config.checks import (
     check_shutdown_flags,
@@ -25,6 +24,7 @@ from sentrio.node.config.directive import (
     Integer,
     Memory,
     Octal,
+    Scope,
     Text,
 )
 from sentrio.node.config.special import (
@@ -73,7 +73,8 @@ NETWORK: Final[list[Directive]] = [
         ("*", "-::*"),
         "Addresses to listen on. An address that starts with `-` may be unavailable; `*` and "
         "`::*` mean all IPv4 and all IPv6 addresses; an empty string means none.",
-        multiple=True, scope=Scope.ENDPOINT,
+        multiple=True,
+        scope=Scope.ENDPOINT,
     ),
     Integer("port", 6379, 0, MAX_PORT, "TCP port to listen on; 0 for none.", scope=Scope.ENDPOINT),
     Text(
@@ -81,7 +82,8 @@ NETWORK: Final[list[Directive]] = [
         "",
         "Path of a Unix socket to listen on; empty for none.",
         mutable=False,
-        absent_if_empty=True, scope=Scope.ENDPOINT,
+        absent_if_empty=True,
+        scope=Scope.ENDPOINT,
     ),
     Octal(
         "unixsocketperm",
@@ -89,21 +91,24 @@ NETWORK: Final[list[Directive]] = [
         0,
         0o777,
         "File mode of the Unix socket; 0 leaves it to the umask.",
-        mutable=False, scope=Scope.ENDPOINT,
+        mutable=False,
+        scope=Scope.ENDPOINT,
     ),
     Text(
         "unixsocketgroup",
         "",
         "Group that owns the Unix socket; empty for the process's group.",
         mutable=False,
-        absent_if_empty=True, scope=Scope.ENDPOINT,
+        absent_if_empty=True,
+        scope=Scope.ENDPOINT,
     ),
     Text(
         "availability-zone",
         "",
         "Zone that INFO and HELLO report, so that clients can prefer replicas near them.",
         absent_if_empty=True,
-        check=check_zone, scope=Scope.ENDPOINT,
+        check=check_zone,
+        scope=Scope.ENDPOINT,
     ),
     Text(
         "redis-version",
@@ -111,7 +116,8 @@ NETWORK: Final[list[Directive]] = [
         "Redis version that INFO, HELLO and scripts report. Libraries choose features by it. It "
         "changes nothing else.",
         mutable=False,
-        check=check_version, scope=Scope.ENDPOINT,
+        check=check_version,
+        scope=Scope.ENDPOINT,
     ),
     Integer(
         "tcp-backlog",
@@ -119,17 +125,24 @@ NETWORK: Final[list[Directive]] = [
         0,
         INT_MAX,
         "Connections that the kernel queues until they are accepted.",
-        mutable=False, scope=Scope.ENDPOINT,
+        mutable=False,
+        scope=Scope.ENDPOINT,
     ),
     Integer(
         "tcp-keepalive",
         300,
         0,
         INT_MAX,
-        "Seconds between keepalive probes of a silent TCP connection; 0 for no probes.", scope=Scope.CLUSTER,
+        "Seconds between keepalive probes of a silent TCP connection; 0 for no probes.",
+        scope=Scope.CLUSTER,
     ),
     Integer(
-        "timeout", 0, 0, INT_MAX, "Seconds after which an idle client is disconnected; 0 for never.", scope=Scope.CLUSTER
+        "timeout",
+        0,
+        0,
+        INT_MAX,
+        "Seconds after which an idle client is disconnected; 0 for never.",
+        scope=Scope.CLUSTER,
     ),
     Integer(
         "slow-read-threshold",
@@ -154,18 +167,27 @@ NETWORK: Final[list[Directive]] = [
         "Memory limit for all slow reads together, above which the largest is aborted; 0 for half "
         "of the machine's or container's memory.",
     ),
-    Integer("maxclients", 10000, 1, UINT_MAX, "Maximum number of connected clients.", scope=Scope.CLUSTER),
+    Integer(
+        "maxclients",
+        10000,
+        1,
+        UINT_MAX,
+        "Maximum number of connected clients.",
+        scope=Scope.CLUSTER,
+    ),
     Bool(
         "protected-mode",
         True,
-        "Refuse clients from other machines while no password is set.", scope=Scope.CLUSTER,
+        "Refuse clients from other machines while no password is set.",
+        scope=Scope.CLUSTER,
     ),
     Memory(
         "proto-max-bulk-len",
         512 * 1024 * 1024,
         1024 * 1024,
         INT64_MAX,
-        "Maximum size of an argument that a client may send.", scope=Scope.CLUSTER,
+        "Maximum size of an argument that a client may send.",
+        scope=Scope.CLUSTER,
     ),
     Memory(
         "client-query-buffer-limit",
@@ -173,7 +195,8 @@ NETWORK: Final[list[Directive]] = [
         1024 * 1024,
         INT64_MAX,
         "Limit on a client's unexecuted input, including commands queued by MULTI; a client above "
-        "the limit is disconnected.", scope=Scope.CLUSTER,
+        "the limit is disconnected.",
+        scope=Scope.CLUSTER,
     ),
     OutputBufferLimits(
         "client-output-buffer-limit",
@@ -185,7 +208,8 @@ NETWORK: Final[list[Directive]] = [
         "Bytes of replies that may be queued for a client of a class (normal, replica, pubsub). A "
         "client is disconnected at once above the hard limit, and after the given number of "
         "seconds above the soft one. 0 for no limit. A line sets only the classes that it names.",
-        multiple=True, scope=Scope.CLUSTER,
+        multiple=True,
+        scope=Scope.CLUSTER,
     ),
     Integer(
         "tracking-table-max-keys",
@@ -203,21 +227,25 @@ SECURITY: Final[list[Directive]] = [
         "",
         "Password of the default user; empty for none.",
         sensitive=True,
-        absent_if_empty=True, router_copy=True,
+        absent_if_empty=True,
+        router_copy=True,
     ),
     Bool(
         "protected-control",
         False,
         "Reserve replication, failovers and the cluster's shape for clients that log in with "
         "`cluster-secret`, and log in to other servers with it instead of `masterauth` and the "
-        "sentinels' passwords.", scope=Scope.NODE, router_copy=True,
+        "sentinels' passwords.",
+        scope=Scope.NODE,
+        router_copy=True,
     ),
     Text(
         "aclfile",
         "",
         "File that defines the users, in place of `user` lines; empty for none.",
         mutable=False,
-        absent_if_empty=True, scope=Scope.NODE,
+        absent_if_empty=True,
+        scope=Scope.NODE,
     ),
     Enum(
         "acl-pubsub-default",
@@ -230,7 +258,8 @@ SECURITY: Final[list[Directive]] = [
         128,
         0,
         INT64_MAX,
-        "Number of entries that ACL LOG keeps.", scope=Scope.CLUSTER,
+        "Number of entries that ACL LOG keeps.",
+        scope=Scope.CLUSTER,
     ),
     Enum(
         "enable-protected-configs",
@@ -238,14 +267,16 @@ SECURITY: Final[list[Directive]] = [
         PERMISSIONS,
         "Whether CONFIG SET may change `dir` and `dbfilename`: never, always, or for local clients "
         "only.",
-        mutable=False, router_copy=True,
+        mutable=False,
+        router_copy=True,
     ),
     Enum(
         "enable-debug-command",
         "no",
         PERMISSIONS,
         "Whether DEBUG is allowed: never, always, or for local clients only.",
-        mutable=False, router_copy=True,
+        mutable=False,
+        router_copy=True,
     ),
     Enum(
         "enable-module-command",
@@ -253,7 +284,8 @@ SECURITY: Final[list[Directive]] = [
         PERMISSIONS,
         "Whether MODULE LOAD and UNLOAD are allowed: never, always, or for local clients only. A "
         "module can do anything that the server's process can.",
-        mutable=False, router_copy=True,
+        mutable=False,
+        router_copy=True,
     ),
 ]
 
@@ -264,29 +296,40 @@ PROCESS: Final[list[Directive]] = [
         "Working directory, where files with relative paths are kept. Takes effect at once: "
         "relative paths of later `include` lines start there.",
         protected=True,
-        deny_loading=True, scope=Scope.NODE, router_copy=True,
+        deny_loading=True,
+        scope=Scope.NODE,
+        router_copy=True,
     ),
-    Bool("daemonize", False, "Detach from the terminal and run in the background.", mutable=False, scope=Scope.PROCESS),
+    Bool(
+        "daemonize",
+        False,
+        "Detach from the terminal and run in the background.",
+        mutable=False,
+        scope=Scope.PROCESS,
+    ),
     Text(
         "pidfile",
         "",
         "File that contains the process ID while the server runs. Written if this directive or "
         "`daemonize` is set.",
         mutable=False,
-        absent_if_empty=True, scope=Scope.PROCESS,
+        absent_if_empty=True,
+        scope=Scope.PROCESS,
     ),
     Bool(
         "set-proc-title",
         True,
         "Show the server's address in `ps` and `top`, instead of its command line.",
-        mutable=False, scope=Scope.PROCESS,
+        mutable=False,
+        scope=Scope.PROCESS,
     ),
     Text(
         "proc-title-template",
         "{title} {listen-addr} {server-mode}",
         "Template of the title that `ps` and `top` show; other variables are {port}, {tls-port}, "
         "{unixsocket} and {config-file}.",
-        check=check_title_template, router_copy=True,
+        check=check_title_template,
+        router_copy=True,
     ),
     Enum(
         "oom-score-adj",
@@ -295,13 +338,15 @@ PROCESS: Final[list[Directive]] = [
         "Tell the kernel which processes to kill first when memory runs out. The scores are "
         "`absolute`, or (`yes`, `relative`) added to the one that the process was started with.",
         synonyms=(("relative", "yes"),),
-        listed=("no", "yes", "relative", "absolute"), router_copy=True,
+        listed=("no", "yes", "relative", "absolute"),
+        router_copy=True,
     ),
     OomScores(
         "oom-score-adj-values",
         ("0", "200", "800"),
         "Scores for a master, a replica and a background process.",
-        multiple=True, router_copy=True,
+        multiple=True,
+        router_copy=True,
     ),
     Enum(
         "supervised",
@@ -310,7 +355,8 @@ PROCESS: Final[list[Directive]] = [
         "Tell a supervisor when the server is ready: upstart by SIGSTOP, systemd through its "
         "notification socket; `auto` detects the supervisor from the environment. Excludes "
         "`daemonize`.",
-        mutable=False, scope=Scope.PROCESS,
+        mutable=False,
+        scope=Scope.PROCESS,
     ),
     Integer(
         "databases",
@@ -318,7 +364,8 @@ PROCESS: Final[list[Directive]] = [
         1,
         INT_MAX,
         "Number of databases; SELECT accepts 0 to this number minus one.",
-        mutable=False, scope=Scope.PROCESS,
+        mutable=False,
+        scope=Scope.PROCESS,
     ),
     Integer(
         "hz",
@@ -326,52 +373,73 @@ PROCESS: Final[list[Directive]] = [
         0,
         INT_MAX,
         "How many times per second background work (expiry, timeouts) runs.",
-        clamp=(1, 500), router_copy=True,
+        clamp=(1, 500),
+        router_copy=True,
     ),
     Flags(
         "shutdown-on-sigint",
         "default",
         SHUTDOWN_FLAGS,
         "Options for the SHUTDOWN that SIGINT triggers.",
-        check=check_shutdown_flags, router_copy=True,
+        check=check_shutdown_flags,
+        router_copy=True,
     ),
     Flags(
         "shutdown-on-sigterm",
         "default",
         SHUTDOWN_FLAGS,
         "Options for the SHUTDOWN that SIGTERM triggers.",
-        check=check_shutdown_flags, router_copy=True,
+        check=check_shutdown_flags,
+        router_copy=True,
     ),
 ]
 
 LOGGING: Final[list[Directive]] = [
-    Enum("loglevel", "notice", LOG_LEVELS, "Minimum level of logged messages.", scope=Scope.CLUSTER),
+    Enum(
+        "loglevel", "notice", LOG_LEVELS, "Minimum level of logged messages.", scope=Scope.CLUSTER
+    ),
     Text(
         "logfile",
         "",
         "File to which log lines are appended; empty for standard output. It is opened for each "
         "line, so it can be moved away at any time.",
-        mutable=False, scope=Scope.PROCESS,
+        mutable=False,
+        scope=Scope.PROCESS,
     ),
-    Bool("syslog-enabled", False, "Send log lines to syslog, too.", mutable=False, scope=Scope.PROCESS),
-    Text("syslog-ident", "redis", "Name of the program in syslog.", mutable=False, scope=Scope.PROCESS),
+    Bool(
+        "syslog-enabled",
+        False,
+        "Send log lines to syslog, too.",
+        mutable=False,
+        scope=Scope.PROCESS,
+    ),
+    Text(
+        "syslog-ident",
+        "redis",
+        "Name of the program in syslog.",
+        mutable=False,
+        scope=Scope.PROCESS,
+    ),
     Enum(
         "syslog-facility",
         "local0",
         SYSLOG_FACILITIES,
         "Facility of the messages in syslog.",
-        mutable=False, scope=Scope.PROCESS,
+        mutable=False,
+        scope=Scope.PROCESS,
     ),
     Bool(
         "crash-log-enabled",
         True,
-        "Log a report with a stack trace when the server crashes.", router_copy=True,
+        "Log a report with a stack trace when the server crashes.",
+        router_copy=True,
     ),
     Bool(
         "always-show-logo",
         False,
         "Print the banner at startup even if the log is not a terminal.",
-        mutable=False, scope=Scope.PROCESS,
+        mutable=False,
+        scope=Scope.PROCESS,
     ),
 ]
 
@@ -391,7 +459,8 @@ MONITORING: Final[list[Directive]] = [
         INT64_MAX,
         "Record commands that take at least this many microseconds in SLOWLOG; 0 for all, -1 for "
         "none.",
-        aliases=("commandlog-execution-slower-than",), scope=Scope.CLUSTER,
+        aliases=("commandlog-execution-slower-than",),
+        scope=Scope.CLUSTER,
     ),
     Integer(
         "slowlog-max-len",
@@ -399,21 +468,24 @@ MONITORING: Final[list[Directive]] = [
         0,
         INT64_MAX,
         "Number of entries that SLOWLOG keeps.",
-        aliases=("commandlog-slow-execution-max-len",), scope=Scope.CLUSTER,
+        aliases=("commandlog-slow-execution-max-len",),
+        scope=Scope.CLUSTER,
     ),
     Integer(
         "slowlog-entry-max-argc",
         32,
         2,
         INT_MAX,
-        "Arguments of a command that SLOWLOG and COMMANDLOG keep.", scope=Scope.CLUSTER,
+        "Arguments of a command that SLOWLOG and COMMANDLOG keep.",
+        scope=Scope.CLUSTER,
     ),
     Integer(
         "slowlog-entry-max-string-len",
         128,
         1,
         INT64_MAX,
-        "Bytes of each argument that SLOWLOG and COMMANDLOG keep.", scope=Scope.CLUSTER,
+        "Bytes of each argument that SLOWLOG and COMMANDLOG keep.",
+        scope=Scope.CLUSTER,
     ),
     Integer(
         "commandlog-request-larger-than",
@@ -421,14 +493,16 @@ MONITORING: Final[list[Directive]] = [
         -1,
         INT64_MAX,
         "Record requests of at least this many bytes in COMMANDLOG; 0 for all, -1 for none. Below "
-        "64 KB, every command takes a little longer.", scope=Scope.CLUSTER,
+        "64 KB, every command takes a little longer.",
+        scope=Scope.CLUSTER,
     ),
     Integer(
         "commandlog-large-request-max-len",
         128,
         0,
         INT64_MAX,
-        "Number of large requests that COMMANDLOG keeps.", scope=Scope.CLUSTER,
+        "Number of large requests that COMMANDLOG keeps.",
+        scope=Scope.CLUSTER,
     ),
     Integer(
         "commandlog-reply-larger-than",
@@ -436,14 +510,16 @@ MONITORING: Final[list[Directive]] = [
         -1,
         INT64_MAX,
         "Record commands whose reply has at least this many bytes in COMMANDLOG; 0 for all, -1 "
-        "for none. Below 4 KB, every command takes a little longer.", scope=Scope.CLUSTER,
+        "for none. Below 4 KB, every command takes a little longer.",
+        scope=Scope.CLUSTER,
     ),
     Integer(
         "commandlog-large-reply-max-len",
         128,
         0,
         INT64_MAX,
-        "Number of commands with large replies that COMMANDLOG keeps.", scope=Scope.CLUSTER,
+        "Number of commands with large replies that COMMANDLOG keeps.",
+        scope=Scope.CLUSTER,
     ),
     Integer(
         "latency-monitor-threshold",
@@ -452,12 +528,18 @@ MONITORING: Final[list[Directive]] = [
         INT64_MAX,
         "Record events that take at least this many milliseconds in LATENCY; 0 for none.",
     ),
-    Bool("latency-tracking", True, "Record a histogram of execution times for each command.", scope=Scope.CLUSTER),
+    Bool(
+        "latency-tracking",
+        True,
+        "Record a histogram of execution times for each command.",
+        scope=Scope.CLUSTER,
+    ),
     Percentiles(
         "latency-tracking-info-percentiles",
         ("50", "99", "99.9"),
         "Percentiles of execution times in INFO latencystats.",
-        multiple=True, scope=Scope.CLUSTER,
+        multiple=True,
+        scope=Scope.CLUSTER,
     ),
     KeyspaceEvents(
         "notify-keyspace-events",
@@ -504,7 +586,8 @@ MEMORY: Final[list[Directive]] = [
         INT64_MAX,
         "Total size of all clients' buffers, in bytes or as a percentage of `maxmemory`, above "
         "which the largest clients are disconnected; 0 for no limit.",
-        percent=True, scope=Scope.CLUSTER,
+        percent=True,
+        scope=Scope.CLUSTER,
     ),
     Integer(
         "lfu-log-factor", 10, 0, INT_MAX, "How slowly the access counter of a key grows (LFU)."

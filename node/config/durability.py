@@ -2,7 +2,6 @@
 
 from typing import Final
 
-from sentrio.node.config.directive import Scope
 from sentrio.node.config.checks import check_log_folder, check_log_name, check_snapshot_name
 from sentrio.node.config.directive import (
     INT_MAX,
@@ -12,6 +11,7 @@ from sentrio.node.config.directive import (
     Enum,
     Integer,
     Memory,
+    Scope,
     Text,
 )
 from sentrio.node.config.special import SavePoints
@@ -33,7 +33,8 @@ SNAPSHOTS: Final[list[Directive]] = [
         "dump.rdb",
         "File name of the snapshot.",
         protected=True,
-        check=check_snapshot_name, scope=Scope.NODE,
+        check=check_snapshot_name,
+        scope=Scope.NODE,
     ),
     Bool("rdbcompression", True, "Compress strings in snapshots."),
     Bool(
@@ -72,20 +73,28 @@ SNAPSHOTS: Final[list[Directive]] = [
 ]
 
 APPEND_ONLY_FILE: Final[list[Directive]] = [
-    Bool("appendonly", False, "Log all writes to an append-only file.", deny_loading=True, scope=Scope.NODE),
+    Bool(
+        "appendonly",
+        False,
+        "Log all writes to an append-only file.",
+        deny_loading=True,
+        scope=Scope.NODE,
+    ),
     Text(
         "appendfilename",
         "appendonly.aof",
         "Prefix of the file names of the append-only file's parts.",
         mutable=False,
-        check=check_log_name, scope=Scope.NODE,
+        check=check_log_name,
+        scope=Scope.NODE,
     ),
     Text(
         "appenddirname",
         "appendonlydir",
         "Folder of the append-only file's parts, inside `dir`.",
         mutable=False,
-        check=check_log_folder, scope=Scope.NODE,
+        check=check_log_folder,
+        scope=Scope.NODE,
     ),
     Enum(
         "appendfsync",

@@ -2,7 +2,6 @@
 
 from typing import Final
 
-from sentrio.node.config.directive import Scope
 from sentrio.node.config.directive import (
     INT_MAX,
     Bool,
@@ -11,6 +10,7 @@ from sentrio.node.config.directive import (
     Enum,
     Integer,
     Memory,
+    Scope,
     Text,
 )
 from sentrio.node.config.special import MasterAddress, ServerAddresses
@@ -109,7 +109,8 @@ LINKS: Final[list[Directive]] = [
         "Host and port of the master to replicate.",
         aliases=("slaveof",),
         mutable=False,
-        multiple=True, scope=Scope.NODE,
+        multiple=True,
+        scope=Scope.NODE,
     ),
     Text(
         "masterauth",
@@ -117,7 +118,8 @@ LINKS: Final[list[Directive]] = [
         "Password for authentication with the master.",
         aliases=("primaryauth",),
         sensitive=True,
-        absent_if_empty=True, router_copy=True,
+        absent_if_empty=True,
+        router_copy=True,
     ),
     Text(
         "masteruser",
@@ -125,7 +127,8 @@ LINKS: Final[list[Directive]] = [
         "User name for authentication with the master.",
         aliases=("primaryuser",),
         sensitive=True,
-        absent_if_empty=True, router_copy=True,
+        absent_if_empty=True,
+        router_copy=True,
     ),
     Bool(
         "replica-serve-stale-data",
@@ -165,7 +168,8 @@ LINKS: Final[list[Directive]] = [
         "",
         "Address to announce to the master.",
         aliases=("slave-announce-ip",),
-        absent_if_empty=True, scope=Scope.NODE,
+        absent_if_empty=True,
+        scope=Scope.NODE,
     ),
     Integer(
         "replica-announce-port",
@@ -173,7 +177,8 @@ LINKS: Final[list[Directive]] = [
         0,
         MAX_PORT,
         "Port to announce to the master.",
-        aliases=("slave-announce-port",), scope=Scope.NODE,
+        aliases=("slave-announce-port",),
+        scope=Scope.NODE,
     ),
     Enum(
         "repl-diskless-load",
@@ -201,7 +206,8 @@ LINKS: Final[list[Directive]] = [
         "bind-source-addr",
         "",
         "Local address for outgoing connections.",
-        absent_if_empty=True, scope=Scope.NODE,
+        absent_if_empty=True,
+        scope=Scope.NODE,
     ),
 ]
 
@@ -219,14 +225,16 @@ SYNCHRONOUS: Final[list[Directive]] = [
         False,
         "Reply to a write only when all in-sync replicas have it, and promote no other replica. "
         "In a cluster, `sync-sentinels` decides this.",
-        deny_loading=True, scope=Scope.NODE,
+        deny_loading=True,
+        scope=Scope.NODE,
     ),
     ServerAddresses(
         "sync-sentinels",
         (),
         "The sentinels that store the in-sync set. It changes only while most of them answer. "
         "They make a cluster a managed one.",
-        multiple=True, scope=Scope.NODE,
+        multiple=True,
+        scope=Scope.NODE,
     ),
     Text(
         "sync-master-name",
@@ -239,14 +247,16 @@ SYNCHRONOUS: Final[list[Directive]] = [
         "",
         "User name for authentication with `sync-sentinels`.",
         sensitive=True,
-        absent_if_empty=True, scope=Scope.NODE,
+        absent_if_empty=True,
+        scope=Scope.NODE,
     ),
     Text(
         "sync-sentinel-pass",
         "",
         "Password for authentication with `sync-sentinels`.",
         sensitive=True,
-        absent_if_empty=True, scope=Scope.NODE,
+        absent_if_empty=True,
+        scope=Scope.NODE,
     ),
     Integer(
         "min-sync-replicas",
@@ -274,7 +284,8 @@ SYNCHRONOUS: Final[list[Directive]] = [
         "sync-state-file",
         "sync-state.json",
         "File in which the node keeps its identity in the in-sync set.",
-        mutable=False, scope=Scope.NODE,
+        mutable=False,
+        scope=Scope.NODE,
     ),
 ]
 

@@ -2,9 +2,8 @@
 
 from typing import Final
 
-from sentrio.node.config.directive import Scope
 from sentrio.node.config.checks import check_nodes
-from sentrio.node.config.directive import Bool, Directive, Enum, Integer, Text
+from sentrio.node.config.directive import Bool, Directive, Enum, Integer, Scope, Text
 from sentrio.node.config.syntax import INT64_MAX
 
 DRAIN_TIMEOUT_MS: Final = 15_000
@@ -18,12 +17,14 @@ ROUTER: Final[list[Directive]] = [
         "A `redis://` or `rediss://` URL also sets the login and TLS for them.",
         mutable=False,
         absent_if_empty=True,
-        check=check_nodes, scope=Scope.PROCESS,
+        check=check_nodes,
+        scope=Scope.PROCESS,
     ),
     Bool(
         "router-colocation",
         True,
-        "Whether the router moves hot slots that requests keep using together to one shard.", scope=Scope.ENDPOINT,
+        "Whether the router moves hot slots that requests keep using together to one shard.",
+        scope=Scope.ENDPOINT,
     ),
     Integer(
         "router-colocation-threshold",
@@ -31,7 +32,8 @@ ROUTER: Final[list[Directive]] = [
         1,
         INT64_MAX,
         "How many requests per second must use the same slots of several shards before these are "
-        "moved together.", scope=Scope.ENDPOINT,
+        "moved together.",
+        scope=Scope.ENDPOINT,
     ),
     Integer(
         "router-drain-timeout",
@@ -39,14 +41,16 @@ ROUTER: Final[list[Directive]] = [
         0,
         INT64_MAX,
         "How many milliseconds a stopping router may take to answer its clients and close their "
-        "connections. After a restart, the old process first serves them for as long again.", scope=Scope.ENDPOINT,
+        "connections. After a restart, the old process first serves them for as long again.",
+        scope=Scope.ENDPOINT,
     ),
     Enum(
         "router-order",
         "full",
         ("key", "full"),
         "Which pipelined requests of a client take effect in order: all of them, or only those for "
-        "the same key, which is cheaper.", scope=Scope.ENDPOINT,
+        "the same key, which is cheaper.",
+        scope=Scope.ENDPOINT,
     ),
     Integer(
         "router-timeout",
@@ -54,7 +58,8 @@ ROUTER: Final[list[Directive]] = [
         0,
         INT64_MAX,
         "How many milliseconds requests wait for a shard without a master before they get "
-        "CLUSTERDOWN.", scope=Scope.ENDPOINT,
+        "CLUSTERDOWN.",
+        scope=Scope.ENDPOINT,
     ),
     Integer(
         "router-workers",
@@ -63,13 +68,9 @@ ROUTER: Final[list[Directive]] = [
         MAX_WORKERS,
         "How many processes serve the router's clients. 0 means one for each shard, as far as the "
         "cores and the memory that the router may use allow.",
-        mutable=False, scope=Scope.ENDPOINT,
+        mutable=False,
+        scope=Scope.ENDPOINT,
     ),
 ]
 
 SECTIONS: Final[list[tuple[str, list[Directive]]]] = [("Router", ROUTER)]
-
-
-def concerns_routing(name: str) -> bool:
-    """Return whether a directive is one that each router needs to handle requests."""
-    return name.lower().startswith(("router-", "redis-version"))

@@ -230,8 +230,11 @@ NO_SWAPDB: Final = (
     b"other database instead, or move keys with MOVE."
 )
 ROUTER_NOT_CONFIGURABLE: Final = (
-    b"REFUSED CONFIG SET reaches only the nodes, and the directives router-* and redis-version are "
-    b"each router's own. Restart the router with them."
+    b"REFUSED Each server has its own '%b'. Restart the router with it, or set it at a node's own "
+    b"port."
+)
+SETTING_NOT_ADOPTED: Final = (
+    b"UNCONFIRMED The nodes have the new value, but this router does not: %b. Repeat CONFIG SET."
 )
 CATALOG_HAS_NO_QUORUM: Final = (
     b"REFUSED Users, settings, functions and indexes cannot be changed, because no majority of "

@@ -8,15 +8,22 @@ from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from sentrio.node.client.codec import raise_if_error
+from sentrio.node.client.codec import parse_pairs, raise_if_error
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import View, parse_view
-from sentrio.node.config.router import concerns_routing
+from sentrio.node.config import Scope
+from sentrio.node.config.directives import find_scope
 from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS, find_ranges, format_slots
 from sentrio.testing.cluster_node import ClusterNode
 from sentrio.testing.errors import NotHealthy, Unsupported
-from sentrio.testing.group import FAILOVER_TIMEOUT_MS, PERIODS, ServerGroup, list_available
+from sentrio.testing.group import (
+    FAILOVER_TIMEOUT_MS,
+    PERIODS,
+    SETTINGS,
+    ServerGroup,
+    list_available,
+)
 from sentrio.testing.in_sync import SyncInfo, check_in_sync
 from sentrio.testing.outages import kill_all
 from sentrio.testing.process import RouterProcess
@@ -538,7 +545,7 @@ class Cluster(ServerGroup[ClusterNode]):
     def router(self) -> RouterProcess:
         """A router that presents the cluster as a single server. It starts on first use.
 
-        The router has the cluster's password, TLS setup, modules and `router-*` directives. In a
+        The router has the cluster's password, TLS setup, modules and directives for clients. In a
         fixture, it supports the same faults as a node. Raises StartFailed, or Unsupported if the
         cluster is plain.
 
@@ -561,7 +568,7 @@ class Cluster(ServerGroup[ClusterNode]):
                 {
                     name: value
                     for name, value in self.directives.items()
-                    if concerns_routing(name) or name == "loadmodule"
+                    if find_scope(name) in (Scope.CLUSTER, Scope.ENDPOINT) or name == "loadmodule"
                 }
             )
             self._adopt(router)
@@ -597,6 +604,11 @@ class Cluster(ServerGroup[ClusterNode]):
                 outage.repair()
             self._router.recover()
         super().empty()
+        if self._router is not None:
+            # The router would copy the nodes' restored settings only after a few seconds.
+            for name, value in parse_pairs(self._router.call(*SETTINGS)).items():
+                if find_scope(name) is Scope.CLUSTER and value != self._settings[self[0]][name]:
+                    self._router.call("CONFIG", "SET", name, self._settings[self[0]][name])
         # Clear the cluster-wide settings that the sentinels store. Otherwise a restarted node would
         # get the settings of an earlier test.
         if self.sentinels:

@@ -14,7 +14,7 @@ from typing import Final, Generic, Self, TypeVar
 
 from sentrio.node.client.codec import Reply, Request, parse_pairs, raise_if_error
 from sentrio.node.client.errors import ErrorReply
-from sentrio.node.config.router import concerns_routing
+from sentrio.node.config.router import ROUTER
 from sentrio.node.protocol.words import quote
 from sentrio.testing.access import Access
 from sentrio.testing.errors import NotHealthy
@@ -63,6 +63,7 @@ FIXTURE_DIRECTIVES: Final[Directives] = {
     "save": "",
     "enable-debug-command": "local",
 }
+UNKNOWN_TO_REDIS: Final = ("redis-version", *(each.name for each in ROUTER))
 SETTINGS: Final = ("CONFIG", "GET", "*")
 USERS: Final = ("ACL", "LIST")
 VARYING: Final = frozenset(("slaveof", "replicaof"))
@@ -285,7 +286,7 @@ class ServerGroup(FaultTarget, Generic[N]):
             given = {
                 name: value
                 for name, value in self.directives.items()
-                if node.is_ours or not concerns_routing(name)
+                if node.is_ours or name.lower() not in UNKNOWN_TO_REDIS
             }
             node.directives += format_directives(
                 {**FIXTURE_DIRECTIVES, **login, **encryption, **given}

@@ -16,7 +16,18 @@ import redis
 
 from sentrio.testing import Cluster, RouterProcess, ServerProcess, wait_until
 from tests.conftest import require_oracle
-from tests.support.clients.wire import OK, PONG, Client, Double, Error, Map, Push, Reply, Simple
+from tests.support.clients.wire import (
+    OK,
+    PONG,
+    Client,
+    Double,
+    Error,
+    Map,
+    Push,
+    Reply,
+    Simple,
+    info,
+)
 from tests.support.deployments.clusters import (
     OURS,
     REAL,
@@ -205,7 +216,7 @@ def test_digests_of_values_come_from_their_owners(cluster: Cluster, client: Clie
 
 
 def test_config_get_does_not_report_a_nodes_value_as_the_routers(client: Client) -> None:
-    assert client("CONFIG", "GET", "router-*") == []
+    assert client("CONFIG", "GET", "port") == [b"port", info(client, "server")["tcp_port"].encode()]
 
 
 def test_config_set_does_not_pretend_to_configure_the_router(client: Client) -> None:
@@ -667,3 +678,11 @@ def test_requests_wait_until_the_cluster_is_formed() -> None:
         client.send("SET", "a", 1)
         cluster.form(1)
         assert client.read() == OK
+
+
+@pytest.mark.long
+def test_emptying_a_cluster_restores_the_routers_settings() -> None:
+    with Cluster(shards=1, replicas=0, sentinels=1, directives={"timeout": 700}) as cluster:
+        cluster.router.call("CONFIG", "SET", "timeout", 800)
+        cluster.empty()
+        assert cluster.router.call("CONFIG", "GET", "timeout") == ["timeout", "700"]

@@ -206,6 +206,26 @@ def test_another_router_reaches_all_workers(cluster: Cluster) -> None:
 
 
 @pytest.mark.long
+def test_config_set_governs_all_workers_and_their_replacements() -> None:
+    with (
+        Cluster(shards=1, replicas=0, sentinels=1) as cluster,
+        RouterProcess(cluster.nodes, *WORKERS, "--timeout", "900") as router,
+    ):
+        with connect_to_each(router) as (one, other):
+            assert one("CONFIG", "SET", "timeout", 700, "maxclients", 2) == OK
+            assert other("CONFIG", "GET", "timeout") == [b"timeout", b"700"]
+            with Client(router) as third:
+                assert "max number of clients" in repr(third.read())
+            assert other("CONFIG", "SET", "maxclients", 100) == OK
+        for pid in await_workers(router):
+            os.kill(pid, signal.SIGKILL)
+        await_workers(router, 4)
+        with connect_to_each(router) as clients:
+            for client in clients:
+                assert client("CONFIG", "GET", "timeout") == [b"timeout", b"700"]
+
+
+@pytest.mark.long
 def test_maxmemory_clients_limits_the_sum(cluster: Cluster) -> None:
     router = RouterProcess(cluster.nodes, *WORKERS, "--maxmemory-clients", "4mb")
     with router, connect_to_each(router) as clients:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.managed.commands.family import ManagedFamily
 from sentrio.cluster.managed.protocol.definitions import DIRECTIVE, LIBRARY, USER, Proposal
 from sentrio.cluster.member.authority import postpone
+from sentrio.node.config import Scope
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Group
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
@@ -34,13 +35,15 @@ class SettingsCommand(ManagedFamily):
         since="7.4.0",
         complexity="O(N) where N is the number of shared settings",
         summary="Lists or forgets what was set through routers. Only Sentrio has this command.",
-        syntax="[FORGET]",
+        syntax="[action=<FORGET | ROUTERS>]",
     )
     def settings(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the kind, name and Unix time in milliseconds of each setting, oldest first.
 
         After FORGET the settings stay in effect, but nodes that restart or join no longer get them.
         """
+        if len(argv) == 3 and argv[2].lower() == b"routers":
+            return self._list_for_routers()
         sharing = self._mode.sharing
         definitions = sharing.definitions
         entries = sorted(definitions.select(DIRECTIVE, USER, LIBRARY).items(), key=lambda e: e[1])
@@ -57,3 +60,17 @@ class SettingsCommand(ManagedFamily):
         return self._mode.changes.await_change(
             ctx, argv, lambda: proposals.isdisjoint(definitions.proposals)
         )
+
+    def _list_for_routers(self) -> Reply:
+        """Return [name, value, 1 if set through a router] for the directives that routers copy.
+
+        Return null until the node has the catalog, because its values may be outdated until then.
+        """
+        if not self._mode.machine.catalog.epoch:
+            return None
+        config, routed = self.engine.config, self._mode.sharing.routed_directives
+        names = [each.name for each in config.directives() if each.scope is Scope.CLUSTER]
+        names.append("maxmemory")  # `maxmemory-clients` may be a percentage of it
+        return [
+            [name.encode(), config.formatted(name), int(name.encode() in routed)] for name in names
+        ]

@@ -44,6 +44,8 @@ class Sharing(TaskComponent):
     ) -> None:
         super().__init__(server.engine)
         self.followers: list[Callable[[], bool]] = []
+        # The directives that were set through a router, whether or not the catalog stores them.
+        self.routed_directives: set[bytes] = set()
         self._server = server
         self._cluster = cluster
         self._changes = changes

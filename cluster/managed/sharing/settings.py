@@ -29,7 +29,7 @@ from sentrio.cluster.managed.sharing.scope import (
     is_shared_user,
 )
 from sentrio.node.acl.users import DEFAULT, UsersFileError
-from sentrio.node.config import LoadingError, SetError
+from sentrio.node.config import ConfigError, LoadingError, SetError
 from sentrio.node.config.syntax import decode
 from sentrio.node.engine.command import LOADING, WRITE, Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
@@ -79,6 +79,7 @@ class SharedSettings(Component):
         self._refusing_until_ns = 0
         self._serves_reads = False  # whether that time has passed without the catalog
         self._sharing.followers.append(self._follow)
+        server.config.on_change("protected-mode", self._check_protected_mode)
         server.shutdown_hooks.append(lambda _: self._baseline.save())
 
     def installed(self) -> None:
@@ -140,6 +141,8 @@ class SharedSettings(Component):
             return NO_REPLY
         reply = handler(ctx, argv)
         changes = record(argv)
+        if ctx.is_proxy:
+            sharing.routed_directives.update(name for kind, name in changes if kind == DIRECTIVE)
         if REQUIREPASS in changes:
             changes |= self._record_users([DEFAULT])
         changes = self._restrict(changes, scope) if ctx.is_proxy else {}
@@ -158,6 +161,17 @@ class SharedSettings(Component):
             return reply
         outcome = partial(self._find_outcome, proposals, is_relative, reply)
         return self._changes.await_outcome(ctx, argv, outcome, reply)
+
+    def _check_protected_mode(self) -> None:
+        """Raise ConfigError if protected mode would keep out the cluster's own servers."""
+        engine = self.engine
+        is_open = engine.users.default.needs_no_password and not engine.config.text("requirepass")
+        if engine.config.boolean("protected-mode") and not engine.users.is_control_protected:
+            links = [each for each in engine.sessions.values() if each.modes.is_link]
+            if is_open and not all(each.socket.is_local for each in links):
+                raise ConfigError(
+                    "it would lock out the cluster's servers on other hosts. Set a password instead"
+                )
 
     def _measure_growth(self, command: Command, argv: list[bytes]) -> int:
         """Return roughly how many bytes a request adds to the sentinels' catalog."""
@@ -228,6 +242,7 @@ class SharedSettings(Component):
         if removals:
             self._sharing.propose(removals)
         entries = definitions.select(DIRECTIVE, USER)
+        self._sharing.routed_directives.update(name for kind, name in entries if kind == DIRECTIVE)
         proposed = {each.key for each in definitions.proposals}
         self._versions = {
             key: version

@@ -252,7 +252,7 @@ def up(
 ) -> None:
     """Run a whole cluster on this machine until Ctrl-C.
 
-    All other options are directives for every node: `sentrio up --maxmemory 1gb`. The folder
+    All other options are directives for the servers: `sentrio up --maxmemory 1gb`. The folder
     remembers options and directives until they are given again, or named with --unset.
     """
     if url:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from difflib import get_close_matches
 from pathlib import Path
@@ -12,9 +13,11 @@ import click
 from click.core import ParameterSource
 
 from sentrio.cluster.operator.archive import S3_SCHEME
+from sentrio.cluster.operator.deployment.local.directives import read_directives
 from sentrio.cluster.operator.deployment.local.folder import SAVED_FIELDS, read_size
 from sentrio.cluster.operator.deployment.local.plan import (
     ANY_PORT,
+    DATABASES,
     FIRST_PORT,
     SECRET_NAME,
     ClusterPlan,
@@ -23,7 +26,7 @@ from sentrio.cluster.operator.deployment.local.plan import (
 from sentrio.cluster.operator.up.ports import find_ports
 from sentrio.cluster.operator.up.sentinels import read_directive
 from sentrio.node.client.address import LOOPBACK
-from sentrio.node.config import make_config
+from sentrio.node.config import Config, ConfigFileError, make_config
 from sentrio.node.config.modules import is_module_directive, resolve_module_options
 from sentrio.node.config.settings import STATEMENTS
 from sentrio.node.protocol.ports import MAX_PORT
@@ -60,7 +63,11 @@ def parse_archive(_: click.Context, __: click.Parameter, value: str) -> str:
 
 
 def parse_directives(_: click.Context, __: click.Parameter, words: Sequence[str]) -> Sequence[str]:
-    """Return the directives with absolute module paths, since nodes run in their own folders."""
+    """Return the directives with absolute paths, since nodes run in their own folders."""
+    words = [
+        str(Path(word).absolute()) if option == "--include" and Path(word).exists() else word
+        for option, word in zip(["", *words], words, strict=False)
+    ]
     return tuple(resolve_module_options(words))
 
 
@@ -104,6 +111,11 @@ def make_plan(
     kept = {name: value for name, value in size.items() if name in options and name not in given}
     plan = ClusterPlan(**{**options, **kept})
     check_directives(context, plan.directives)
+    with suppress(ConfigFileError):  # the nodes report an invalid line when they start
+        config = read_directives(["--cluster-databases", str(DATABASES), *plan.directives])
+        check_applicable(config, plan)
+        if plan.router == ANY_PORT and "port" in config.loaded:
+            plan = replace(plan, router=config.integer("port") or ANY_PORT)
     if plan.user and not plan.secret:
         raise click.UsageError("--user needs a password. Set SENTRIO_AUTH, or use --password.")
     if "secret" in given and plan.password != plan.secret:
@@ -113,6 +125,22 @@ def make_plan(
         plan = replace(plan, port=find_ports(LOOPBACK, plan.ports, min_offset=0) or FIRST_PORT)
     check_size(plan)
     return plan
+
+
+def check_applicable(config: Config, plan: ClusterPlan) -> None:
+    """Raise UsageError for directives that would not hold for the router's clients."""
+    if "databases" in config.loaded and config.integer("databases") > config.integer(
+        "cluster-databases"
+    ):
+        raise click.UsageError("A cluster ignores --databases. Use --cluster-databases.")
+    if plan.router and "bind" in config.loaded:
+        hosts = {host.lstrip("-") for host in config.values("bind")}
+        for name in ("enable-debug-command", "enable-protected-configs"):
+            if config.text(name) == "local" and hosts - {LOOPBACK, "::1", "localhost"}:
+                raise click.UsageError(
+                    f"--{name} local cannot be combined with this --bind, because the nodes take "
+                    "all clients of the router to be local. Use `no` or `yes`."
+                )
 
 
 def check_size(plan: ClusterPlan) -> None:

@@ -346,7 +346,8 @@ class ClusterSupervisor:
         self._start_sentinels()
         if plan.router:
             home = self.folder.absolute() / ROUTER_HOME
-            router = self._start(plan.router_words(), home, Address(LOOPBACK, plan.router))
+            words = plan.router_words(str(node_home(self.folder, plan.addresses[0])))
+            router = self._start(words, home, Address(LOOPBACK, plan.router))
             router.is_router = True
             self.routers.append(router)
         await self._adjust_sentinels()  # a new cluster needs all of them for its catalog

@@ -268,6 +268,10 @@ class ClusterClients:
 
     # Sending requests to the nodes and the other routers.
 
+    async def tell_routers(self, argv: list[bytes]) -> None:
+        """Send a request to the other routers, with this router's rights. Raises ErrorReply."""
+        await self._ask(ROUTER_LOGIN, argv, await self._peers.find_routers())
+
     def _list_nodes(self, client: Client) -> list[UpstreamNode]:
         return [] if client.session.is_proxy else self._dispatcher.slots.list_nodes()
 

@@ -1,4 +1,4 @@
-"""Routes the commands about the server as a whole: ROLE, INFO, DEBUG and CONFIG SET."""
+"""Routes the commands about the server as a whole: ROLE, INFO and DEBUG."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from sentrio.cluster.router.call import NO_SLOT, Call
 from sentrio.cluster.router.client import Client, Handlers
 from sentrio.cluster.router.encoded import MASTER_ROLE
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
-from sentrio.cluster.router.sessions.unsupported import find_refusal
 from sentrio.node.client.address import Address
 from sentrio.node.engine.component import find_component
 from sentrio.node.protocol.resp import NO_REPLY, Encoded, Reply, Verbatim
@@ -25,16 +24,10 @@ DEBUG_AT_MASTERS: Final = frozenset(
 
 
 def add_server_handlers(handlers: Handlers, broadcasting: Broadcasting) -> None:
-    """Register the handlers for ROLE, DEBUG, INFO and CONFIG SET."""
+    """Register the handlers for ROLE, DEBUG and INFO."""
     handlers[b"role"] = lambda client, call: Encoded(MASTER_ROLE)
     handlers[b"debug"] = partial(_route_debug, broadcasting)
     handlers[b"info"] = partial(_route_info, broadcasting)
-    handlers[b"config|set"] = partial(_route_setting, broadcasting)
-
-
-def _route_setting(broadcasting: Broadcasting, client: Client, call: Call) -> Reply:
-    error = find_refusal(call.command, call.argv)
-    return broadcasting.broadcast(client, call) if error is None else error
 
 
 def _route_info(

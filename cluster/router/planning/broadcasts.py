@@ -62,7 +62,9 @@ SPECIAL_MERGES: Final[dict[bytes, Merge]] = {
     b"script|exists": merge_max,  # one master suffices: the router copies scripts to the others
     b"latency|reset": merge_max,
     b"lastsave": merge_min,
-    **dict.fromkeys((b"save", b"bgrewriteaof", b"scrub", *NODE_SETTINGS), take_first),
+    **dict.fromkeys(
+        (b"save", b"bgrewriteaof", b"scrub", b"config|get", *NODE_SETTINGS), take_first
+    ),
 }
 
 ReportMerge = Callable[[list[bytes], list[bytes]], bytes]
@@ -99,7 +101,7 @@ class Broadcasts:
         """
         masters = self._dispatcher.slots.masters()
         alive = [(slot, target) for slot, target in masters if not target.is_failed]
-        if to_one or command.name in OWN_REPORTS:
+        if to_one or command.name in OWN_REPORTS or command.name == b"config|get":
             masters.sort(key=lambda each: self._dispatcher.slots.find_live_slot(each[0]) != each[0])
             del masters[1:]
         elif alive and is_best_effort(command):

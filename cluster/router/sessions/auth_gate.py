@@ -14,7 +14,6 @@ from sentrio.node.acl.user import User
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.config.syntax import decode
 from sentrio.node.engine.impersonation import WRONG_PASSWORD
-from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.services.clients.connection import NO_PASSWORD
 
@@ -82,13 +81,6 @@ class AuthGate:
         """Turn a node's "no password set" error into WRONGPASS if the router has `requirepass`."""
         is_open = wire == encode_error(NO_PASSWORD) and self._config.text("requirepass")
         return encode_error(WRONG_PASSWORD) if is_open else wire
-
-    def follow_password(self, argv: list[bytes], wire: bytes) -> bytes:
-        """Adopt the `requirepass` that CONFIG SET has given the nodes. Return ``wire``."""
-        values = dict(zip(map(bytes.lower, argv[2::2]), argv[3::2], strict=False))
-        if b"requirepass" in values and wire[0] != ERROR:
-            self.adopt_password(values[b"requirepass"])
-        return wire
 
     def adopt_password(self, password: bytes) -> None:
         """Use the nodes' new `requirepass`, unless the router logs in as another user."""

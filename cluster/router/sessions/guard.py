@@ -53,7 +53,7 @@ ORDERED: Final = frozenset((*SCRIPTS, *SUBSCRIPTION_COMMANDS, b"exec", b"sort", 
 PEER_COMMANDS: Final = frozenset(
     (
         *(b"client|kill", b"client|list", b"client|pause", b"client|unblock", b"client|unpause"),
-        *(b"hello", b"monitor", b"reset", b"script|flush"),
+        *(b"config|set", b"hello", b"monitor", b"reset", b"script|flush"),
     )
 )
 PEER_OPTIONS: Final = [b"SETNAME", ROUTER_NAME, b"PROXY"]  # of another router's HELLO

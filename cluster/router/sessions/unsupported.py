@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.call import Call
 from sentrio.cluster.router.client import Client, Handlers
-from sentrio.node.config.router import concerns_routing
+from sentrio.node.config.directives import find_scope
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.protocol import refusals
@@ -31,7 +31,6 @@ UNSHAREABLE: Final = frozenset(
     )
 )
 NO_SWAP: Final = Error(refusals.NO_SWAPDB)
-NOT_CONFIGURABLE: Final = Error(refusals.ROUTER_NOT_CONFIGURABLE)
 
 
 def make_refusing_handlers() -> Handlers:
@@ -51,8 +50,10 @@ def find_refusal(command: Command, argv: list[bytes]) -> Error | None:
     if command.name == b"swapdb":
         return NO_SWAP
     if command.name == b"config|set":
-        if any(concerns_routing(name.decode("latin-1")) for name in argv[2::2]):
-            return NOT_CONFIGURABLE
+        for name in argv[2::2]:
+            scope = find_scope(name.decode("latin-1"))
+            if scope.governs_routers and not scope.is_shared:
+                return Error(refusals.ROUTER_NOT_CONFIGURABLE % name.lower())
     return None
 
 

@@ -95,6 +95,8 @@ class Discovery:
         self._refresh_requested = trio.Event()
         self._logged_errors: dict[UpstreamNode, str] = {}  # what was last logged about each node
         self.known = trio.Event()  # set once the cluster has answered
+        # Awaited with the node that has answered, before its slot map lets the first request pass.
+        self.on_first_contact: list[Callable[[UpstreamNode], Awaitable[object]]] = []
         self._password_listener = password_listener
         self._auth_check_due = -math.inf
         self._successors = Successors(dispatcher, self.find_probe, start)
@@ -225,6 +227,8 @@ class Discovery:
             else:
                 self._catalog_id = info["cluster_catalog_id"]
                 await self._check_auth(probe)
+                for listener in () if self.known.is_set() else self.on_first_contact:
+                    await listener(target)
                 self._dispatcher.slots.sharing = info["cluster_catalog_sharing"]
                 if info.get("cluster_state") == "ok" and view.has_majority():
                     self._apply_view(target, view, slots)

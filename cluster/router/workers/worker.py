@@ -11,6 +11,7 @@ import trio
 from sentrio.cluster.router.workers.siblings import RETRY_SECONDS, Siblings
 from sentrio.cluster.router.workers.table import LINK, MAIN, PEER, TLS_CLIENT, WorkerTable
 from sentrio.node.engine.component import find_component
+from sentrio.node.server.limits import LINK_RESERVE
 from sentrio.node.server.server import ShutdownRequest
 from sentrio.node.services.clients.limits import ClientLimits
 
@@ -32,10 +33,11 @@ class WorkerProcess(Siblings):
         self.procedures["drain"] = self._drain
         self.procedures["ping"] = lambda: True
         server.has_listeners = False
+        # The main process enforces `maxclients`, which must not keep out the other workers.
+        server.loop.limits.reserve = LINK_RESERVE
 
     def installed(self) -> None:
         self._limits = find_component(self.engine.components, ClientLimits)
-        self._max_client_bytes = self._limits.limit
 
     async def serve(self, discovery: Discovery, dispatcher: Dispatcher) -> None:
         """Take clients, and report when the cluster has been found."""
@@ -86,7 +88,7 @@ class WorkerProcess(Siblings):
 
     def tick(self, now_ns: int) -> None:
         self._publish_count()  # a failed TLS handshake closes no session
-        if total := self._max_client_bytes:
+        if total := self._limits.configured_limit:
             # A worker may use what the others leave of `maxmemory-clients`, and always its share.
             table = self.table
             own = table.client_bytes[self.number] = self.engine.client_stats.evictable_memory

@@ -70,7 +70,7 @@ sentinels:
 
 routers:
   count: 2
-  # Directives.
+  # Directives. Those of the scope "cluster", such as timeout, default to the values in nodes.config.
   config: {}
   resources:
     requests: {cpu: 500m, memory: 256Mi}

@@ -9,7 +9,6 @@ from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET
 from sentrio.node.config import LoadingError, SetError
 from sentrio.node.config.directives import ENCODINGS, MEMORY, MONITORING
 from sentrio.node.config.rewriting import rewrite_file
-from sentrio.node.config.router import concerns_routing
 from sentrio.node.config.syntax import decode
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Group
@@ -99,8 +98,6 @@ class Configuration(Component):
                 found = {name: value for name, value in found.items() if not self._is_secret(name)}
             if is_routed:  # a router presents the cluster as a single server
                 found |= {name: b"no" for name in found if name.lower() == b"cluster-enabled"}
-                # This node's values of these directives say nothing about the router's.
-                found = {name: found[name] for name in found if not concerns_routing(decode(name))}
             items = [part for pair in found.items() for part in pair]
             reply = Encoded(encode(Map(items), ctx.protocol))
             if sum(map(len, argv)) + len(reply.wire) <= MAX_CACHED_REPLY_BYTES:

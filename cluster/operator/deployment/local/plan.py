@@ -11,10 +11,10 @@ from typing import Final
 
 import sentrio
 from sentrio.cluster.operator.deployment.local.certificates import DIRECTIVES, describe_options
+from sentrio.cluster.operator.deployment.local.directives import list_router_words, read_directives
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.login import Credentials
-from sentrio.node.config.modules import LOAD_OPTION
-from sentrio.node.config.router import DRAIN_TIMEOUT_MS, concerns_routing
+from sentrio.node.config.router import DRAIN_TIMEOUT_MS
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 
 FIRST_PORT: Final = 7000
@@ -35,7 +35,7 @@ CONSOLE_PORT: Final = 8379
 ANY_PORT: Final = -1
 """The value of `ClusterPlan.router` and `ClusterPlan.console` until the port has been chosen."""
 TLS_ARGUMENTS: Final = (
-    *("--port", "0", "--tls-cluster", "yes"),
+    *("--tls-cluster", "yes"),
     *(word for name, value in DIRECTIVES.items() for word in (f"--{name}", value)),
 )
 SECRET_NAME: Final = "secret.conf"
@@ -59,7 +59,7 @@ class ClusterPlan:
     - ``metrics_port`` is 0 if the nodes serve no metrics.
     - ``router`` and ``console`` are ports, or 0 if that process does not run.
     - ``archive`` is an absolute path or a URL, or empty.
-    - ``directives`` are added to every node's command line. The router gets the routing directives.
+    - ``directives`` are added to every node's command line. The router gets those for clients.
     - ``secret`` is the value of --password.
     - ``cluster_secret`` is generated when a cluster with a password starts.
     - ``port_conflicts`` has a warning for each default port that was in use at the start.
@@ -182,7 +182,7 @@ class ClusterPlan:
         metrics = self.metrics_port + address.port - self.port
         return [
             *NODE_COMMAND,
-            *("--tls-port" if self.tls else "--port", str(address.port), "--bind", address.host),
+            *("--bind", address.host),
             *(TLS_ARGUMENTS if self.tls else ()),
             *("--cluster-enabled", "yes", "--cluster-node-timeout", str(NODE_TIMEOUT_MS)),
             *("--cluster-databases", str(DATABASES)),
@@ -198,17 +198,17 @@ class ClusterPlan:
             *("--sync-sentinels", *map(str, self.sentinel_addresses)),
             *self._login_words("--sync-sentinel-user", "--sync-sentinel-pass"),
             *self.directives,
+            # The addresses in the directives are the router's, if there is one.
+            *(
+                ("--bind", address.host, "--unixsocket", "", "--tls-port", "0")
+                if self.router
+                else ()
+            ),
+            *self._port_words(address.port),
         ]
 
-    def _select_router_directives(self) -> list[str]:
-        """Return the directives that the router needs, with their values: routing and modules."""
-        selected, is_selected = [], False
-        for word in self.directives:
-            if word.startswith("--"):
-                is_selected = word == LOAD_OPTION or concerns_routing(word[2:])
-            if is_selected:
-                selected.append(word)
-        return selected
+    def _port_words(self, port: int) -> list[str]:
+        return ["--port", "0", "--tls-port", str(port)] if self.tls else ["--port", str(port)]
 
     @property
     def console_url(self) -> str:
@@ -229,19 +229,23 @@ class ClusterPlan:
         value = find_directive(self.directives, "router-drain-timeout")
         return (int(value) if value.isdecimal() else DRAIN_TIMEOUT_MS) / 1000
 
-    def router_words(self) -> list[str]:
-        """Return the command line of the router."""
-        databases = find_directive(self.directives, "cluster-databases")
+    def router_words(self, home: str = "") -> list[str]:
+        """Return the command line of the router. Raises ConfigFileError.
+
+        Relative paths of included files start at ``home``, which is a node's folder.
+        """
+        config = read_directives(["--cluster-databases", str(DATABASES), *self.directives], home)
         return [
             *ROUTER_COMMAND,
             *("--cluster", ",".join(map(str, self.addresses))),
-            *("--tls-port" if self.tls else "--port", str(self.router), "--bind", LOOPBACK),
+            *("--bind", LOOPBACK),
             *("--pidfile", ROUTER_PID_NAME),
             *(TLS_ARGUMENTS if self.tls else ()),
             *self._login_words("--masteruser", "--masterauth"),
             *self.secret_words,
-            *(("--databases", databases) if databases else ()),
-            *self._select_router_directives(),
+            *("--databases", str(config.integer("cluster-databases"))),
+            *list_router_words(config),
+            *self._port_words(self.router),
         ]
 
 
