@@ -58,6 +58,18 @@ The *Runtime* column below shows whether CONFIG SET can change a directive. *Pro
 can be changed only if `enable-protected-configs` allows it. CONFIG GET returns *hidden* ones only
 when you ask for them by their full name.
 
+## Scopes
+
+In a managed cluster, the *Scope* column shows which servers a directive governs.
+
+| Scope | Governs | CONFIG SET through a [router](router.md#configuration) |
+| --- | --- | --- |
+| cluster | All routers and nodes | Survives restarts |
+| nodes | All nodes | Survives restarts |
+| node | Each node by itself | Reaches the running nodes, and lasts until they restart |
+| endpoint | The server that clients connect to. `sentrio up` passes it to the router | Is refused |
+| process | Each process by itself | Is refused |
+
 """
 
 _IGNORED: Final = """\
@@ -93,11 +105,11 @@ def _row(directive: Directive) -> tuple[str, ...]:
         marks = ["protected"]
     if directive.hidden:
         marks.append("hidden")
-    return names, kind, _default(directive), ", ".join(marks), directive.help
+    return names, kind, _default(directive), ", ".join(marks), directive.scope.value, directive.help
 
 
 def _table(title: str, section: list[Directive]) -> str:
-    head = ("Name", "Type", "Default", "Runtime", "Meaning")
+    head = ("Name", "Type", "Default", "Runtime", "Scope", "Meaning")
     return f"### {title}\n\n{format_table(head, map(_row, section))}\n"
 
 
