@@ -148,7 +148,7 @@ def test_router_refuses_a_request_alone_and_in_a_transaction(
 def test_a_transaction_whose_reply_is_too_large_is_not_reported_as_discarded(
     router: RouterProcess,
 ) -> None:
-    requests = ["MULTI", "INCR {a}count", "GET a", "GET a", "GET a", "EXEC"]
+    requests = ["MULTI", "INCR {a}count", *["GET a"] * 70, "EXEC"]  # beyond a link's limit
     with Client(router) as client:
         assert get_word([client(*text.split()) for text in requests][-1]) == b"NOREPLY"
         assert client("GET", "{a}count") == b"1"
