@@ -23,6 +23,8 @@ from sentrio.node.engine.command import Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
+from sentrio.node.engine.strategy import Strategy
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
 from sentrio.node.protocol.slots import key_slot
 
@@ -131,9 +133,9 @@ class SentKeys(Component):
         """
         db = session.db.index
         for each, words in list_requests(session, command, argv):
-            if each.name == b"select" and words[1].isdigit():
+            if each.traits & traits.SELECTS_DATABASE and words[1].isdigit():
                 db = int(words[1])
-            if not each.access & ACCESS_WRITE or each.name == b"migrate":
+            if not each.access & ACCESS_WRITE or each.strategy is Strategy.MIGRATE:
                 continue
             try:
                 keys = [words[at] for at in each.key_positions(words)]

@@ -46,10 +46,9 @@ class NodeView:
     def find_address(self, session: Session, host: str, port: int) -> tuple[str, int]:
         return find_internal_address(self._state, session, host, port)
 
-    def publish(self, argv: list[bytes]) -> bool:
+    def publish(self, argv: list[bytes], is_sharded: bool) -> bool:
         if len(self._state.nodes) == 1:
             return False
-        is_sharded = argv[0].lower() == b"spublish"
         cluster = self._cluster
         if not is_sharded and cluster.machine.forwarder.is_unwanted(argv[1], cluster.now()):
             return False

@@ -22,6 +22,7 @@ from sentrio.cluster.member.endpoints import ENDPOINT_IP, find_audience, find_ho
 from sentrio.cluster.protocol.slots import pattern_slot
 from sentrio.cluster.protocol.state import ClusterNode, State, slot_bits
 from sentrio.node.engine.command import (
+    ASKING,
     MAY_REPLICATE,
     MODULE,
     MOVABLEKEYS,
@@ -35,9 +36,11 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.proxies import DISTRIBUTED, note_refusal, serves_router
 from sentrio.node.engine.reply_marks import ACCESS_READ
 from sentrio.node.engine.session import Session
+from sentrio.node.engine.strategy import Strategy
 from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Encoded, Error, Reply, encode_error
 from sentrio.node.protocol.slots import SLOTS, key_slot
@@ -59,8 +62,6 @@ TRY_AGAIN: Final = Error(b"TRYAGAIN Multiple keys request during rehashing of sl
 DOWN: Final = Error(b"CLUSTERDOWN The cluster is down")
 DOWN_READ_ONLY: Final = Error(b"CLUSTERDOWN The cluster is down and only accepts read commands")
 UNBOUND: Final = Error(b"CLUSTERDOWN Hash slot not served")
-
-SHARD_CHANNEL_COMMANDS: Final = frozenset((b"ssubscribe", b"sunsubscribe", b"spublish"))
 
 
 class Redirector:
@@ -161,11 +162,7 @@ class Redirector:
             return None
         if slot < 0 and kind != CHANNELS and serves_router(session):
             return None if self._serves_keys(session, command, argv) else DISTRIBUTED
-        if (
-            kind == FIRST
-            and slot in state.importing
-            and (asking or command.name == b"restore-asking")
-        ):
+        if kind == FIRST and slot in state.importing and (asking or command.flags & ASKING != 0):
             owner = state.owners[slot]
             if state.up and owner is not None and owner is not state.myself:
                 return None
@@ -315,7 +312,7 @@ class Redirector:
 
         For EXEC, this also discards the transaction.
         """
-        if command.name != b"exec":
+        if not command.traits & traits.RUNS_QUEUE:
             return refusal
         session.discard_transaction()
         note_refusal(session, refusal)
@@ -338,8 +335,8 @@ class Redirector:
         for command, argv in requests:
             for key in self.list_keys(command, argv):
                 keys[key] = None
-            is_migrate = is_migrate or command.name == b"migrate"
-            asking = asking or command.name == b"restore-asking"
+            is_migrate = is_migrate or command.strategy is Strategy.MIGRATE
+            asking = asking or command.flags & ASKING != 0
         slot = -1
         owner: ClusterNode | None = None
         for key in keys:
@@ -408,10 +405,10 @@ class Redirector:
             db = session.db
             if session.transaction is not None and kind != TRANSACTION:
                 for queued in session.transaction.queue:
-                    if queued.command.name == b"select":
+                    if queued.command.traits & traits.SELECTS_DATABASE:
                         db = self._find_database(queued.argv[1], db)
             for command, argv in requests:
-                if command.name == b"select":
+                if command.traits & traits.SELECTS_DATABASE:
                     db = self._find_database(argv[1], db)
                 elif (target is not None or asked) and _spans_databases(command, argv, db):
                     # Whether the key exists in the other database, on either node, is unknown.
@@ -427,7 +424,7 @@ class Redirector:
             # cannot follow ASK: those with several keys, those that leave state on the connection,
             # and commands queued in MULTI, whose other keys are not known yet.
             is_queued = session.transaction is not None and kind != TRANSACTION
-            is_stateful = requests[0][0].name == b"watch"
+            is_stateful = requests[0][0].traits & traits.WATCHES != 0
             if multi_key or is_queued or is_stateful:
                 self.report_split(session, slot)
             if present:
@@ -463,7 +460,7 @@ class Redirector:
         if kind == FIRST:
             return [argv[1]]
         if kind == CHANNELS:
-            return argv[1:2] if command.name == b"spublish" else argv[1:]
+            return argv[1:] if command.spec.keys[0].last < 0 else argv[1:2]
         try:
             return [argv[index] for index in command.key_positions(argv)]
         except ValueError:
@@ -528,12 +525,13 @@ def _spans_databases(command: Command, argv: list[bytes], db: Database) -> bool:
     """Return whether a command uses keys outside ``db``, the selected database."""
     if len(db.keyspace.databases) == 1:
         return False  # with one database, the handler refuses such commands
-    if command.name == b"copy":
+    if command.strategy is Strategy.COPY:
         args = ArgumentCursor(argv, 3)
         while args.remaining() >= 2:
             if args.take_keyword() == b"db":
                 return parse_integer(args.take()) != db.index
-    return command.name == b"move"
+        return False
+    return command.only_key != 0 and command.traits & traits.OTHER_DATABASES != 0
 
 
 def _ends_asking(session: Session, command: Command) -> bool:
@@ -541,12 +539,11 @@ def _ends_asking(session: Session, command: Command) -> bool:
 
     For EVAL and FCALL the flag stays set, and is cleared when the script ends.
     """
-    name = command.name
     if session.transaction is None:
-        if name in (b"asking", b"multi", b"cluster|completions", b"cluster|impersonate"):
+        if command.traits & traits.KEEPS_ASKING:
             return False
         return not command.flags & NO_MANDATORY_KEYS
-    return name in (b"exec", b"discard")
+    return command.traits & traits.ENDS_TRANSACTION != 0
 
 
 # Not an error: execute the request here.
@@ -566,17 +563,17 @@ def _common_slot(words: list[bytes], start: int, step: int) -> int:
 
 def find_kind(command: Command) -> int:
     """Return how the redirector finds the keys of a command."""
-    if command.name == b"exec":
+    if command.traits & traits.RUNS_QUEUE:
         return TRANSACTION
-    if command.name in SHARD_CHANNEL_COMMANDS:
+    if command.has_shard_channels:
         return CHANNELS
-    if command.name == b"clusterscan":  # its cursor hashes to the next slot to scan
-        return FIRST
+    if command.spec.keys and not command.spec.keys[0].is_key:
+        return FIRST  # the cursor of CLUSTERSCAN hashes to the next slot to scan
     # MOVE must not take the fast path of FIRST. It uses a second database, so it gets TRYAGAIN
     # while its slot is being imported, even after ASKING.
-    if command.name == b"move":
+    if command.only_key and command.traits & traits.OTHER_DATABASES:
         return SPECIFIED
-    if command.name in (b"sort", b"sort_ro"):
+    if command.strategy is Strategy.SORT:
         return PATTERNS
     spec = command.spec
     keys = [keys for keys in spec.keys if keys.is_key]

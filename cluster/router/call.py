@@ -5,19 +5,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.engine.command import Command
+from sentrio.node.engine.command import MAY_REPLICATE, Command
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.slots import key_slot
 
 # Placeholders for the slot of a request that has no keys, or has keys in several slots.
 NO_SLOT: Final = -1
 MULTI_SLOT: Final = -2
-# Commands that the router's own engine executes. Subcommands with a routing handler are exceptions.
-LOCAL: Final = frozenset(
-    (
-        *(b"client", b"command", b"credentials", b"echo", b"lolwut"),
-        *(b"multi", b"ping", b"quit", b"time"),
-    )
-)
 
 
 class Call:
@@ -57,7 +51,7 @@ class Call:
 
 def find_slot(command: Command, argv: list[bytes]) -> int:
     """Return the slot of all keys of a request, NO_SLOT if it has no keys, or MULTI_SLOT."""
-    if command.name == b"spublish":
+    if command.has_shard_channels and command.flags & MAY_REPLICATE:
         return key_slot(argv[1])
     try:
         positions = command.key_positions(argv)
@@ -77,4 +71,4 @@ def is_local(command: Command) -> bool:
 
     A subcommand with a routing handler, such as CLIENT LIST, goes to that handler regardless.
     """
-    return (command.container or command).name in LOCAL
+    return command.traits & traits.LOCAL != 0

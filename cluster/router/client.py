@@ -16,6 +16,7 @@ from sentrio.node.engine.command import BLOCKING, READONLY, Command
 from sentrio.node.engine.impersonation import NO_TOUCH, TRACKS_READS
 from sentrio.node.engine.session import GATE_NO_TOUCH, GATE_READS
 from sentrio.node.engine.tracker import TRACK_NOTHING
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 from sentrio.node.protocol.retries import CLUSTER_FAULTS
 from sentrio.node.protocol.slots import key_slot
@@ -27,7 +28,13 @@ WINDOW_BYTES: Final = 4 * 1024 * 1024
 INITIAL_WINDOW: Final = 64
 MAX_WINDOW: Final = 4096
 # Commands that decide how the client's later requests run: as whom, where, or in a transaction.
-STATEFUL: Final = frozenset((b"auth", b"hello", b"select", b"watch", b"multi", b"exec", b"discard"))
+STATEFUL: Final = (
+    traits.LOGS_IN
+    | traits.SELECTS_DATABASE
+    | traits.WATCHES
+    | traits.BEGINS_TRANSACTION
+    | traits.ENDS_TRANSACTION
+)
 
 
 class ClientWatch:
@@ -118,7 +125,7 @@ class Client(Sender):
         Without the failed command, those requests would run in the wrong database, as the wrong
         user, or outside their transaction.
         """
-        if command.name in STATEFUL and wire.startswith(CLUSTER_FAULTS):
+        if command.traits & STATEFUL and wire.startswith(CLUSTER_FAULTS):
             self.session.closing = True
 
     # Forwarding requests to nodes.

@@ -17,7 +17,7 @@ from sentrio.cluster.router.administration.server_commands import add_server_han
 from sentrio.cluster.router.administration.settings import ConfigRouting, SettingsFollower
 from sentrio.cluster.router.administration.worker_state import WorkerState
 from sentrio.cluster.router.administration.worker_totals import WorkerTotals
-from sentrio.cluster.router.client import Client
+from sentrio.cluster.router.client import Client, Handlers
 from sentrio.cluster.router.execution.coordination import Coordination
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
 from sentrio.cluster.router.planning.scripts import ScriptPlans
@@ -33,7 +33,6 @@ from sentrio.cluster.router.sessions.pubsub.subscriptions import Subscriptions
 from sentrio.cluster.router.sessions.rights import Rights
 from sentrio.cluster.router.sessions.scans import route_scan
 from sentrio.cluster.router.sessions.transactions import TransactionRouter
-from sentrio.cluster.router.sessions.unsupported import make_refusing_handlers
 from sentrio.cluster.router.upstream.connector import PoolConnector
 from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS, Dispatcher
@@ -97,7 +96,7 @@ class Router(Component):
         scripts = ScriptPlans(dispatcher, broadcasts)
         self.coordination = Coordination(dispatcher, scripts.planner, self._start)
 
-        handlers = make_refusing_handlers()
+        handlers: Handlers = {}
         broadcasting = Broadcasting(handlers, dispatcher, self.discovery, broadcasts, self._start)
         broadcasting.reply_filters[b"config|resetstat"] = self._reset_statistics
         self._subscriptions = Subscriptions(server, handlers, dispatcher)

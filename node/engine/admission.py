@@ -11,8 +11,6 @@ is not 0), a guard is installed, or the command is protected.
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
-from typing import Final
-
 from sentrio.node.acl.user import Denial
 from sentrio.node.engine.command import (
     MAY_REPLICATE,
@@ -36,28 +34,13 @@ from sentrio.node.engine.session import (
     GATE_UNAUTHENTICATED,
     Session,
 )
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import (
     NO_REPLY,
     QUEUED,
     Error,
     Reply,
 )
-
-SUBSCRIBED_ALLOWED: Final = frozenset(
-    (
-        b"subscribe",
-        b"unsubscribe",
-        b"psubscribe",
-        b"punsubscribe",
-        b"ssubscribe",
-        b"sunsubscribe",
-        b"ping",
-        b"quit",
-        b"reset",
-    )
-)
-# Commands that run at once inside MULTI.
-NEVER_QUEUED: Final = frozenset((b"exec", b"discard", b"multi", b"watch", b"quit", b"reset"))
 
 
 def passes_acl_fast_path(session: Session, command: Command, argv: list[bytes]) -> bool:
@@ -117,7 +100,11 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
         refusal = check_stopped(command, argv)
         if refusal is not None:
             return refuse(session, command, refusal)
-    if gate & GATE_SUBSCRIBED and session.protocol == 2 and command.name not in SUBSCRIBED_ALLOWED:
+    if (
+        gate & GATE_SUBSCRIBED
+        and session.protocol == 2
+        and not command.traits & traits.ALLOW_SUBSCRIBED
+    ):
         return refuse(
             session,
             command,
@@ -128,7 +115,11 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
         )
     if gate & GATE_NO_KEYSPACE and flags & (READONLY | WRITE | MAY_REPLICATE):
         return refuse(session, command, Error(b"ERR Replica can't interact with the keyspace"))
-    if gate & GATE_MULTI and session.transaction is not None and command.name not in NEVER_QUEUED:
+    if (
+        gate & GATE_MULTI
+        and session.transaction is not None
+        and not command.traits & traits.NEVER_QUEUED
+    ):
         session.transaction.add(command, argv, engine.table.find_flags(command, argv))
         return QUEUED
     return None
@@ -169,7 +160,7 @@ def refuse(session: Session, command: Command | None, refusal: Reply) -> Reply:
     # A router's guard also returns ordinary replies, and counts those itself.
     if command is not None and (type(refusal) is Error or not session.is_routed):
         command.rejected += 1
-        if command.name == b"exec" and type(refusal) is Error:
+        if command.traits & traits.RUNS_QUEUE and type(refusal) is Error:
             session.discard_transaction()
             refusal = Error(
                 b"EXECABORT Transaction discarded because of: " + refusal.text.removeprefix(b"ERR ")

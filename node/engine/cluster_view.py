@@ -37,7 +37,7 @@ class ClusterView(Protocol):
     def find_address(self, session: Session, host: str, port: int) -> tuple[str, int]:
         """Translate a node's address as the client knows it to the address that this node uses."""
 
-    def publish(self, argv: list[bytes]) -> bool:
+    def publish(self, argv: list[bytes], is_sharded: bool) -> bool:
         """Forward a PUBLISH or SPUBLISH to the other nodes. Return False if none needs it."""
 
     def count_receivers(self, publisher: Session, channel: bytes) -> int:

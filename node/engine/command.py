@@ -30,8 +30,10 @@ from mypy_extensions import i64
 
 from sentrio.node.acl.categories import CATEGORIES
 from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
+from sentrio.node.engine.strategy import Strategy
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Error
+from sentrio.node.protocol.traits import parse_traits
 
 if TYPE_CHECKING:
     from sentrio.node.engine.blocking_arguments import BlockingArguments
@@ -305,6 +307,8 @@ class CommandSpec:
         "flags",
         "keys",
         "key_finder",
+        "strategy",
+        "traits",
         "group",
         "since",
         "complexity",
@@ -330,6 +334,8 @@ class CommandSpec:
         *,
         keys: Sequence[KeySpec],
         key_finder: KeyFinder | None,
+        strategy: Strategy,
+        traits: int,
         group: str,
         since: str,
         complexity: str,
@@ -350,6 +356,8 @@ class CommandSpec:
         self.function = function
         self.keys = tuple(keys)
         self.key_finder = key_finder
+        self.strategy = strategy
+        self.traits = traits
         self.group = group
         self.since = since
         self.complexity = complexity
@@ -388,6 +396,8 @@ class Command:
     name      in lower case; ``b"container|subcommand"`` for a subcommand
     arity     the length of ``argv``, including the name; -n means at least n
     flags     a combination of WRITE, READONLY and the other flags of this module
+    strategy  how it runs when it needs several shards
+    traits    a combination of :mod:`sentrio.node.protocol.traits`, including its container's
     access    ACCESS_READ or ACCESS_WRITE if its reply depends on the data, otherwise 0
     only_key  the index of its key if it always has exactly one, otherwise 0
     handler   called as ``handler(session, argv)``, see :meth:`Group.command`
@@ -401,6 +411,8 @@ class Command:
         "name",
         "arity",
         "flags",
+        "strategy",
+        "traits",
         "access",
         "only_key",
         "handler",
@@ -418,6 +430,8 @@ class Command:
         self.name: bytes = spec.name.encode()
         self.arity = spec.arity
         self.flags = spec.flags
+        self.strategy = spec.strategy
+        self.traits = spec.traits
         self.access = _find_access(spec.name, spec.flags)
         self.only_key = _find_only_key(spec)
         self.handler = handler
@@ -452,6 +466,11 @@ class Command:
         if self.flags & (READONLY | WRITE) or self.spec.key_finder is not None:
             return True
         return any(keys.is_key for keys in self.spec.keys)
+
+    @property
+    def has_shard_channels(self) -> bool:
+        """True if its arguments begin with channels, which belong to slots as keys do."""
+        return self.flags & PUBSUB != 0 and len(self.spec.keys) > 0
 
     @property
     def needs_stream(self) -> bool:
@@ -497,6 +516,11 @@ class Command:
         return [
             (index, keys.flags) for keys in spec.keys for index in self._find_positions(keys, argv)
         ]
+
+    def overwrites(self, key_flags: Sequence[str]) -> bool:
+        """Return whether the command ignores the former value of a key that has these flags."""
+        # Redis flags the destination of SINTERSTORE as RW, although it is never read.
+        return "OW" in key_flags or (self.strategy is Strategy.INTERSECTION and "RW" in key_flags)
 
     def _find_positions(self, keys: KeySpec, argv: list[bytes]) -> list[int]:
         if not keys.is_key:
@@ -549,6 +573,8 @@ class Group:
         *,
         keys: Sequence[KeySpec] = (),
         key_finder: KeyFinder | None = None,
+        across_shards: str = "gather",
+        traits: str = "",
         since: str,
         complexity: str = "",
         summary: str,
@@ -573,6 +599,9 @@ class Group:
         flags        names from FLAG_NAMES, separated by spaces; KeyError for an unknown one
         keys         where the keys are, for cluster routing and ACL
         key_finder   returns (index, flags) of a request's keys if ``keys`` cannot describe them
+        across_shards
+                     the value of a :class:`Strategy`; ValueError for an unknown one
+        traits       names from :mod:`sentrio.node.protocol.traits`; KeyError for an unknown one
         syntax       the arguments without the name, in the notation of :mod:`.syntax`
         awaits       for a command that blocks on keys: takes a request and the time in Unix
                      milliseconds, and returns what it waits for, or raises ReplyError
@@ -591,6 +620,8 @@ class Group:
                 function,
                 keys=keys,
                 key_finder=key_finder,
+                across_shards=across_shards,
+                traits=traits,
                 since=since,
                 complexity=complexity,
                 summary=summary,
@@ -614,6 +645,7 @@ class Group:
         *,
         arity: int = -2,
         flags: str = "",
+        traits: str = "",
         categories: str = "",
         since: str,
         summary: str,
@@ -624,6 +656,7 @@ class Group:
             arity,
             flags,
             None,
+            traits=traits,
             since=since,
             summary=summary,
             group=self.name,
@@ -643,6 +676,8 @@ class Group:
         group: str,
         keys: Sequence[KeySpec] = (),
         key_finder: KeyFinder | None = None,
+        across_shards: str = "gather",
+        traits: str = "",
         complexity: str = "",
         syntax: str = "",
         awaits: WaitParser | None = None,
@@ -669,6 +704,8 @@ class Group:
                 function,
                 keys=keys,
                 key_finder=key_finder,
+                strategy=Strategy(across_shards),
+                traits=parse_traits(traits),
                 group=group,
                 since=since,
                 complexity=complexity,

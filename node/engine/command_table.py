@@ -56,6 +56,11 @@ class CommandTable:
         read = self.flag_readers.get(command.name)
         return command.flags if read is None else read(command, argv)
 
+    def find_traits(self, argv: Sequence[bytes]) -> int:
+        """Return the traits of a request's command, or 0 if the request is empty or unknown."""
+        command = self.find_logged(argv) if argv else None
+        return command.traits if isinstance(command, Command) else 0
+
     def _install(self, spec: CommandSpec, owner: object | None) -> None:
         function = spec.function
         if function is None:
@@ -72,6 +77,7 @@ class CommandTable:
                 parent.subcommands = {}
             parent.subcommands[name.encode()] = command
             command.container = parent
+            command.traits |= parent.traits
             return
         assert command.name not in self.commands, command.name
         self.commands[command.name] = command

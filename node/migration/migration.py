@@ -380,6 +380,7 @@ class Migration(Component):
             KeySpec("RW access delete incomplete", keyword=b"KEYS", start=-2, last=-1),
         ],
         key_finder=find_keys,
+        across_shards="migrate",
         categories="dangerous",
         since="2.6.0",
         complexity="O(N) for each key, N being the size of its value, on both servers",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from sentrio.node.acl.categories import CATEGORIES
 from sentrio.node.config import Directive
@@ -17,7 +17,13 @@ from sentrio.node.module_api.foreign import CommandTranslator, RecordTranslator,
 from sentrio.node.module_api.handler import Handler
 from sentrio.node.module_api.server import Server
 from sentrio.node.module_api.setting import S, Setting, make_directive
-from sentrio.node.module_api.signature import describe_syntax, find_arity, find_keys, make_parser
+from sentrio.node.module_api.signature import (
+    describe_syntax,
+    find_arity,
+    find_keys,
+    is_splittable,
+    make_parser,
+)
 from sentrio.node.module_api.sizes import estimate_memory
 from sentrio.node.module_api.value_type import T, TypeMethods, ValueType
 from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER
@@ -107,6 +113,8 @@ class Module:
         fast: bool = False,
         configures: bool = False,
         follows_links: bool = False,
+        across_shards: Literal["gather", "split", "checked_split", "link"] = "gather",
+        takes_token: bool = False,
         categories: str | None = None,
         group: str = "",
         counted_keys: int = 0,
@@ -129,6 +137,15 @@ class Module:
         configures      it may call CONFIG SET, with its user's rights. Scripts cannot call such a
                         command, and a router sends it to all nodes
         follows_links   it may use :meth:`Context.follow`, ``ask`` and ``send``
+        across_shards   how it runs if its keys are on several shards. ``"gather"`` copies their
+                        values to one shard, which is correct for any function. ``"split"`` calls
+                        the function for each shard's or slot's keys. It must treat each key on its
+                        own, return a list with one element for each, and never fail because of
+                        one. ``"checked_split"`` is for a write with a constant reply: it first
+                        tries each key, and writes nothing if one fails. ``"link"`` calls it at its
+                        first key's shard, and it reaches the other key as a linked key
+        takes_token     it has no keys, and an option ``token: int``. A router sets that to a random
+                        number, by which the command can recognize a request that was resent
         categories      its ACL categories besides the module's, such as ``"write dangerous"``.
                         They replace those that ``write`` and ``fast`` imply
         group           replaces the module's ACL category and its group in COMMAND DOCS
@@ -140,8 +157,8 @@ class Module:
                         parses its own `Arguments`
 
         Raises ValueError if the name is invalid or already declared, or if a category is unknown.
-        Raises TypeError if a type hint is unsupported, if an async command has keys, or if a
-        deterministic command has no keys.
+        Raises TypeError if a type hint is unsupported, if an async command has keys, if a
+        deterministic command has no keys, or if ``across_shards`` does not suit the command.
 
         Example::
 
@@ -170,6 +187,15 @@ class Module:
                 )
             if deterministic and not keys:
                 raise TypeError(f"The command {name} needs a Key parameter to be deterministic")
+            suitable = ["gather"] + ["link"] * follows_links
+            if is_splittable(parser) and not counted_keys:
+                suitable += ["split"] + ["checked_split"] * (write and not follows_links)
+            if across_shards not in suitable:
+                raise TypeError(
+                    f"The command {name} cannot have across_shards={across_shards!r}: use one of "
+                    f"{suitable}. To be split, its keys must be one list[Key], or one list of "
+                    "tuples of a Key followed by bytes"
+                )
             if not (is_async or keys or configures):
                 flags.append("touches_arbitrary_keys")
             self._reserve(words, since)
@@ -178,6 +204,8 @@ class Module:
                 arity or find_arity(parser),
                 " ".join(flags),
                 keys=keys,
+                across_shards=across_shards,
+                traits="takes_token" if takes_token else "",
                 group=group,
                 since=since,
                 complexity=complexity,

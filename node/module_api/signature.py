@@ -126,6 +126,14 @@ def find_keys(parser: Parser, flags: str) -> list[KeySpec]:
     return keys
 
 
+def is_splittable(parser: Parser) -> bool:
+    """Return whether a request can be split by key into parts that all parse, or all fail to."""
+    keyed = [each for each in parser.positional if any(w.kind == kinds.KEY for w in each.words)]
+    if len(keyed) != 1 or keyed[0].occurrence not in (LIST, VARIADIC):
+        return False
+    return all(word.kind == kinds.BYTES for word in keyed[0].words[1:])
+
+
 def describe_syntax(parser: Parser) -> str:
     """Return the arguments in the notation of :mod:`sentrio.node.engine.syntax`.
 

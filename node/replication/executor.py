@@ -19,7 +19,6 @@ from typing import Final
 from mypy_extensions import i64
 
 from sentrio.node.config import Config
-from sentrio.node.engine.admission import NEVER_QUEUED
 from sentrio.node.engine.command import WRITE, Command, wrong_arity
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_DISK
@@ -28,6 +27,7 @@ from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
 from sentrio.node.keyspace.key_table import PREFETCH_BATCH
 from sentrio.node.persistence.unsupported import SKIP_DIRECTIVE, describe_omission
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import Error
 from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.replication.stream import StreamParser
@@ -193,7 +193,7 @@ class StreamExecutor:
         session.last_command = command
         if self._disk_fails and command.flags & WRITE:
             self._handle_disk_error()
-        if session.transaction is not None and command.name not in NEVER_QUEUED:
+        if session.transaction is not None and not command.traits & traits.NEVER_QUEUED:
             session.transaction.queue.append(QueuedCommand(command, argv))
             return
         reply = engine.call(session, command, argv)

@@ -119,6 +119,7 @@ class Failover(Component):
         "failover",
         -1,
         "admin noscript stale",
+        traits="single_node",
         since="6.2.0",
         complexity="O(1)",
         summary="Hands the master's role over to a replica.",

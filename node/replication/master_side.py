@@ -221,6 +221,7 @@ class MasterSide(Component):
         "replconf",
         -1,
         "admin noscript loading stale allow_busy",
+        traits="single_node",
         since="3.0.0",
         complexity="O(1)",
         summary="Configures a replication link, and acknowledges offsets. Used between servers.",
@@ -372,6 +373,7 @@ class MasterSide(Component):
         "psync",
         -3,
         "admin noscript no_async_loading no_multi",
+        traits="single_node",
         since="2.8.0",
         summary="Requests the replication stream from an offset on. Used by replicas.",
         syntax="replicationid offset:integer",
@@ -406,6 +408,7 @@ class MasterSide(Component):
         "sync",
         1,
         "admin noscript no_async_loading no_multi",
+        traits="single_node",
         since="1.0.0",
         summary="Requests all data, followed by the replication stream. Used by old replicas.",
     )

@@ -497,7 +497,7 @@ class Runner:
             is_served = refusal is None and not engine.tentative.has_failed
             if is_served and self.confinement is not None:
                 is_served = self.confinement.admit(command, argv)
-            if is_served and not needs_other_shards(cluster, command.name, argv):
+            if is_served and not needs_other_shards(cluster, command, argv):
                 return None
             engine.tentative.has_failed = True
             self.end(DISTRIBUTED.text)

@@ -33,7 +33,12 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("scripting")
-GROUP.container("script", since="2.6.0", summary="A container for Lua scripts management commands.")
+GROUP.container(
+    "script",
+    traits="setting",
+    since="2.6.0",
+    summary="A container for Lua scripts management commands.",
+)
 
 MAX_EVAL_SCRIPTS: Final = 500
 # How long a sentinel's requests wait for a running script. After that, all but PING get BUSY.
@@ -265,6 +270,7 @@ class Scripts(Component):
         -3,
         WRITE_FLAGS,
         keys=[CHANGED_KEYS],
+        traits="runs_text",
         since="2.6.0",
         complexity=COMPLEXITY,
         summary="Executes a server-side Lua script.",
@@ -279,6 +285,7 @@ class Scripts(Component):
         -3,
         WRITE_FLAGS,
         keys=[CHANGED_KEYS],
+        traits="runs_digest",
         since="2.6.0",
         complexity=COMPLEXITY,
         summary="Executes a server-side Lua script by SHA1 digest.",
@@ -293,6 +300,7 @@ class Scripts(Component):
         -3,
         READ_FLAGS,
         keys=[READ_KEYS],
+        traits="runs_text",
         since="7.0.0",
         complexity=COMPLEXITY,
         summary="Executes a read-only server-side Lua script.",
@@ -307,6 +315,7 @@ class Scripts(Component):
         -3,
         READ_FLAGS,
         keys=[READ_KEYS],
+        traits="runs_digest",
         since="7.0.0",
         complexity=COMPLEXITY,
         summary="Executes a read-only server-side Lua script by SHA1 digest.",
@@ -320,6 +329,7 @@ class Scripts(Component):
         "script|load",
         3,
         "noscript stale",
+        traits="loads_script",
         since="2.6.0",
         complexity="O(N) with N being the length in bytes of the script body.",
         summary="Loads a server-side Lua script to the script cache.",
@@ -353,6 +363,7 @@ class Scripts(Component):
         "script|flush",
         -2,
         "noscript",
+        traits="peer",
         since="2.6.0",
         complexity="O(N) with N being the number of scripts in cache",
         summary="Removes all server-side Lua scripts from the script cache.",
@@ -371,6 +382,7 @@ class Scripts(Component):
         "script|kill",
         2,
         "noscript allow_busy",
+        traits="urgent",
         since="2.6.0",
         complexity="O(1)",
         summary="Terminates a server-side Lua script during execution.",
@@ -397,6 +409,7 @@ class Scripts(Component):
         "script|debug",
         3,
         "noscript",
+        traits="single_node",
         since="3.2.0",
         complexity="O(1)",
         summary="Sets the debug mode of server-side Lua scripts.",

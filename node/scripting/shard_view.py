@@ -10,20 +10,20 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.protocol import traits
+
 if TYPE_CHECKING:
     from sentrio.node.engine.cluster_view import ClusterView
+    from sentrio.node.engine.command import Command
 
-ALL_KEYS_COMMANDS: Final = frozenset(
-    (b"dbsize", b"flushall", b"flushdb", b"info", b"keys", b"randomkey", b"scan")
-)
 # Matches a pattern's prefix up to the end of its first hash tag, if the prefix has no wildcards.
 _TAGGED_PREFIX: Final = re.compile(rb"[^*?\[\\{]*+\{[^*?\[\\}]++\}")
 
 
-def needs_other_shards(cluster: ClusterView, name: bytes, argv: list[bytes]) -> bool:
+def needs_other_shards(cluster: ClusterView, command: Command, argv: list[bytes]) -> bool:
     """Return whether a command covers the whole keyspace, and may need other shards' keys."""
-    if name not in ALL_KEYS_COMMANDS:
+    if not command.traits & traits.ALL_KEYS:
         return False
     # SCAN needs the router even with a hash tag, because its cursor may be in any slot.
-    prefix = _TAGGED_PREFIX.match(argv[1]) if name == b"keys" else None
+    prefix = _TAGGED_PREFIX.match(argv[1]) if command.name == b"keys" else None
     return prefix is None or cluster.is_foreign(prefix[0])

@@ -297,7 +297,7 @@ class PubSub(Component):
         if self.engine.cluster is None:
             self.engine.propagation.log_message(argv)
         else:
-            is_sent = self.engine.cluster.publish(argv)
+            is_sent = self.engine.cluster.publish(argv, find_kind(argv[0]) == SHARD_CHANNEL)
             self.engine.recorder.note_message(ctx, is_sent or count > 0)
 
     # Subscriptions.
@@ -441,6 +441,7 @@ class PubSub(Component):
         "subscribe",
         -2,
         SUBSCRIBING,
+        traits="subscribes allow_subscribed",
         since="2.0.0",
         complexity="O(N) where N is the number of channels to subscribe to.",
         summary="Subscribes to channels.",
@@ -460,6 +461,7 @@ class PubSub(Component):
         "unsubscribe",
         -1,
         SUBSCRIBING,
+        traits="unsubscribes allow_subscribed",
         since="2.0.0",
         complexity="O(N) where N is the number of clients already subscribed to a channel.",
         summary="Unsubscribes from channels, or from all.",
@@ -479,6 +481,7 @@ class PubSub(Component):
         "psubscribe",
         -2,
         SUBSCRIBING,
+        traits="subscribes allow_subscribed",
         since="2.0.0",
         complexity=("O(N) where N is the number of patterns the client is already subscribed to."),
         summary="Subscribes to all channels that match patterns.",
@@ -498,6 +501,7 @@ class PubSub(Component):
         "punsubscribe",
         -1,
         SUBSCRIBING,
+        traits="unsubscribes allow_subscribed",
         since="2.0.0",
         complexity=(
             "O(N+M) where N is the number of patterns the client is already subscribed and M is "
@@ -521,6 +525,7 @@ class PubSub(Component):
         -2,
         SUBSCRIBING,
         keys=[KeySpec("not_key", last=-1)],
+        traits="subscribes allow_subscribed",
         since="7.0.0",
         complexity="O(N) where N is the number of shard channels to subscribe to.",
         summary="Subscribes to shard channels.",
@@ -541,6 +546,7 @@ class PubSub(Component):
         -1,
         SUBSCRIBING,
         keys=[KeySpec("not_key", last=-1)],
+        traits="unsubscribes allow_subscribed",
         since="7.0.0",
         complexity="O(N) where N is the number of clients already subscribed to a shard channel.",
         summary="Unsubscribes from shard channels, or from all.",
@@ -562,6 +568,7 @@ class PubSub(Component):
         "publish",
         3,
         "pubsub loading stale fast may_replicate",
+        traits="batchable publishes always_writes",
         since="2.0.0",
         complexity=(
             "O(N+M) where N is the number of clients subscribed to the receiving channel and M is "

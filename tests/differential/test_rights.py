@@ -16,8 +16,8 @@ import pytest
 
 from sentrio.node.acl.categories import CATEGORIES
 from sentrio.node.acl.selector import list_categories
-from sentrio.node.engine.admission import NEVER_QUEUED
 from sentrio.node.engine.command import BLOCKING, MODULE, NO_MULTI, NOSCRIPT, Command
+from sentrio.node.protocol import traits
 from sentrio.testing import Cluster, RouterProcess, SentinelProcess, ServerProcess, wait_until
 from sentrio.testing.access import Access
 from tests.conftest import require_newest, require_valkey
@@ -254,7 +254,7 @@ def check_denials(servers: Sequence[ServerProcess], names: list[bytes]) -> None:
     queued = [
         REQUESTS[name]
         for name in names
-        if name not in NEVER_QUEUED and not COMMANDS[name].flags & NO_MULTI
+        if not COMMANDS[name].traits & traits.NEVER_QUEUED and not COMMANDS[name].flags & NO_MULTI
     ]
     replies: list[list[Reply]] = []
     for server in servers:

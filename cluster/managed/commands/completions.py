@@ -36,6 +36,7 @@ class CompletionCommands(ManagedFamily):
         "cluster|completions",
         -3,
         "admin noscript loading stale skip_monitor skip_slowlog no_multi allow_busy",
+        traits="keeps_asking",
         since="8.8.0",
         complexity="O(N) where N is the number of replies that it concerns.",
         summary="Lets a router find out which of its requests were executed before a failure.",

@@ -56,6 +56,7 @@ class CoverageCommand(ManagedFamily):
         "cluster|coverage",
         2,
         "noscript loading stale skip_monitor skip_slowlog no_multi allow_busy",
+        traits="precedes_count",
         since="8.8.0",
         complexity="O(N) where N is the number of nodes.",
         summary="Tells a router which slots the next DBSIZE, KEYS, RANDOMKEY or INFO covers.",

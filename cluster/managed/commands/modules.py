@@ -51,6 +51,7 @@ class ModuleCommands(Component):
         "cluster|module_ro",
         -3,
         f"readonly {FLAGS}",
+        traits="reads_metadata",
         since="8.8.0",
         complexity="That of the module's function.",
         summary="Executes a shard's part of a module's read, for another node.",

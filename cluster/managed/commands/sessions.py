@@ -59,6 +59,7 @@ class SessionCommands(Component):
         "cluster|impersonate",
         -2,
         FLAGS + " fast no_auth",
+        traits="keeps_asking",
         since="8.8.0",
         complexity="O(1)",
         summary="Executes the following requests of a router as one of its clients.",

@@ -150,6 +150,7 @@ class WaiterRegistry(Component):
         "cluster|await_acks",
         -5,
         FLAGS,
+        traits="syncs",
         since="8.8.0",
         complexity="O(1)",
         summary="Tells a router how many replicas have acknowledged the writes so far.",

@@ -16,11 +16,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.member.migration.slot_pause import WRITING_SCRIPTS
 from sentrio.cluster.protocol.state import ClusterNode
-from sentrio.node.engine.command import MODULE, WRITE, Command
+from sentrio.node.engine.command import MODULE, READONLY, WRITE, Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_MODULES
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.rdb.module import peek_module_format
 
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
     from sentrio.node.module_api.component import Modules
 
-RESTORING: Final = (b"restore", b"restore-asking")
 UNREADABLE: Final = (
     b"The replica %b cannot read the format %b, which this master's module writes. Load the same "
     b"release of the module there, or stop that replica."
@@ -109,21 +108,22 @@ class MixedReleases(Component):
             # A script cannot be refused after its first write, and may go on to call any module. So
             # assume that it writes every format.
             formats = list(self._unreadable)
-        elif command.name == b"exec" and session.transaction is not None:
+        elif command.traits & traits.RUNS_QUEUE and session.transaction is not None:
             for queued in session.transaction.queue:
-                is_script = queued.command.name in WRITING_SCRIPTS
-                formats += (
-                    self._unreadable
-                    if is_script
-                    else self._list_formats(queued.command, queued.argv)
-                )
+                if (
+                    queued.command.traits & traits.RUNS_SCRIPT
+                    and not queued.command.flags & READONLY
+                ):
+                    formats += self._unreadable
+                else:
+                    formats += self._list_formats(queued.command, queued.argv)
         for each in formats:
             if text := self._unreadable.get(each):
                 return Error(b"TRYAGAIN " + text)
         return None
 
     def _list_formats(self, command: Command, argv: list[bytes]) -> list[str]:
-        if command.name in RESTORING:
+        if command.traits & traits.RESTORES:
             return [peek_module_format(argv[3])]
         if not (command.flags & MODULE and command.flags & WRITE):
             return []

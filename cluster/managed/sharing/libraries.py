@@ -18,11 +18,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.managed.protocol.definitions import LIBRARY, Definition, Proposal
-from sentrio.cluster.managed.sharing.scope import LIBRARY_CHANGES, NOTHING
+from sentrio.cluster.managed.sharing.scope import NOTHING
 from sentrio.cluster.transactions.shard.scratch import make_session
 from sentrio.node.config.syntax import decode
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import NO_REPLY, Reply, ReplyError
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.payload import DumpError, load_libraries
@@ -67,7 +68,7 @@ class SharedLibraries(Component):
 
     def installed(self) -> None:
         for command in self.engine.table.walk():
-            if command.name in LIBRARY_CHANGES:
+            if command.traits & traits.CHANGES_LIBRARIES:
                 command.handler = partial(self._execute, command, command.handler)
 
     def idle_time(self) -> float:
@@ -220,8 +221,18 @@ class SharedLibraries(Component):
 
 def _measure_growth(command: Command, argv: list[bytes]) -> int:
     """Return roughly how many bytes a request adds to the sentinels' catalog."""
-    if command.name == b"function|restore":
-        # Ignore an invalid payload here. FUNCTION RESTORE reports the error when it runs.
-        with contextlib.suppress(DumpError, RdbError):
-            return sum(map(len, load_libraries(argv[2], verify_checksum=False)))
-    return len(argv[-1]) if command.name == b"function|load" else 0
+    measure = _MEASURES.get(command.name)
+    return 0 if measure is None else measure(argv)
+
+
+def _measure_payload(argv: list[bytes]) -> int:
+    try:
+        return sum(map(len, load_libraries(argv[2], verify_checksum=False)))
+    except (DumpError, RdbError):
+        return 0  # FUNCTION RESTORE reports the error when it runs
+
+
+_MEASURES: Final[dict[bytes, Callable[[list[bytes]], int]]] = {
+    b"function|load": lambda argv: len(argv[-1]),
+    b"function|restore": _measure_payload,
+}

@@ -11,6 +11,7 @@ from sentrio.node.acl.users import DEFAULT
 from sentrio.node.config.directives import find_scope
 from sentrio.node.config.syntax import decode
 from sentrio.node.engine.command import Command
+from sentrio.node.protocol import traits
 
 # What a node shares through the sentinels' catalog, as `cluster_catalog_sharing` in CLUSTER INFO
 # shows it.
@@ -21,11 +22,6 @@ NO_PASSWORDS: Final = "no-passwords"
 EVERYTHING: Final = "yes"
 
 PASSWORD_DIRECTIVES: Final = ("requirepass", "masterauth", "primaryauth")
-USER_CHANGES: Final = (b"acl|setuser", b"acl|deluser")
-LIBRARY_CHANGES: Final = (
-    *(b"function|load", b"function|delete"),
-    *(b"function|flush", b"function|restore"),
-)
 
 
 def is_shared_directive(name: str, scope: str) -> bool:
@@ -52,8 +48,8 @@ def is_shared(command: Command, argv: list[bytes], scope: str) -> bool:
     """
     if scope == NOTHING:
         return False
-    if command.name == b"config|set":
+    if command.traits & traits.SETS_DIRECTIVES:
         return all(is_shared_directive(decode(name).lower(), scope) for name in argv[2::2])
-    if command.name == b"acl|setuser":
+    if command.traits & traits.SETS_USER:
         return all(is_shared_user(name, scope) for name in argv[2:3])
-    return command.name in USER_CHANGES or command.name in LIBRARY_CHANGES
+    return command.traits & (traits.DELETES_USERS | traits.CHANGES_LIBRARIES) != 0

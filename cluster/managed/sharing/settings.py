@@ -23,7 +23,6 @@ from sentrio.cluster.managed.sharing.baseline import Baseline
 from sentrio.cluster.managed.sharing.scope import (
     EVERYTHING,
     NOTHING,
-    USER_CHANGES,
     is_shared,
     is_shared_directive,
     is_shared_user,
@@ -34,6 +33,7 @@ from sentrio.node.config.syntax import decode
 from sentrio.node.engine.command import LOADING, WRITE, Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ACL
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 
 if TYPE_CHECKING:
@@ -150,7 +150,7 @@ class SharedSettings(Component):
             return reply
         # The result of an ACL change depends on the user's previous rules, so it is proposed as a
         # compare-and-set on the user's entry in the sentinels' catalog.
-        is_relative = is_awaited and command.name in USER_CHANGES
+        is_relative = is_awaited and command.traits & traits.CHANGES_USERS != 0
         proposals = []
         for key, content in changes.items():
             version = self._versions[key] = sharing.make_version(key)
@@ -176,7 +176,7 @@ class SharedSettings(Component):
     def _measure_growth(self, command: Command, argv: list[bytes]) -> int:
         """Return roughly how many bytes a request adds to the sentinels' catalog."""
         words = argv[2:]
-        if command.name == b"acl|deluser":
+        if command.traits & traits.DELETES_USERS:
             words = [name for name in words if name not in self.engine.users.named]
         return sum(ENTRY_OVERHEAD_BYTES + len(word) for word in words)
 
@@ -320,8 +320,8 @@ class SharedSettings(Component):
 
     def _refuse_outdated(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse access to data, and changes of users, until the current users are known."""
-        needs_users = command.name in USER_CHANGES
-        if command.name == b"auth" and session.impersonation is not None:
+        needs_users = command.traits & traits.CHANGES_USERS != 0
+        if command.traits & traits.AUTHENTICATES and session.impersonation is not None:
             # This node could not revoke the login of a router's client later.
             needs_users = not self.engine.users.operator.accepts(argv[-1])
         if session.is_replaying or (command.flags & LOADING and not needs_users):

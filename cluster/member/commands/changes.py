@@ -21,7 +21,7 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.engine.session import Session
-from sentrio.node.protocol import refusals
+from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET, MAX_PORT
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
@@ -31,8 +31,6 @@ GROUP: Final = Group("cluster")
 GROUP.container("cluster", since="3.0.0", summary="A container for cluster commands.")
 
 ADMIN: Final = "admin stale no_async_loading"
-# Subcommands that change no data, and that masters of Valkey or Redis send to their replicas.
-REPLICATED: Final = (b"cluster|setslot", b"cluster|failover", b"cluster|syncslots")
 
 HELP: Final = (
     "CLUSTER <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
@@ -124,8 +122,8 @@ class ClusterCommands(ClusterFamily):
             return
         for command in self.engine.table.walk():
             # READONLY and READWRITE also apply to standalone replicas (CLIENT CAPA redirect).
-            if command.spec.group == GROUP.name and command.name not in (b"readonly", b"readwrite"):
-                command.handler = _refuse_clients if command.name in REPLICATED else _refuse
+            if command.spec.group == GROUP.name and not command.traits & traits.ALLOW_STANDALONE:
+                command.handler = _refuse_clients if command.traits & traits.REPLICATED else _refuse
 
     def _changed(self, flush: bool = True) -> Status:
         """Return OK, and hold the reply until the changed cluster state is synced to disk.
@@ -144,6 +142,7 @@ class ClusterCommands(ClusterFamily):
         "asking",
         1,
         "fast",
+        traits="keeps_asking",
         categories="connection",
         since="3.0.0",
         complexity="O(1)",
@@ -160,6 +159,7 @@ class ClusterCommands(ClusterFamily):
         "readonly",
         1,
         "loading stale fast",
+        traits="allow_standalone",
         categories="connection",
         since="3.0.0",
         complexity="O(1)",
@@ -176,6 +176,7 @@ class ClusterCommands(ClusterFamily):
         "readwrite",
         1,
         "loading stale fast",
+        traits="allow_standalone",
         categories="connection",
         since="3.0.0",
         complexity="O(1)",
@@ -296,6 +297,7 @@ class ClusterCommands(ClusterFamily):
         "cluster|setslot",
         -4,
         ADMIN,
+        traits="changes_slot replicated",
         since="3.0.0",
         complexity="O(1)",
         summary="Migrates or imports a slot, ends that, or sets the slot's owner.",
@@ -518,6 +520,7 @@ class ClusterCommands(ClusterFamily):
         "cluster|failover",
         -2,
         ADMIN,
+        traits="replicated",
         since="3.0.0",
         complexity="O(1)",
         summary="Promotes this replica to replace its master.",

@@ -196,6 +196,7 @@ class SlotMoveCommands(ClusterFamily):
         "cluster|syncslots",
         -3,
         ADMIN,
+        traits="replicated",
         since="9.0.0",
         complexity="Depends on subcommand.",
         summary="Exchanges messages between the two nodes of a slot migration.",

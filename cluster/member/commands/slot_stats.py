@@ -105,6 +105,7 @@ class SlotStatsCommand(ClusterFamily):
         "cluster|slot-stats",
         -4,
         "loading stale",
+        traits="inspects",
         since="8.2.0",
         complexity="O(N) where N is the number of slots. O(N*log(N)) with ORDERBY.",
         summary="Returns the keys and costs of this shard's slots.",

@@ -13,6 +13,7 @@ from sentrio.node.engine.command import Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.session import Session
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 
 UNDECIDED: Final = Error(
@@ -73,6 +74,6 @@ def list_requests(
         return []
     if session.transaction is None:
         return [(command, argv)]
-    if command.name != b"exec":
+    if not command.traits & traits.RUNS_QUEUE:
         return []
     return [(queued.command, queued.argv) for queued in session.transaction.queue]

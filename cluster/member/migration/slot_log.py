@@ -8,15 +8,14 @@ slots until they have moved as a whole.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from sentrio.cluster.member.routing import Redirector
 from sentrio.cluster.protocol.state import slot_bitmap
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.strategy import Strategy
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_request, take_requests
-
-FLUSHES: Final = frozenset((b"flushall", b"flushdb"))
 
 
 class SlotLog:
@@ -80,9 +79,9 @@ class SlotLog:
             command = self._engine.table.find_logged(argv)
             if type(command) is not Command:
                 continue
-            if command.name == b"select":
+            if command.traits & traits.SELECTS_DATABASE:
                 self._db = argv[1]
-            elif command.name in FLUSHES:
+            elif command.strategy is Strategy.FLUSH:
                 self.flushed = True
             elif self._has(self._redirector.find_slot(command, argv)):
                 if self._db != self._sent_db:

@@ -9,10 +9,10 @@ from sentrio.node.engine.command import MAY_REPLICATE, WRITE, Command
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_PAUSE
 from sentrio.node.engine.session import GATE_NO_KEYSPACE, Session
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 
 CHANGES: Final = WRITE | MAY_REPLICATE
-WRITING_SCRIPTS: Final = frozenset((b"eval", b"evalsha", b"fcall"))
 
 
 class SlotPause:
@@ -46,7 +46,7 @@ class SlotPause:
             return None
         requests = [(command, argv)]
         flags = command.flags
-        if command.name == b"exec" and session.transaction is not None:
+        if command.traits & traits.RUNS_QUEUE and session.transaction is not None:
             flags |= session.queued_flags
             requests = [(queued.command, queued.argv) for queued in session.transaction.queue]
         elif session.transaction is not None:
@@ -60,11 +60,11 @@ class SlotPause:
         return None
 
     def _concerns(self, command: Command, argv: list[bytes]) -> bool:
-        if command.name in WRITING_SCRIPTS:
+        if command.traits & traits.RUNS_SCRIPT and command.flags & MAY_REPLICATE:
             return True
         slot = self._redirector.find_slot(command, argv)
         if slot < 0:
             # CLUSTER TRANSACTION need not wait, because it cannot lock the slots that are moving
             # away.
-            return command.flags & WRITE != 0 and command.name != b"cluster|transaction"
+            return command.flags & WRITE != 0 and not command.traits & traits.IGNORES_LOCKS
         return self.slots >> slot & 1 != 0

@@ -212,7 +212,7 @@ class ClusterClients:
         sentinels, and they would fail it over.
         """
         request = argv
-        if command.name == b"client|pause" and [w.upper() for w in argv[3:]] in ([], [b"ALL"]):
+        if len(argv) > 2 and [w.upper() for w in argv[3:]] in ([], [b"ALL"]):
             request = [*argv[:3], b"WRITE"]
         masters = {target for _, target in self._dispatcher.slots.masters()}
         nodes = [

@@ -27,12 +27,12 @@ from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply as PlainReply
 from sentrio.node.client.errors import ErrorReply, Unreachable
-from sentrio.node.engine.admission import NEVER_QUEUED
 from sentrio.node.engine.command import ADMIN, MAY_REPLICATE, READONLY, WRITE, Command
 from sentrio.node.engine.guards import STAGE_ROUTER_MONITOR
 from sentrio.node.engine.proxies import ROUTER_NAME
 from sentrio.node.engine.redaction import redact_request
 from sentrio.node.engine.session import GATE_NO_KEYSPACE, REPLY_OFF, Session
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply
 from sentrio.node.protocol.retries import DENIALS, list_codes
 from sentrio.node.services.diagnostics.monitor import format_line
@@ -106,16 +106,16 @@ class MonitorRouting:
         self._last_requests[session] = argv
         # Report a request only once. A postponed request comes here again, and after a login, HELLO
         # is routed a second time without `AUTH user password`.
-        is_hello = command.name == b"hello"
+        is_hello = command.traits & traits.HANDSHAKE != 0
         if argv is last or (is_hello and last[:2] == argv[:2] and len(last) == len(argv) + 3):
             return None
         if is_hello and ROUTER_NAME in argv:
             return None  # do not show the handshake of another router
         transaction = session.transaction
         if transaction is not None:
-            if command.name not in NEVER_QUEUED:
+            if not command.traits & traits.NEVER_QUEUED:
                 return None
-            if command.name == b"exec" and not transaction.has_failed:
+            if command.traits & traits.RUNS_QUEUE and not transaction.has_failed:
                 for queued in transaction.queue:
                     self._report(session, queued.command, queued.argv)
         self._report(session, command, argv)
@@ -125,7 +125,7 @@ class MonitorRouting:
         if command.flags & ADMIN:
             return
         database = session.db.index
-        if command.name == b"select" and len(argv[1]) < 10 and argv[1].isdigit():
+        if command.traits & traits.SELECTS_DATABASE and len(argv[1]) < 10 and argv[1].isdigit():
             if int(argv[1]) < len(self._engine.keyspace.databases):
                 database = int(argv[1])
         self._send_line(session, database, redact_request(self._engine.config, command, argv))

@@ -29,7 +29,7 @@ from sentrio.cluster.router.planning.planner import Planner, is_one_step, is_scr
 from sentrio.cluster.router.planning.scripts import identify_script
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import DROPPED
-from sentrio.cluster.router.upstream.request import SCRIPTS, Callback, Request
+from sentrio.cluster.router.upstream.request import Callback, Request
 from sentrio.cluster.transactions.protocol.locks import add_lock, share_a_lock
 from sentrio.node.engine.command import FAST, MAY_REPLICATE, READONLY, WRITE, Command
 
@@ -130,6 +130,7 @@ class Coordination(BatchDriver):
         assert type(command) is Command
         job = Job(client, request, self._planner.bind(command, request.argv))
         if is_script(command):
+            job.is_script = True
             job.is_optimistic = self._is_optimistic(request.argv)
         elif command.flags & READONLY and not command.flags & MAY_REPLICATE:
             job.is_read = len(command.spec.keys) > 0
@@ -253,7 +254,7 @@ class Coordination(BatchDriver):
         followers: list[PipelinedRequest] = []
         request = (
             None
-            if job.may_be_slow or job.request.is_distributed or job.request.name in SCRIPTS
+            if job.may_be_slow or job.request.is_distributed or job.is_script
             else job.request.later
         )
         while request is not None and request.may_share and request.group is None and size < room:
@@ -262,7 +263,7 @@ class Coordination(BatchDriver):
                 break
             is_write = command.flags & WRITE != 0
             job.is_read = job.is_read and not is_write
-            followers.append(PipelinedRequest(request, is_write))
+            followers.append(PipelinedRequest(request, is_write, command.traits))
             size += REQUEST_BYTES
             for word in request.argv:
                 size += len(word)
@@ -334,9 +335,9 @@ class Coordination(BatchDriver):
             self.masters.contention.note_transaction(batch.has_conflicted)
         if batch.has_conflicted:
             self.masters.send_commits()  # another router may be waiting for the same locks
-            if any(job.request.name in SCRIPTS for job in batch.jobs):
+            if any(job.is_script for job in batch.jobs):
                 self._serial_until_ns = now_ns + SERIAL_PERIOD_NS
-        if len(unexecuted) < len(batch.jobs) and batch.jobs[0].request.name in SCRIPTS:
+        if len(unexecuted) < len(batch.jobs) and batch.jobs[0].is_script:
             self._begin_hot_linger(batch, now_ns)
         self._release(batch)
         if self._current is batch:

@@ -49,12 +49,13 @@ def time_plan(call: ForwardedCall | None, plan: Plan) -> Plan:
 class PipelinedRequest:
     """A pipelined request for one key. It is a single step, so it needs no job or plan."""
 
-    __slots__ = ("request", "lock", "is_write")
+    __slots__ = ("request", "lock", "is_write", "traits")
 
-    def __init__(self, request: Request, is_write: bool) -> None:
+    def __init__(self, request: Request, is_write: bool, traits: int) -> None:
         self.request = request
         self.lock = key_lock(request.argv[1])
         self.is_write = is_write
+        self.traits = traits
 
 
 class Job:
@@ -62,6 +63,7 @@ class Job:
 
     - ``is_read``: the request is a single command that changes nothing.
     - ``may_be_slow``: it is a read that a node may want to offload to a child process.
+    - ``is_script``: it is a single script or function.
     - ``is_optimistic``: it is a script that may be interleaved with other scripts on the same keys.
     - ``regroupings``: how often the job has joined another batch after its own batch failed.
     - ``holds``: how often the job has waited for the locks of a running batch.
@@ -77,6 +79,7 @@ class Job:
         "context",
         "is_read",
         "may_be_slow",
+        "is_script",
         "is_optimistic",
         "is_cancelled",
         "regroupings",
@@ -97,6 +100,7 @@ class Job:
         self.context: StepContext = request.identity.context
         self.is_read = False
         self.may_be_slow = False
+        self.is_script = False
         self.is_optimistic = False
         self.is_cancelled = False
         self.regroupings = self.holds = self.size = 0
@@ -125,6 +129,7 @@ class Job:
                 request.identity.context,
             )
             step.is_request = True
+            step.traits = follower.traits
             execution.lock(follower.lock, follower.is_write)
             execution.rank += RANKS_PER_REQUEST
             execution.defer(step)

@@ -12,8 +12,8 @@ from typing import Final
 
 from sentrio.cluster.router.encoded import read_items, read_text
 from sentrio.cluster.router.upstream.request import Request, RequestGroup
-from sentrio.node.acl.selector import KEY_REPORTS
 from sentrio.node.engine.command import Command
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.replies import ERROR
 
 QUESTION: Final = [b"CLUSTER", b"COVERAGE"]
@@ -28,8 +28,8 @@ class Coverage:
     """
 
     def __init__(self, command: Command, argv: list[bytes]) -> None:
-        self._is_needed = command.name in KEY_REPORTS
-        if command.name == b"info" and len(argv) > 1:
+        self._is_needed = command.traits & traits.ALL_KEYS != 0
+        if command.traits & traits.STATISTICS and len(argv) > 1:
             self._is_needed = any(word.lower() in KEYSPACE_SECTIONS for word in argv[1:])
         self._groups: list[RequestGroup] = []
 

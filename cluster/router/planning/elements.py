@@ -8,16 +8,17 @@ command does on one server.
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from sentrio.cluster.router.encoded import NULLS, read_items, read_number, read_text, write_items
-from sentrio.cluster.router.planning.keys import divide, find_error, merge_replies
+from sentrio.cluster.router.planning.keys import find_error, merge_replies
 from sentrio.cluster.transactions.protocol.lookahead import Lookahead
-from sentrio.cluster.transactions.protocol.messages import CHECK, READ, TRIAL, WRITE
+from sentrio.cluster.transactions.protocol.messages import CHECK, READ, WRITE
 from sentrio.cluster.transactions.protocol.steps import Execution, Plan, Step, reply_with
-from sentrio.node.engine.command import Command
+from sentrio.node.engine.command import BLOCKING, READONLY, Command
+from sentrio.node.engine.strategy import Strategy
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import NULL_ARRAY, ReplyError, encode, encode_error
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.types.list.commands import ListMoveOptions
@@ -26,11 +27,6 @@ from sentrio.node.types.stream.read_commands import ReadOptions
 # The maximum number of `Lookahead` entries (list elements prefetched for repeated moves) in one
 # transaction. Each write of the transaction has to be checked against all entries.
 MAX_LOOKAHEADS: Final = 16
-
-ElementPlan = Callable[[Execution, Command, list[bytes], list[int]], Plan]
-"""Plans a command that pops or moves elements. The last argument holds the positions of the
-command's keys, which are already locked.
-"""
 
 
 def _read(execution: Execution, name: bytes, key: bytes, *words: bytes) -> Step:
@@ -51,7 +47,7 @@ def plan_pop(
     trips when many workers of a job queue send the same pop.
     """
     head = argv[: positions[0]]
-    if command.name.endswith(b"mpop"):
+    if command.spec.keys[0].keynum is not None:
         head[-1] = b"1"
     key = argv[positions[-1]]
     request = execution.context.words + argv
@@ -84,10 +80,10 @@ def plan_list_move(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Plan:
     """Plan LMOVE, RPOPLPUSH, LMOVEM or one of their blocking forms."""
-    is_many = command.name.endswith(b"movem")
-    words = [*argv[:3], b"RIGHT", b"LEFT"] if command.name.endswith(b"lpush") else argv[:5]
+    is_many = command.strategy is Strategy.MOVE_ELEMENTS
+    words = [*argv[:3], b"RIGHT", b"LEFT"] if command.strategy is Strategy.MOVE_TAIL else argv[:5]
     if is_many:
-        words += argv[6 if command.name == b"blmovem" else 5 :]
+        words += argv[6 if command.flags & BLOCKING else 5 :]
     try:
         move = ListMoveOptions(words, 5)
     except ReplyError as error:
@@ -118,12 +114,14 @@ def plan_list_move(
             items.reverse()
     items, remaining = items[: move.count], items[move.count :]
     pop = _write(execution, b"LPOP" if move.from_left else b"RPOP", source, b"%d" % len(items))
+    pop.traits = traits.SHORTENS_LIST
     execution.defer(pop, False)
     # Change the items from the order in which they are popped to their order in the target list.
     if move.to_left if move.one_by_one else not move.from_left:
         items.reverse()
     elements = [read_text(item) for item in (items[::-1] if move.to_left else items)]
     push = _write(execution, b"LPUSH" if move.to_left else b"RPUSH", target, *elements)
+    push.traits = traits.PUSHES_LEFT if move.to_left else traits.PUSHES_RIGHT
     execution.defer(push, False)
     reply = write_items(items) if is_many else items[0]
     if len(execution.lookaheads) < MAX_LOOKAHEADS and move.count == 1:
@@ -163,7 +161,7 @@ def plan_stream_read(
 ) -> Plan:
     """Plan XREAD or XREADGROUP as one command per stream."""
     head = argv[: positions[0]]
-    kind = WRITE if command.name == b"xreadgroup" else READ
+    kind = READ if command.flags & READONLY else WRITE
     reads = [
         execution.make(kind, [*head, argv[at], argv[at + len(positions)]], key_slot(argv[at]))
         for at in positions
@@ -236,38 +234,3 @@ def _join_streams(protocol: int, replies: list[bytes]) -> bytes:
     if not found:
         return encode(NULL_ARRAY, protocol)
     return b"%b%d\r\n%b" % (b"%" if protocol == 3 else b"*", len(found), b"".join(found))
-
-
-def plan_json_set(
-    execution: Execution, command: Command, argv: list[bytes], positions: list[int]
-) -> Plan:
-    """Plan JSON.MSET, which checks all changes against the old documents before it makes any."""
-    parts = [argv[at : at + 3] for at in positions]
-    if len(argv) % 3 != 1:
-        parts = [argv[1:]]  # malformed: pass all arguments to a node to get the error
-    trials = [execution.make(TRIAL, [argv[0], *part], key_slot(part[0])) for part in parts]
-    yield from execution.run([execution.make(CHECK, argv, key_slot(argv[1])), *trials])
-    if error := find_error(trials):
-        return reply_with(error)
-    return divide(execution, command, argv, positions)
-
-
-POPS: Final = (
-    b"blpop",
-    b"brpop",
-    b"bzpopmin",
-    b"bzpopmax",
-    b"lmpop",
-    b"blmpop",
-    b"zmpop",
-    b"bzmpop",
-)
-LIST_MOVES: Final = (b"lmove", b"blmove", b"rpoplpush", b"brpoplpush", b"lmovem", b"blmovem")
-ELEMENT_PLANS: Final[dict[bytes, ElementPlan]] = {
-    **dict.fromkeys(POPS, plan_pop),
-    **dict.fromkeys(LIST_MOVES, plan_list_move),
-    b"json.mset": plan_json_set,
-    b"smove": plan_set_move,
-    b"xread": plan_stream_read,
-    b"xreadgroup": plan_stream_read,
-}

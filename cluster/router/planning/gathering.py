@@ -26,13 +26,11 @@ from sentrio.cluster.transactions.protocol.messages import (
     FETCH,
     GIVE,
     KEY_SOURCE,
-    MOVING_COMMANDS,
     READ,
     RESULT_SOURCE,
     STORE,
     USE,
     StepRefused,
-    is_overwritten,
 )
 from sentrio.cluster.transactions.protocol.steps import (
     Execution,
@@ -43,6 +41,7 @@ from sentrio.cluster.transactions.protocol.steps import (
     reply_with,
 )
 from sentrio.node.engine.command import MODULE, WRITE, Command
+from sentrio.node.engine.strategy import Strategy
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.services.keys.sort import SortPattern, select_unsorted
 
@@ -55,8 +54,6 @@ SOURCES: Final = (KEY_SOURCE, RESULT_SOURCE)
 # known.
 MAX_SMALL_BYTES: Final = b"4096"
 INTEGER: Final = 58  # ":", the first byte of an integer reply
-INTERSECTIONS: Final = (b"sinter", b"zinter")  # prefixes of command names
-DIFFERENCES: Final = (b"sdiff", b"zdiff")
 
 
 class _Inputs:
@@ -92,7 +89,7 @@ def plan_at_one_shard(
     them.
     """
     named = command.keys_with_flags(argv)
-    read = [argv[at] for at, flags in named if not is_overwritten(command.name, flags)]
+    read = [argv[at] for at, flags in named if not command.overwrites(flags)]
     inputs = _Inputs(list(dict.fromkeys(read + unnamed)))
     keys = list(dict.fromkeys([argv[at] for at, _ in named] + unnamed))
     slot = key_slot(keys[0])
@@ -111,14 +108,16 @@ def plan_at_one_shard(
         if len(written_keys) == 1 and not unnamed and _is_small_store(execution, command, inputs):
             if _has_effect(command, argv, inputs.values[written_keys[0]] != b""):
                 return (yield from _store(execution, argv, inputs, keys, key_slot(written_keys[0])))
-        if command.name == b"copy":
+        if command.strategy is Strategy.COPY:
             slot = key_slot(argv[2])  # only the destination's shard can check COPY's target DB
         else:
             slot = _choose_slot(execution, inputs, slot)
         error = yield from _fetch_large(execution, command, inputs, slot)
         if error:
             return reply_with(error)
-        if command.name in MOVING_COMMANDS and inputs.values[argv[1]].startswith(SOURCES):
+        if command.strategy in (Strategy.RENAME, Strategy.COPY) and inputs.values[
+            argv[1]
+        ].startswith(SOURCES):
             # The command only moves the value, so give it a placeholder. `_adopt` transfers the
             # real value if needed.
             inputs.values[argv[1]] = EXISTING
@@ -249,9 +248,9 @@ def _fetch_large(
     runner = execution.group(slot)
     foreign = [key for key in inputs.sizes if execution.group(key_slot(key)) != runner]
     probe = None  # the key to filter by: only its members can affect the result
-    if command.name.startswith(INTERSECTIONS):
+    if command.strategy is Strategy.INTERSECTION:
         probe = min(inputs.keys, key=inputs.measure)
-    elif command.name.startswith(DIFFERENCES):
+    elif command.strategy is Strategy.DIFFERENCE:
         probe = inputs.keys[0]
     if probe is None or all(key == probe for key in foreign):
         yield from _fetch_medium(execution, inputs, foreign)
@@ -286,7 +285,7 @@ def _filter(
         # provides as input hides the shard's own key of the same name.
         result, members = key + b":result", key + b":members"
         argv = [b"SINTERSTORE", result, key, members]
-        if command.name.startswith(b"z"):
+        if command.spec.group == "sorted-set":
             argv = [b"ZINTERSTORE", result, b"2", key, members, b"WEIGHTS", b"1", b"0"]
         export = execution.make(EXPORT, argv, slot, False)
         export.is_write = False
@@ -371,9 +370,9 @@ def _is_small_store(execution: Execution, command: Command, inputs: _Inputs) -> 
 
 def _has_effect(command: Command, argv: list[bytes], has_destination: bool) -> bool:
     """Return whether a command with inputs is sure to write. Others may have nothing to log."""
-    if command.name == b"copy":
+    if command.strategy is Strategy.COPY:
         return not has_destination or argv[-1].upper() == b"REPLACE"
-    return has_destination or b"union" in command.name
+    return has_destination or command.strategy is Strategy.UNION
 
 
 def _store(

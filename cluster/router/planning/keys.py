@@ -10,24 +10,26 @@ from sentrio.cluster.router.planning.merging import Merge, find_merge, take_firs
 from sentrio.cluster.transactions.protocol.messages import (
     CHECK,
     READ,
+    TRIAL,
     WRITE,
 )
 from sentrio.cluster.transactions.protocol.steps import Execution, Finish, Plan, Step, reply_with
 from sentrio.node.engine import command as commands
 from sentrio.node.engine.command import Command
+from sentrio.node.engine.strategy import Strategy
 from sentrio.node.protocol.replies import ERROR
+from sentrio.node.protocol.resp import ARRAY
 from sentrio.node.protocol.slots import key_slot
 
-# The commands of modules whose reply has one element for each key, which depends on no other key.
-BY_KEY: Final = (b"json.mget", b"ts.madd")
+NOT_ONE_PER_KEY: Final = (
+    b"-ERR The command is declared with across_shards='split', so it must return a list with one "
+    b"element for each key. Correct its module.\r\n"
+)
 
 
 def is_divisible(command: Command) -> bool:
-    """Return whether a command can be split by key, as its `multi_shard` command tip says.
-
-    JSON.MGET and TS.MADD can be split too, although they lack that tip.
-    """
-    return "request_policy:multi_shard" in command.spec.tips or command.name in BY_KEY
+    """Return whether a command can be split by key."""
+    return command.strategy is Strategy.SPLIT or command.strategy is Strategy.SET_WITH_OPTIONS
 
 
 def find_error(steps: list[Step]) -> bytes:
@@ -62,11 +64,12 @@ def split(
     """Return the steps and the function of :func:`divide`, without executing anything."""
     spec = command.spec.keys[0]
     is_write = command.flags & commands.WRITE != 0
+    is_by_slot = is_write or command.flags & commands.FOLLOWS_LINKS != 0
     end = positions[-1] + spec.step
     groups: dict[object, list[int]] = {}  # indexes into `positions`, by slot or by shard
     slots = [key_slot(argv[at]) for at in positions]
     for number, slot in enumerate(slots):
-        groups.setdefault(slot if is_write else execution.group(slot), []).append(number)
+        groups.setdefault(slot if is_by_slot else execution.group(slot), []).append(number)
     steps: list[Step] = []
     for numbers in groups.values():
         words = argv[: spec.index]
@@ -76,8 +79,9 @@ def split(
             words += argv[positions[number] : positions[number] + spec.step]
         step = execution.make(WRITE if is_write else READ, words + argv[end:], 0)
         step.slots = [slots[number] for number in numbers]
+        step.traits = command.traits
         steps.append(step)
-    is_array = not is_write or command.name in BY_KEY
+    is_array = command.strategy is Strategy.SPLIT
     default = _KeyOrder(list(groups.values())).merge if is_array else take_first
     return steps, merge_replies(steps, find_merge(command, default))
 
@@ -96,9 +100,28 @@ class _KeyOrder:
     def merge(self, parts: list[bytes]) -> bytes:
         items: list[bytes] = [b""] * sum([len(each) for each in self.places])
         for places, part in zip(self.places, parts, strict=True):
-            for place, item in zip(places, read_items(part), strict=True):
+            found = read_items(part) if part[0] == ARRAY else []
+            if len(found) != len(places):
+                return NOT_ONE_PER_KEY
+            for place, item in zip(places, found, strict=True):
                 items[place] = item
         return write_items(items)
+
+
+def plan_checked_split(
+    execution: Execution, command: Command, argv: list[bytes], positions: list[int]
+) -> Plan:
+    """Plan a write such as JSON.MSET, which checks all its changes before it makes any."""
+    width = command.spec.keys[0].step
+    head, tail = argv[: positions[0]], argv[positions[-1] + width :]
+    trials = [
+        execution.make(TRIAL, head + argv[at : at + width] + tail, key_slot(argv[at]))
+        for at in positions
+    ]
+    yield from execution.run([execution.make(CHECK, argv, trials[0].slots[0]), *trials])
+    if error := find_error(trials):
+        return reply_with(error)
+    return divide(execution, command, argv, positions)
 
 
 def plan_conditional_set(

@@ -8,7 +8,6 @@ size of the keys.
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Final
 
 from sentrio.cluster.router.encoded import NULLS, read_items, read_text
 from sentrio.cluster.router.planning.keys import find_error
@@ -20,10 +19,8 @@ from sentrio.cluster.transactions.protocol.messages import (
     StepRefused,
 )
 from sentrio.cluster.transactions.protocol.steps import Execution, Round, Rounds, Step
+from sentrio.node.engine.command import Command
 from sentrio.node.protocol.slots import key_slot
-
-# The commands that treat their second key as a linked key of the first.
-LINKING_COMMANDS: Final = (b"ts.createrule", b"ts.deleterule")
 
 
 def run_linked(
@@ -65,13 +62,13 @@ def _check(steps: list[Step]) -> None:
         raise StepRefused(error)
 
 
-def prepare_rename(execution: Execution, name: bytes, argv: list[bytes]) -> Rounds:
+def prepare_rename(execution: Execution, command: Command, argv: list[bytes]) -> Rounds:
     """Tell a key's linked keys its new name, before RENAME or RENAMENX moves it to another slot."""
     slot = key_slot(argv[1])
     if not execution.follows_links:
         execution.defer(execution.make(UNLINKED, [argv[1]], slot, False), False)
         return
-    if name == b"renamenx":
+    if "update" not in command.spec.keys[1].flags:  # it never replaces its destination
         test = execution.make(READ, [b"EXISTS", argv[2]], key_slot(argv[2]), False)
         yield from execution.run([test])
         if test.reply != b":0\r\n":

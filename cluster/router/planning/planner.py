@@ -7,9 +7,8 @@ from collections.abc import Callable, Generator
 from typing import Final
 
 from sentrio.cluster.member.scan_order import find_cursor_slot
-from sentrio.cluster.router.planning import gathering, keys, links, modules
+from sentrio.cluster.router.planning import elements, gathering, keys, links, modules
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
-from sentrio.cluster.router.planning.elements import ELEMENT_PLANS
 from sentrio.cluster.router.planning.merging import Merge, take_first
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.transactions.protocol.coordinator import AttemptFailed
@@ -26,15 +25,13 @@ from sentrio.cluster.transactions.protocol.steps import (
 from sentrio.node.engine import command as commands
 from sentrio.node.engine.arguments import arity_error
 from sentrio.node.engine.command import Command
+from sentrio.node.engine.strategy import Strategy
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.services.keys.sort import find_patterns
 
-FLUSHES: Final = (b"flushall", b"flushdb")
-# Commands that read all keys of a shard. With all shards locked, BGSAVE takes their snapshots at
-# the same instant.
-LISTINGS: Final = (b"dbsize", b"keys", b"randomkey", b"bgsave")
 NO_MIGRATE: Final = (
     b"-CROSSSLOT MIGRATE changes another server, so it cannot be a part of a transaction over "
     b"several slots. Send it on its own, for the keys of one slot.\r\n"
@@ -46,14 +43,19 @@ def is_script(command: Command) -> bool:
     return command.flags & commands.NO_MANDATORY_KEYS != 0
 
 
+def locks_all_shards(command: Command) -> bool:
+    """Return whether a command reads or deletes all keys."""
+    return command.strategy is Strategy.READ_ALL or command.strategy is Strategy.FLUSH
+
+
 def is_setting(command: Command) -> bool:
     """Return whether a command is a keyless admin, SCRIPT or ACL command.
 
     Such a command concerns no data, so a transaction sends it to the nodes only after the commit.
     """
-    if command.spec.keys or command.name in LISTINGS:
+    if command.spec.keys or locks_all_shards(command):
         return False
-    return command.flags & commands.ADMIN != 0 or command.name.startswith((b"script|", b"acl|"))
+    return command.flags & commands.ADMIN != 0 or command.traits & traits.SETTING != 0
 
 
 def is_one_step(command: Command) -> bool:
@@ -61,7 +63,7 @@ def is_one_step(command: Command) -> bool:
     if command.only_key != 1 or command.flags & commands.FOLLOWS_LINKS:
         return False
     if command.flags & commands.WRITE:
-        return command.name != b"restore"
+        return not command.traits & traits.RESTORES
     return command.flags & commands.FAST != 0 and not _may_write(command)
 
 
@@ -136,12 +138,12 @@ class Planner:
         if is_script(command):
             execution.is_private = True
             return (yield from self._plan_script(execution, command, argv))
-        if command.name == b"migrate":
+        if command.strategy is Strategy.MIGRATE:
             raise StepRefused(NO_MIGRATE)
         positions = lock_keys(execution, command, argv)
         if execution.used_keys is not None:
             execution.used_keys += [argv[at] for at in positions]
-        if command.name == b"restore":
+        if command.traits & traits.RESTORES:
             # The value may have links that a node cannot see yet when it accepts a later command.
             execution.shortcuts &= ~IGNORING_LINKS
         elif positions and command.flags & commands.FOLLOWS_LINKS:
@@ -157,12 +159,12 @@ class Planner:
         ):
             slots = [slot for slot, _ in self._dispatcher.slots.masters()]
             return (yield from modules.plan_relayed(execution, command, argv, slots))
-        if command.name in FLUSHES or command.name in LISTINGS:
+        if locks_all_shards(command):
             # A transaction's steps are addressed by slot, so they cannot reach a master that is
             # still importing its first slot.
             if self._dispatcher.slots.list_importers():
                 raise AttemptFailed(False)
-        if command.name == b"scan":
+        if command.strategy is Strategy.SCAN:
             return _plan_scan(execution, argv)
         if is_setting(command):
             # The command runs after the commit, when a denial could no longer abort the
@@ -171,7 +173,7 @@ class Planner:
             yield from execution.run([execution.make(CHECK, argv, slot)])
         if not positions:
             return self._plan_keyless(execution, command, argv)
-        patterns = find_patterns(argv) if command.name in (b"sort", b"sort_ro") else []
+        patterns = find_patterns(argv) if command.strategy is Strategy.SORT else []
         if patterns:
             return (yield from gathering.plan_sort(execution, command, argv, patterns))
         slot = key_slot(argv[positions[0]])
@@ -190,12 +192,12 @@ class Planner:
             execution.context = context
 
     def _plan_keyless(self, execution: Execution, command: Command, argv: list[bytes]) -> Finish:
-        if command.name == b"select":
+        if command.traits & traits.SELECTS_DATABASE:
             return self._select(execution, command, argv)
-        is_global = command.name in FLUSHES or command.name in LISTINGS
-        if command.name == b"spublish":
+        is_global = locks_all_shards(command)
+        if command.has_shard_channels:
             slots = [key_slot(argv[1])]
-        elif command.name == b"time":
+        elif command.traits & traits.READS_CLOCK:
             # Scripts compute deadlines from it, so another shard's wrong clock must stay out.
             own = [key_slot(key) for key in execution.script_state.keys] or execution.list_shards()
             slots = [min(own, key=execution.is_skewed) if own else execution.home_slot]
@@ -256,6 +258,7 @@ class Planner:
 
 def _defer(execution: Execution, command: Command, argv: list[bytes], slot: int) -> Finish:
     step = execution.make(WRITE if _may_write(command) else READ, argv, slot)
+    step.traits = command.traits
     step.may_offload = execution.may_offload and not command.flags & commands.FAST
     execution.defer(step)
     return lambda: step.reply
@@ -277,10 +280,10 @@ def _plan_links(
     """Execute a command that may need linked keys. Return None if its usual plan must follow."""
     slot = key_slot(argv[positions[0]])
     is_single = all(key_slot(argv[at]) == slot for at in positions[1:])
-    if not is_single and not command.flags & commands.MODULE:
-        yield from links.prepare_rename(execution, command.name, argv)
+    if not is_single and command.strategy is Strategy.RENAME:
+        yield from links.prepare_rename(execution, command, argv)
         return None
-    if not is_single and command.name in links.LINKING_COMMANDS:
+    if not is_single and command.strategy is Strategy.LINK:
         execution.shortcuts &= ~IGNORING_LINKS
     elif not (is_single and execution.follows_links):
         return None
@@ -292,27 +295,50 @@ def _plan_slots(
     execution: Execution, command: Command, argv: list[bytes], positions: list[int]
 ) -> Plan:
     """Return the generator that executes a command whose keys are in several slots."""
-    end = positions[-1] + command.spec.keys[0].step
-    if command.name in (b"mset", b"msetnx", b"msetex") and end > len(argv):
-        check = execution.make(CHECK, argv, key_slot(argv[1]))
-        yield from execution.run([check])  # the request is malformed: get the error from a node
-        return reply_with(check.reply)
-    if command.name == b"ts.madd" and end > len(argv):
-        return reply_with(encode_error(arity_error(command.name).text))
-    is_conditional = command.name == b"msetnx" or (
-        command.name == b"msetex" and any(word.upper() in (b"NX", b"XX") for word in argv[end:])
-    )
-    if is_conditional:
+    plan = PLANS.get(command.strategy)
+    if plan is None:
+        return gathering.plan_at_one_shard(execution, command, argv, [])
+    return plan(execution, command, argv, positions)
+
+
+def _plan_split(
+    execution: Execution, command: Command, argv: list[bytes], positions: list[int]
+) -> Plan:
+    """Plan a command whose keys each come with the same number of arguments."""
+    spec, strategy = command.spec.keys[0], command.strategy
+    end = positions[-1] + spec.step
+    if end > len(argv) + min(spec.last + 1, 0):  # the last key lacks some of its arguments
+        check = execution.make(CHECK, argv, key_slot(argv[positions[0]]))
+        yield from execution.run([check])
+        return reply_with(keys.find_error([check]) or encode_error(arity_error(command.name).text))
+    if strategy is Strategy.SET_IF_ABSENT or (
+        strategy is Strategy.SET_WITH_OPTIONS
+        and any(word.upper() in (b"NX", b"XX") for word in argv[end:])
+    ):
         return (yield from keys.plan_conditional_set(execution, command, argv, positions))
+    if strategy is Strategy.CHECKED_SPLIT:
+        return (yield from keys.plan_checked_split(execution, command, argv, positions))
     if execution.follows_links and command.flags & commands.FOLLOWS_LINKS:
-        if keys.is_divisible(command):
-            steps, finish = keys.split(execution, command, argv, positions)
-            for step in steps:
-                step.reply = yield from links.run_linked(execution, step.argv, step.slots[0], True)
-            return finish
-    if keys.is_divisible(command):
-        return keys.divide(execution, command, argv, positions)
-    plan = ELEMENT_PLANS.get(command.name)
-    if plan is not None:
-        return (yield from plan(execution, command, argv, positions))
-    return (yield from gathering.plan_at_one_shard(execution, command, argv, []))
+        steps, finish = keys.split(execution, command, argv, positions)
+        for step in steps:
+            step.reply = yield from links.run_linked(
+                execution, step.argv, step.slots[0], step.is_write
+            )
+        return finish
+    return keys.divide(execution, command, argv, positions)
+
+
+# The plans that avoid gathering whole values. Their last argument holds the positions of the
+# command's keys, which are already locked.
+PLANS: Final[dict[Strategy, Callable[[Execution, Command, list[bytes], list[int]], Plan]]] = {
+    Strategy.SPLIT: _plan_split,
+    Strategy.CHECKED_SPLIT: _plan_split,
+    Strategy.SET_IF_ABSENT: _plan_split,
+    Strategy.SET_WITH_OPTIONS: _plan_split,
+    Strategy.POP: elements.plan_pop,
+    Strategy.MOVE_TAIL: elements.plan_list_move,
+    Strategy.MOVE_ELEMENT: elements.plan_list_move,
+    Strategy.MOVE_ELEMENTS: elements.plan_list_move,
+    Strategy.MOVE_MEMBER: elements.plan_set_move,
+    Strategy.READ_STREAMS: elements.plan_stream_read,
+}

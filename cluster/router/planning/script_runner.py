@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import greenlet
 
-from sentrio.cluster.router.planning.planner import FLUSHES, is_setting
+from sentrio.cluster.router.planning.planner import is_setting
 from sentrio.node.engine.command import (
     MAY_REPLICATE,
     NOSCRIPT,
@@ -18,8 +18,9 @@ from sentrio.node.engine.command import (
     Command,
 )
 from sentrio.node.engine.proxies import CLUSTER_DISABLED
+from sentrio.node.engine.strategy import Strategy
 from sentrio.node.lua.conversion import CompileError, Value, make_error, make_value
-from sentrio.node.protocol import refusals
+from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.resp import Encoded, Error, ReplyError, Status, encode, encode_error
 from sentrio.node.scripting.api import TARGETS, Api
 from sentrio.node.scripting.flags import parse_script_shebang
@@ -191,7 +192,7 @@ class ScriptRunner(Runner):
         assert run is not None
         if run.stop:
             return make_error(run.stop)
-        if command.spec.group == "cluster":
+        if command.traits & traits.CLUSTER_ONLY:
             return make_error(CLUSTER_DISABLED)
         if command.flags & NOSCRIPT:
             return make_error(b"ERR This Redis command is not allowed from script")
@@ -214,12 +215,12 @@ def _find_problem(run: ScriptRun, command: Command) -> bytes:
     """Return the error for a call that is forbidden whatever the ACL says, or b""."""
     if run.read_only and command.flags & (WRITE | MAY_REPLICATE):
         return b"ERR Write commands are not allowed from read-only scripts."
-    if command.name == b"swapdb":
+    if command.traits & traits.SWAPS_DATABASES:
         return refusals.NO_SWAPDB
     # A write without keys, such as FT.CREATE, cannot be undone. It could run only at the commit,
     # which is too late for the script to get the reply.
     has_keys = len(command.spec.keys) > 0 or command.flags & TOUCHES_ARBITRARY_KEYS != 0
-    is_late = command.flags & WRITE != 0 and not has_keys and command.name not in FLUSHES
+    is_late = command.flags & WRITE != 0 and not has_keys and command.strategy is not Strategy.FLUSH
     return refusals.SETTING_IN_SCRIPT % command.name if is_late or is_setting(command) else b""
 
 

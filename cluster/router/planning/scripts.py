@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.router.encoded import read_items, read_number, read_text
 from sentrio.cluster.router.planning.broadcasts import Broadcasts
 from sentrio.cluster.router.planning.planner import (
-    FLUSHES,
     Planner,
     find_accesses,
     find_positions,
@@ -46,17 +45,17 @@ from sentrio.cluster.transactions.protocol.steps import (
 )
 from sentrio.node.engine.arguments import script_key_count
 from sentrio.node.engine.command import MODULE, PUBSUB, READONLY, WRITE, Command
+from sentrio.node.engine.strategy import Strategy
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import ReplyError, encode_error
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.scripting.flags import ALLOW_OOM, NO_WRITES
 from sentrio.node.scripting.runner import ScriptRun, describe_kill
-from sentrio.node.scripting.shard_view import ALL_KEYS_COMMANDS
 
 if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
 
-EVALS: Final = (b"eval", b"eval_ro")
 DIGEST_BYTES: Final = 40
 MAX_RUNNING: Final = 64  # the limit for concurrent scripts; each needs an interpreter
 MAX_IDLE_RUNNERS: Final = 16
@@ -201,16 +200,19 @@ class ScriptPlans:
         if state.is_local and execution.shortcuts & DELEGATION:
             step = execution.make(SCRIPT, argv, slot)
             step.is_write = True  # even EVAL_RO may delete an expired key
+            step.only_expires = command.flags & READONLY != 0
             for at in positions:
                 execution.lock(key_lock(argv[at]), True)
             execution.defer(step)
             return lambda: step.reply
-        is_function = command.name.startswith(b"fcall")
+        is_function = command.traits & traits.RUNS_FUNCTION != 0
         # Functions do not speculate, because a replay would change their library's variables twice.
         # Nor does any script during MONITOR, which must show only real calls.
         speculates = execution.shortcuts & SPECULATION and not is_function and self.on_call is None
         try:
-            if not is_function and (len(argv[1]) == DIGEST_BYTES or b"sha" not in command.name):
+            if not is_function and (
+                len(argv[1]) == DIGEST_BYTES or command.traits & traits.RUNS_TEXT
+            ):
                 script_key_count(argv)  # a bad numkeys is reported before errors about the script
             head = argv[: 3 + len(positions)]
             confirm = self._check_later(execution, command, head, slot) if speculates else None
@@ -279,7 +281,7 @@ class ScriptPlans:
         if (command.name, argv[1]) in execution.sources:
             return None
         limit = self._accepted.get(self._identify_check(execution, argv, slot))
-        text = argv[1] if command.name in EVALS else self.recall(argv[1])
+        text = argv[1] if command.traits & traits.RUNS_TEXT else self.recall(argv[1])
         if limit is None or not self.knows(text):
             return None
         execution.sources[command.name, argv[1]] = text, limit
@@ -331,7 +333,7 @@ class ScriptPlans:
             raise ReplyError(check.reply[1:-2])
         text, limit = read_items(check.reply)
         text = read_text(text)
-        if not command.name.startswith(b"fcall"):
+        if not command.traits & traits.RUNS_FUNCTION:
             self.remember(text)
         return text, read_number(limit)
 
@@ -411,7 +413,7 @@ class ScriptPlans:
         positions = find_positions(command, argv)
         for at in positions:
             slots.add(key_slot(argv[at]))
-        if command.name in ALL_KEYS_COMMANDS:
+        if command.traits & traits.ALL_KEYS:
             slots.add(-1)
         return positions
 
@@ -493,15 +495,15 @@ class ScriptPlans:
     ) -> Generator[Round, None, bytes]:
         """Return the reply to a script's command, whose keys are at ``positions``."""
         foreseen = b""
-        if command.name == b"scan" and argv[1] != b"0":
+        if command.strategy is Strategy.SCAN and argv[1] != b"0":
             argv = [*argv[:2], b"COUNT", SCAN_COUNT, *argv[2:]]  # a later COUNT overrides this one
         if _may_take_several_steps(command, argv, positions):
             foreseen = yield from _check_call(execution, command, argv, positions)
-            if command.name in FLUSHES and foreseen[0] == ERROR:
+            if command.strategy is Strategy.FLUSH and foreseen[0] == ERROR:
                 return foreseen
         first = len(execution.deferred)
         finish = yield from self.planner.plan(execution, command, argv)
-        if command.name in FLUSHES:
+        if command.strategy is Strategy.FLUSH:
             for step in execution.deferred[first:]:
                 # FLUSHALL and FLUSHDB run only at the commit, so give the script the reply that
                 # `_check_call` has returned.
@@ -513,9 +515,11 @@ class ScriptPlans:
 
 def _may_take_several_steps(command: Command, argv: list[bytes], positions: list[int]) -> bool:
     """Return whether a node may refuse a part of a call after another part has been executed."""
-    if len(positions) == 1 or command.flags & PUBSUB or command.name in (b"scan", b"time"):
+    if len(positions) == 1 or command.flags & PUBSUB or command.traits & traits.READS_CLOCK:
         return False
-    if command.flags & MODULE or command.name in (b"sort", b"migrate"):
+    if command.strategy is Strategy.SCAN:
+        return False
+    if command.flags & MODULE or command.strategy in (Strategy.SORT, Strategy.MIGRATE):
         return True
     return len({key_slot(argv[at]) for at in positions}) != 1
 
@@ -569,7 +573,9 @@ def _may_run_ahead(call: ScriptCall | None) -> bool:
     if call is None:
         return False
     command, _, action = call
-    return action == EXECUTE and (len(command.spec.keys) > 0 or command.name == b"publish")
+    return action == EXECUTE and (
+        len(command.spec.keys) > 0 or command.traits & traits.PUBLISHES != 0
+    )
 
 
 def _verify(

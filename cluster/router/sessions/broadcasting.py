@@ -13,7 +13,6 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.managed.sharing.scope import LIBRARY_CHANGES
 from sentrio.cluster.router.call import NO_SLOT, Call
 from sentrio.cluster.router.client import Client, Handlers
 from sentrio.cluster.router.encoded import read_items, write_items
@@ -27,7 +26,6 @@ from sentrio.cluster.router.planning.broadcasts import (
 from sentrio.cluster.router.planning.coverage import Coverage
 from sentrio.cluster.router.planning.merging import Merge, Parts
 from sentrio.cluster.router.upstream.catalog import await_catalog
-from sentrio.cluster.router.upstream.connector import URGENT
 from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS, Dispatcher
 from sentrio.cluster.router.upstream.errors import DISPUTED, SKIPPED, UNBOUND, UNCERTAIN
@@ -38,7 +36,7 @@ from sentrio.node.acl.selector import KEY_REPORTS
 from sentrio.node.engine.command import READONLY, Command
 from sentrio.node.engine.promises import ReplyBatch
 from sentrio.node.engine.transaction import QueuedCommand
-from sentrio.node.protocol import refusals
+from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Reply, encode, encode_error
 from sentrio.node.protocol.retries import NOT_EXECUTED
@@ -95,7 +93,7 @@ class Broadcasting:
 
     def broadcast(self, client: Client, call: Call) -> Reply:
         """Send a request to all masters that own slots, or to all nodes."""
-        if client.try_fence(call, call.command.name not in URGENT):
+        if client.try_fence(call, not call.command.traits & traits.URGENT):
             is_shared = self.broadcasts.is_shared(call.command, call.argv)
             parts, merge = self.broadcasts.fan_out(call.command, call.argv, is_shared)
             if not parts:
@@ -117,7 +115,7 @@ class Broadcasting:
         if command.name in self.own_parts:
             merge = partial(_add_part, merge, partial(self.own_parts[command.name], client, argv))
         dispatcher = self._dispatcher
-        pool = dispatcher.control if command.name in URGENT else dispatcher.shared
+        pool = dispatcher.control if command.traits & traits.URGENT else dispatcher.shared
         slotless_nodes = [] if broadcast.is_shared else self._list_slotless_nodes(command, argv)
         coverage = Coverage(command, argv)
         end = partial(self._end, broadcast, coverage)
@@ -178,7 +176,10 @@ class Broadcasting:
         # too slow, report an error only for a change of function libraries. Any other change is
         # already stored, because the node that executed it has waited for the sentinels before
         # replying.
-        if not await self._await_nodes() and broadcast.call.command.name in LIBRARY_CHANGES:
+        if (
+            not await self._await_nodes()
+            and broadcast.call.command.traits & traits.CHANGES_LIBRARIES
+        ):
             wire = encode_error(refusals.CATALOG_UNCONFIRMED)
         self._reply(broadcast, wire)
         self._dispatcher.flush()

@@ -4,23 +4,21 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
 
 from sentrio.cluster.router.call import MULTI_SLOT, Call
 from sentrio.cluster.router.client import Client, Handlers
 from sentrio.cluster.router.execution.coordination import Coordination
 from sentrio.cluster.router.planning.keys import is_divisible
-from sentrio.cluster.router.planning.planner import FLUSHES, find_positions, is_script
-from sentrio.cluster.router.planning.scripts import EVALS, ScriptPlans
+from sentrio.cluster.router.planning.planner import find_positions, is_script
+from sentrio.cluster.router.planning.scripts import ScriptPlans
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
-from sentrio.cluster.router.upstream.request import SCRIPTS
 from sentrio.node.engine.command import Command
+from sentrio.node.engine.strategy import Strategy
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.services.keys.sort import find_patterns
-
-LIBRARY_CHANGES: Final = (b"function|load", b"function|restore", b"function|flush")
 
 
 def may_share(command: Command) -> bool:
@@ -28,7 +26,7 @@ def may_share(command: Command) -> bool:
 
     The router may execute a batch of requests as one distributed transaction.
     """
-    return not is_script(command) and command.name not in (b"migrate", b"sort", b"sort_ro")
+    return not is_script(command) and command.strategy not in (Strategy.MIGRATE, Strategy.SORT)
 
 
 class CrossSlotRequests:
@@ -45,13 +43,13 @@ class CrossSlotRequests:
         self.scripts = scripts
         self.planner = scripts.planner
         self._dispatcher = coordination.dispatcher
-        handlers |= dict.fromkeys((*SCRIPTS, b"sort", b"sort_ro"), self.route)
-        handlers |= dict.fromkeys((*FLUSHES, b"bgsave"), self.route_barrier)
         handlers[b"script|flush"] = partial(self._flush_scripts, broadcasting)
         broadcasting.reply_filters |= {
             b"script|load": self._note_load,
             b"script|flush": self._note_flush,
-            **dict.fromkeys(LIBRARY_CHANGES, self._note_libraries),
+            b"function|load": self._note_libraries,
+            b"function|restore": self._note_libraries,
+            b"function|flush": self._note_libraries,
             b"script|kill": partial(self._kill, False),
             b"function|kill": partial(self._kill, True),
         }
@@ -67,7 +65,7 @@ class CrossSlotRequests:
         request = client.make_request(command, call.argv, slot)
         is_delegable = call.slot >= 0 and is_script(command)
         request.may_share = request.is_distributed or is_delegable or is_divisible(command)
-        if command.name in EVALS and not self.scripts.knows(call.argv[1]):
+        if command.traits & traits.RUNS_TEXT and not self.scripts.knows(call.argv[1]):
             request.on_success = partial(self.scripts.remember, call.argv[1])
         client.send(request)
         return NO_REPLY
@@ -95,10 +93,10 @@ class CrossSlotRequests:
         if is_script(command):
             if self.scripts.has_used_other_shards(argv):
                 return MULTI_SLOT
-        elif command.name in (b"sort", b"sort_ro") and not dispatcher.slots.has_one_shard:
+        elif command.strategy is Strategy.SORT and not dispatcher.slots.has_one_shard:
             if any(b"{" not in pattern.prefix for pattern in find_patterns(argv)):
                 return MULTI_SLOT
-        if slot != MULTI_SLOT or command.name == b"migrate":
+        if slot != MULTI_SLOT or command.strategy is Strategy.MIGRATE:
             return slot
         positions = find_positions(command, argv)
         slot = key_slot(argv[positions[0]])

@@ -18,15 +18,12 @@ from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_sh
 from sentrio.cluster.router.sessions.logins import Logins
 from sentrio.cluster.router.sessions.module_commands import KeylessModuleRouter
 from sentrio.cluster.router.sessions.pubsub.pending import PendingChanges
-from sentrio.cluster.router.sessions.pubsub.subscriptions import SUBSCRIPTION_COMMANDS
 from sentrio.cluster.router.sessions.rights import Rights
 from sentrio.cluster.router.sessions.transactions import TransactionRouter
-from sentrio.cluster.router.upstream.request import SCRIPTS
-from sentrio.node.engine.admission import NEVER_QUEUED, SUBSCRIBED_ALLOWED
+from sentrio.cluster.router.sessions.unsupported import REFUSED, refuse_call
 from sentrio.node.engine.command import (
     BLOCKING,
     MODULE,
-    PUBSUB,
     Command,
 )
 from sentrio.node.engine.forwarded import ForwardedCall
@@ -38,7 +35,8 @@ from sentrio.node.engine.session import (
     GATE_SUBSCRIBED,
     Session,
 )
-from sentrio.node.protocol import refusals
+from sentrio.node.engine.strategy import Strategy
+from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.resp import NO_REPLY, QUEUED, Error, Reply, ReplyError
 from sentrio.node.protocol.slots import key_slot
 
@@ -46,16 +44,8 @@ from sentrio.node.protocol.slots import key_slot
 MAX_UNREAD_BYTES: Final = 1024 * 1024
 # The commands whose handlers keep a client's requests in order, so that the router's guard need not
 # wait for the client's earlier replies first.
-ORDERED: Final = frozenset((*SCRIPTS, *SUBSCRIPTION_COMMANDS, b"exec", b"sort", b"sort_ro"))
+ORDERED: Final = traits.CHANGES_SUBSCRIPTIONS | traits.RUNS_QUEUE
 
-# The commands that routers send to each other. Connections between routers are hidden from CLIENT
-# LIST, so they must not run any other command.
-PEER_COMMANDS: Final = frozenset(
-    (
-        *(b"client|kill", b"client|list", b"client|pause", b"client|unblock", b"client|unpause"),
-        *(b"config|set", b"hello", b"monitor", b"reset", b"script|flush"),
-    )
-)
 PEER_OPTIONS: Final = [b"SETNAME", ROUTER_NAME, b"PROXY"]  # of another router's HELLO
 
 
@@ -144,13 +134,19 @@ class RouterGuard:
         if call is None or call.argv is not argv:
             call = Call(command, argv)
         reply = self._route(client, call, route)
-        if command.flags & PUBSUB and command.name in SUBSCRIPTION_COMMANDS:
+        if command.traits & traits.CHANGES_SUBSCRIPTIONS:
             self._pending.note_command(call, session.blocked is not None, session.engine.ended_ns)
         return reply
 
     def _classify(self, command: Command) -> _Route:
         if command.name in self._handlers:
-            return _Route(self._handlers[command.name], False, True, command.name in ORDERED)
+            return _Route(self._handlers[command.name], False, True, command.traits & ORDERED != 0)
+        if command.traits & REFUSED:
+            return _Route(refuse_call, False, True, False)
+        if command.traits & traits.RUNS_SCRIPT or command.strategy is Strategy.SORT:
+            return _Route(self._cross_slot.route, False, True, True)
+        if command.traits & traits.STARTS_SAVE or command.strategy is Strategy.FLUSH:
+            return _Route(self._cross_slot.route_barrier, False, True, False)
         if is_local(command):
             return _Route(None, False, True, True)
         if command.flags & BLOCKING:
@@ -166,14 +162,14 @@ class RouterGuard:
             denial = self._rights.check(client, call)
             if denial is not None:
                 return denial
-        if gate & GATE_MULTI and command.name not in NEVER_QUEUED:
+        if gate & GATE_MULTI and not command.traits & traits.NEVER_QUEUED:
             return QUEUED  # the engine queues the command
         if gate & GATE_SUBSCRIBED and session.protocol == 2:
-            if command.name not in SUBSCRIBED_ALLOWED:
+            if not command.traits & traits.ALLOW_SUBSCRIBED:
                 return None
         if client.count >= client.window:
             return client.wait_for_window(call)
-        if client.is_fenced and client.count and command.name not in SUBSCRIPTION_COMMANDS:
+        if client.is_fenced and client.count and not command.traits & traits.CHANGES_SUBSCRIPTIONS:
             return client.wait_for_replies(call)
         client.is_fenced = False
         if session.out_size >= MAX_UNREAD_BYTES:
@@ -193,7 +189,7 @@ class RouterGuard:
         call.is_postponed = False
         forwarded = client.call = ForwardedCall(session, command, call.argv)
         reply = handler(client, call)
-        if reply is None and command.name == b"hello" and call.argv[2:] == PEER_OPTIONS:
+        if reply is None and command.traits & traits.HANDSHAKE and call.argv[2:] == PEER_OPTIONS:
             return _greet_peer(session, call)
         _note_routed(forwarded, reply)
         if session.gate & GATE_CACHING and reply is NO_REPLY and not call.is_postponed:
@@ -203,7 +199,7 @@ class RouterGuard:
         return reply
 
     def _hold_behind_subscriptions(self, client: Client, call: Call) -> bool:
-        if call.follows_subscriptions or call.command.name in SUBSCRIPTION_COMMANDS:
+        if call.follows_subscriptions or call.command.traits & traits.CHANGES_SUBSCRIPTIONS:
             return False
         if not self._pending.must_hold(client, call.command, call.argv):
             return False
@@ -218,7 +214,8 @@ class RouterGuard:
         """
         session = client.session
         is_peer = session.is_proxy and session.info.name == ROUTER_NAME
-        if is_peer and call.command.name not in PEER_COMMANDS:
+        # CLIENT LIST hides the connections between routers, so they must not run other commands.
+        if is_peer and not call.command.traits & traits.PEER:
             return Error(refusals.RESERVED_NAME)
         if not client.login.proof:
             refusal = self._logins.check_admission(client, call)
@@ -237,7 +234,7 @@ class RouterGuard:
             if call.command.flags & MODULE:
                 return self._module_commands.route(client, call)
         request = client.make_request(call.command, call.argv, call.slot)
-        if call.command.name == b"publish":
+        if call.command.traits & traits.PUBLISHES:
             # Any master will do. Behind the client's previous request, the message need not wait.
             request.slot = key_slot(call.argv[1]) if client.last is None else client.last.slot
             request.may_share = True

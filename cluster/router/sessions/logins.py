@@ -15,7 +15,6 @@ from sentrio.cluster.router.call import NO_SLOT, Call, is_local
 from sentrio.cluster.router.client import Client, Handlers, PostponedCall
 from sentrio.cluster.router.encoded import read_text
 from sentrio.cluster.router.sessions.auth_gate import AuthGate
-from sentrio.cluster.router.upstream.connector import URGENT
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import NO_ACCESS
 from sentrio.cluster.router.upstream.identity import ANONYMOUS, Identity, Login
@@ -25,7 +24,7 @@ from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.impersonation import NO_LOGIN, WRONG_PASSWORD
 from sentrio.node.engine.session import GATE_UNAUTHENTICATED
-from sentrio.node.protocol import refusals
+from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply, encode_error
@@ -91,10 +90,12 @@ class Logins:
 
         Such a command either needs no login, is checked by a node, or reaches no other client.
         """
-        if command.flags & NO_AUTH or command.name in URGENT:
+        if command.flags & NO_AUTH or command.traits & traits.URGENT:
             return True
         is_own = is_local(command) and command.name not in self._handlers
-        return is_own and not command.flags & ADMIN and command.name != b"multi"
+        return (
+            is_own and not command.flags & ADMIN and not command.traits & traits.BEGINS_TRANSACTION
+        )
 
     def _finish_admission(self, postponed: PostponedCall, wire: bytes) -> None:
         client, wait = postponed.client, postponed.wait
@@ -143,7 +144,7 @@ class Logins:
         if session.blocked is not wait:
             return
         blocking = session.engine.blocking
-        rest = _without_credentials(wait.argv)
+        rest = _without_credentials(wait.argv) if wait.command.traits & traits.HANDSHAKE else None
         if wire[0] != ERROR and rest is not None and session.retry is not None:
             wait.call = None  # the engine counts the command
             blocking.cancel(wait)
@@ -203,14 +204,13 @@ def _finish_select(client: Client, wait: Wait, index: int, wire: bytes) -> None:
 
 def _find_credentials(argv: list[bytes]) -> int:
     """Return the position of HELLO's AUTH option, or 0 if there is none."""
-    if argv[0].upper() == b"HELLO":
-        args = ArgumentCursor(argv, 2)
-        while args.remaining() >= 3:
-            option = args.take_keyword()
-            if option == b"auth":
-                return args.position - 1
-            if option != b"proxy":
-                args.skip()
+    args = ArgumentCursor(argv, 2)
+    while args.remaining() >= 3:
+        option = args.take_keyword()
+        if option == b"auth":
+            return args.position - 1
+        if option != b"proxy":
+            args.skip()
     return 0
 
 

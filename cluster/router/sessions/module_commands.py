@@ -15,6 +15,7 @@ from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.pool import Pool
 from sentrio.cluster.router.upstream.request import Request
 from sentrio.node.engine.command import READONLY
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 
 MAX_POOLS: Final = 32  # further commands queue behind the running ones
@@ -32,7 +33,7 @@ class KeylessModuleRouter:
         if client.try_fence(call, False):
             is_read = bool(call.command.flags & READONLY)
             argv = call.argv
-            if call.command.name == b"ft.cursor|read":
+            if call.command.traits & traits.TAKES_TOKEN:
                 # A read is resent if its reply is lost. The token keeps it from skipping a page.
                 token = self._dispatcher.engine.keyspace.random.getrandbits(62) + 1
                 argv = [*argv, b"TOKEN", b"%d" % token]

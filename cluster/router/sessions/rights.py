@@ -37,7 +37,7 @@ from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine.admission import find_context, find_database
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
 from sentrio.node.engine.impersonation import NO_LOGIN, WRONG_PASSWORD
-from sentrio.node.protocol import refusals
+from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, encode, encode_error
@@ -107,7 +107,7 @@ class Rights:
         if is_current and call.rules_error:
             # Allow MULTI even if the user's ACL rules could not be fetched. If MULTI were refused,
             # the commands pipelined behind it would run outside a transaction.
-            if command.name == b"multi":
+            if command.traits & traits.BEGINS_TRANSACTION:
                 return None
             if session.transaction is None:  # otherwise the error makes the transaction fail
                 client.note_failure(command, encode_error(call.rules_error))
@@ -130,7 +130,7 @@ class Rights:
             error = Error(NO_LOGIN)
         else:
             denial = user.check(command, call.argv, find_database(session))
-            if denial is None and command.name == b"exec" and not user.unlimited:
+            if denial is None and command.traits & traits.RUNS_QUEUE and not user.unlimited:
                 denial = _check_transaction(user, session)
             if denial is None:
                 return None
@@ -260,7 +260,7 @@ def _check_transaction(user: User, session: Session) -> Denial | None:
     denial = user.check(multi, [b"MULTI"], database) if isinstance(multi, Command) else None
     for queued in transaction.queue:
         denial = denial or user.check(queued.command, queued.argv, database)
-        if queued.command.name == b"select":
+        if queued.command.traits & traits.SELECTS_DATABASE:
             index = parse_integer(queued.argv[1])
             database = database if index is None or index < 0 else index
     return denial

@@ -20,10 +20,9 @@ from sentrio.cluster.router.execution.job import time_plan
 from sentrio.cluster.router.planning.modules import may_use_all_shards
 from sentrio.cluster.router.planning.planner import is_script, is_setting, lock_keys
 from sentrio.cluster.router.planning.script_runner import make_digest
-from sentrio.cluster.router.planning.scripts import EVALS
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests, may_share
-from sentrio.cluster.router.sessions.unsupported import CLUSTER_COMMANDS, UNSHAREABLE, find_refusal
+from sentrio.cluster.router.sessions.unsupported import find_refusal
 from sentrio.cluster.router.sessions.watches import Watches, check_watch
 from sentrio.cluster.router.upstream.request import ABORTED, Receiver, Request, RequestGroup
 from sentrio.cluster.transactions.protocol.steps import (
@@ -34,14 +33,12 @@ from sentrio.cluster.transactions.protocol.steps import (
 )
 from sentrio.node.engine.command import (
     ADMIN,
-    NO_MANDATORY_KEYS,
-    NOSCRIPT,
-    WRITE,
     Command,
 )
 from sentrio.node.engine.forwarded import ForwardedCall
 from sentrio.node.engine.proxies import CLUSTER_DISABLED
-from sentrio.node.protocol import refusals
+from sentrio.node.engine.strategy import Strategy
+from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import (
     ARRAY,
@@ -65,12 +62,11 @@ PASSTHROUGH_ERRORS: Final = (
 )
 # Commands that the router refuses in MULTI, because they would change how the rest of the
 # transaction is authorized, tracked, encoded or sent.
-NOT_QUEUED: Final = frozenset(
-    (
-        *(b"auth", b"hello", b"psubscribe", b"punsubscribe", b"ssubscribe", b"subscribe"),
-        *(b"sunsubscribe", b"unsubscribe", b"client|caching", b"client|reply", *UNSHAREABLE),
-    )
+NOT_QUEUED: Final = (
+    traits.LOGS_IN | traits.CHANGES_SUBSCRIPTIONS | traits.CHANGES_MODE | traits.SINGLE_NODE
 )
+# The router's own implementations of queued commands, whose replies never vary.
+QUEUED_REPLIES: Final = {b"role": MASTER_ROLE, b"unwatch": OK.wire}
 STALE_FUNCTION: Final = (
     b"FCALL follows a change of the libraries, which it would not see. Send FUNCTION before "
     b"MULTI.\r\n"
@@ -161,7 +157,11 @@ class TransactionRouter:
         for queued in queue:
             command, argv = queued.command, queued.argv
             slot = self._cross_slot.choose_slot(command, argv, find_slot(command, argv))
-            if slot == MULTI_SLOT or command.name == b"select" or _runs_in_router(command):
+            if (
+                slot == MULTI_SLOT
+                or command.traits & traits.SELECTS_DATABASE
+                or _runs_in_router(command)
+            ):
                 return MULTI_SLOT
             if slot != NO_SLOT:
                 slots.append(slot)
@@ -173,12 +173,14 @@ class TransactionRouter:
     def _needs_all_masters(self, command: Command) -> bool:
         if may_use_all_shards(command):
             return not self._dispatcher.slots.has_one_shard
-        return command.name == b"scan" or self.broadcasting.broadcasts.is_broadcast(command)
+        return command.strategy is Strategy.SCAN or self.broadcasting.broadcasts.is_broadcast(
+            command
+        )
 
     def _is_refused(self, command: Command) -> bool:
         if _is_client(command) and (command.flags & ADMIN or command.name in self._handlers):
             return True
-        return command.name in NOT_QUEUED
+        return command.traits & NOT_QUEUED != 0
 
     def _send(
         self, client: Client, queue: list[QueuedCommand], slot: int, is_personal: bool
@@ -232,7 +234,7 @@ class _ExecReceiver(Receiver):
                 or queued.command.name in self._router.broadcasting.relays
             ):
                 settings[position] = queued
-            elif queued.command.name in EVALS:
+            elif queued.command.traits & traits.RUNS_TEXT:
                 self._router.scripts.remember(queued.argv[1])
         if settings:
             fulfill = partial(self._batch.fulfill, self._index)
@@ -271,18 +273,16 @@ class _TransactionPlan:
             if _is_client(command):
                 call.discard()  # the engine counts it
                 finishes.append(partial(self._call_here, command, argv))
-            elif command.name in CLUSTER_COMMANDS:
+            elif command.traits & traits.CLUSTER_ONLY:
                 finishes.append(reply_with(encode_error(CLUSTER_DISABLED)))
-            elif command.name == b"role":
-                finishes.append(reply_with(MASTER_ROLE))
-            elif command.name == b"unwatch":
-                finishes.append(reply_with(OK.wire))
+            elif wire := QUEUED_REPLIES.get(command.name):
+                finishes.append(reply_with(wire))
             else:
-                if command.name == b"script|load":
+                if command.traits & traits.LOADS_SCRIPT:
                     execution.script_state.loaded[make_digest(argv[2])] = argv[2]
                 plan = self._cross_slot.planner.plan(execution, command, argv)
                 finish = yield from (plan if command.only_key else time_plan(call, plan))
-                if command.name == b"select":
+                if command.traits & traits.SELECTS_DATABASE:
                     finish = partial(self._select, finish, execution.context.db)
                 finishes.append(finish)
         return lambda: write_items([finish() for finish in finishes])
@@ -308,27 +308,26 @@ def _calls_changed_function(queue: list[QueuedCommand]) -> bool:
     is_changed = False
     for queued in queue:
         command = queued.command
-        if command.flags & NO_MANDATORY_KEYS:
-            if is_changed and command.name.startswith(b"fcall"):
-                return True
-        elif command.flags & NOSCRIPT and command.flags & WRITE:
-            is_changed = is_changed or command.name.startswith(b"function|")
+        if is_changed and command.traits & traits.RUNS_FUNCTION:
+            return True
+        is_changed = is_changed or command.traits & traits.CHANGES_LIBRARIES != 0
     return False
 
 
 def _is_shareable(command: Command) -> bool:
     """Return whether a keyless command can share a distributed transaction with other requests."""
-    return is_script(command) or command.name in (b"publish", b"ping", b"echo", b"time")
+    return is_script(command) or command.traits & traits.BATCHABLE != 0
 
 
 def _is_client(command: Command) -> bool:
     """Return whether a command is about the client's connection to the router."""
-    return command.name.startswith(b"client|")
+    return command.traits & traits.ABOUT_CLIENT != 0
 
 
 def _runs_in_router(command: Command) -> bool:
     """Return whether the router answers a queued command itself."""
-    return _is_client(command) or command.name in CLUSTER_COMMANDS or command.name == b"role"
+    is_own = command.traits & (traits.ABOUT_CLIENT | traits.CLUSTER_ONLY) != 0
+    return is_own or QUEUED_REPLIES.get(command.name) is not None
 
 
 def _explain_failure(wire: bytes) -> bytes:

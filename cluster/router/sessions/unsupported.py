@@ -9,37 +9,24 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.call import Call
-from sentrio.cluster.router.client import Client, Handlers
+from sentrio.cluster.router.client import Client
 from sentrio.node.config.directives import find_scope
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.proxies import CLUSTER_DISABLED
-from sentrio.node.protocol import refusals
+from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.resp import Error, Reply
 
 if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
 
 CLUSTER_GROUP: Final = Group("cluster")
-CLUSTER_COMMANDS: Final = (b"cluster", b"asking", b"readonly", b"readwrite")
-# Commands that concern a single node, or would change the state of a shared connection.
-UNSHAREABLE: Final = frozenset(
-    (
-        *(b"failover", b"hotkeys|get", b"hotkeys|reset", b"hotkeys|start", b"hotkeys|stop"),
-        *(b"psync", b"replconf", b"replicaof", b"script|debug", b"shutdown", b"slaveof", b"sync"),
-        *(b"module|load", b"module|loadex", b"module|unload", b"trimslots"),
-        *(b"module|dump", b"module|restore"),
-    )
-)
+REFUSED: Final = traits.SINGLE_NODE | traits.CLUSTER_ONLY | traits.SWAPS_DATABASES
 NO_SWAP: Final = Error(refusals.NO_SWAPDB)
 
 
-def make_refusing_handlers() -> Handlers:
-    """Return the handlers of the commands that are always refused."""
-    return dict.fromkeys((*UNSHAREABLE, *CLUSTER_COMMANDS, b"swapdb"), _refuse_call)
-
-
-def _refuse_call(client: Client, call: Call) -> Reply:
-    if call.command.name in CLUSTER_COMMANDS:
+def refuse_call(client: Client, call: Call) -> Reply:
+    """Return the error for a command that has one of the REFUSED traits."""
+    if call.command.traits & traits.CLUSTER_ONLY:
         return Error(CLUSTER_DISABLED)
     error = find_refusal(call.command, call.argv)
     return error or Error(refusals.CONCERNS_ONE_NODE % call.command.name)
@@ -47,9 +34,9 @@ def _refuse_call(client: Client, call: Call) -> Reply:
 
 def find_refusal(command: Command, argv: list[bytes]) -> Error | None:
     """Return the error for a request that must never reach a node, or None if it may."""
-    if command.name == b"swapdb":
+    if command.traits & traits.SWAPS_DATABASES:
         return NO_SWAP
-    if command.name == b"config|set":
+    if command.traits & traits.SETS_DIRECTIVES:
         for name in argv[2::2]:
             scope = find_scope(name.decode("latin-1"))
             if scope.governs_routers and not scope.is_shared:
@@ -66,11 +53,17 @@ def refuse(ctx: Session, argv: list[bytes]) -> Reply:
 # `may_replicate`, or the router would take CLUSTER TRANSACTION for a read. After a broken
 # connection, the router would then resend a transaction's commit instead of fetching the reply that
 # the node has recorded.
-for name in CLUSTER_COMMANDS:
+for name, arity, flags in (
+    ("cluster", -2, "may_replicate"),
+    ("asking", 1, ""),
+    ("readonly", 1, ""),
+    ("readwrite", 1, ""),
+):
     CLUSTER_GROUP.command(
-        name.decode(),
-        -2 if name == b"cluster" else 1,
-        "noscript loading stale" + (" may_replicate" if name == b"cluster" else ""),
+        name,
+        arity,
+        f"noscript loading stale {flags}",
+        traits="cluster_only",
         since="3.0.0",
         summary="Refused by a router.",
     )(refuse)

@@ -460,7 +460,7 @@ class PipelinedConnection:
             ):
                 self.is_stopped = True
                 self.is_outdated = self.is_outdated or wire == ROLE_CHANGED
-                if request.is_repeatable(wire):
+                if request.is_repeatable(self.transport.engine.table, wire):
                     self.refused.append((request, wire))
                     continue
             elif self.is_stopped:
@@ -468,7 +468,7 @@ class PipelinedConnection:
             if chunks is not None:
                 request.answer_in_chunks(chunks)
                 chunks = None
-            elif kind == ERROR and request.is_ticket(wire):
+            elif kind == ERROR and request.is_ticket(self.transport.engine.table, wire):
                 self._take_ticket(request, wire[len(DEFERRED) : -2], sent[at:] + self.queue)
             else:
                 request.answer(wire)

@@ -20,7 +20,7 @@ from sentrio.cluster.router.upstream.request import Request
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.config.syntax import encode
 from sentrio.node.engine.suspension import BUSY
-from sentrio.node.protocol import refusals
+from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.replies import ERROR, MalformedReply
 from sentrio.node.protocol.resp import encode_error, encode_request
 from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS, SecureConnector
@@ -28,8 +28,6 @@ from sentrio.node.system.wire import SocketWire
 
 READ_BYTES: Final = 4096
 OPEN_STREAM: Final = [b"CLUSTER", b"COMPLETIONS", b"OPEN"]
-# Commands that masters accept even while a script is running.
-URGENT: Final = frozenset((b"script|kill", b"function|kill", b"function|stats"))
 
 
 class PoolConnector:
@@ -152,7 +150,7 @@ async def _serve_urgent(stream: trio.abc.Stream, upstream: Upstream) -> None:
     A node that is busy with a script cannot be identified, so no other request may be sent to it.
     """
     while not upstream.is_closed:
-        request = next(filter(_is_urgent, upstream.queue), None)
+        request = _find_urgent(upstream)
         if request is None:
             return
         await stream.send_all(request.identity.wire)
@@ -162,9 +160,13 @@ async def _serve_urgent(stream: trio.abc.Stream, upstream: Upstream) -> None:
             request.answer(replies[0])
 
 
-def _is_urgent(request: Request) -> bool:
-    words = [word.lower() for word in request.argv[:2]]
-    return request.group is None and (words[0] == b"auth" or b"|".join(words) in URGENT)
+def _find_urgent(upstream: Upstream) -> Request | None:
+    table = upstream.transport.engine.table
+    for request in upstream.queue:
+        if request.group is None:
+            if table.find_traits(request.argv) & (traits.AUTHENTICATES | traits.URGENT):
+                return request
+    return None
 
 
 async def _exchange(

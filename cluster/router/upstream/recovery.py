@@ -281,12 +281,16 @@ class Recovery(RecordFetch):
                 wire = request.group.add(records.get(index) or QUEUED.wire)
         if wire:
             is_refusal = wire.startswith(NOT_EXECUTED) and (
-                request.pinned or request.is_repeatable(wire)
+                request.pinned or request.is_repeatable(self._dispatcher.engine.table, wire)
             )
             # Resend a request that the node refused, or a slow read that only got a ticket for
             # fetching its reply later. The child process that ran the read has ended with the
             # connection, and has changed nothing.
-            return None if is_refusal or request.is_ticket(wire) else wire
+            return (
+                None
+                if is_refusal or request.is_ticket(self._dispatcher.engine.table, wire)
+                else wire
+            )
         if not may_write(self._dispatcher.engine.table, request):
             return None
         # Even without a recorded reply to EXEC, some commands may have run, because a node that

@@ -9,10 +9,12 @@ from typing import Final
 
 from sentrio.cluster.router.upstream.identity import NEW_CLIENT, ROUTER, Identity
 from sentrio.cluster.transactions.protocol.steps import Execution, Plan, ScriptState
+from sentrio.node.engine.command_table import CommandTable
 from sentrio.node.engine.forwarded import ForwardedCall
 from sentrio.node.engine.promises import Promises, ReplyBatch
 from sentrio.node.engine.proxies import EXECUTED, TICKET
 from sentrio.node.engine.session import LARGE_REPLY
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.retries import NOT_EXECUTED, REDIRECTS, has_node_wording
@@ -23,9 +25,6 @@ DEFERRED: Final = b"-" + TICKET  # prefix of a ticket for a slow read's reply (:
 # The prefix of a node's error when it has accepted all queued commands, but refuses EXEC.
 ABORTED: Final = b"-EXECABORT Transaction discarded because of: "
 REDIRECTION: Final = re.compile(rb"-(MOVED|ASK) (\d{1,5}) (\S*):(\d{1,5})\r\n")
-SCRIPTS: Final = (b"eval", b"eval_ro", b"evalsha", b"evalsha_ro", b"fcall", b"fcall_ro")
-# Commands that can return arbitrary errors, including fake redirects.
-CUSTOM_ERROR_COMMANDS: Final = frozenset((*SCRIPTS, b"debug"))
 
 
 class Sender(Promises):
@@ -258,11 +257,6 @@ class Request:
         self.index = 0
 
     @property
-    def name(self) -> bytes:
-        """The request's command name in lower case; empty for a transaction."""
-        return self.argv[0].lower() if self.argv else b""
-
-    @property
     def reply_count(self) -> int:
         """The number of replies that the node sends for this request."""
         return 1 if self.group is None else len(self.group.requests)
@@ -284,14 +278,18 @@ class Request:
         self.is_cancelled = True
         return self.connection is None
 
-    def is_repeatable(self, wire: bytes) -> bool:
+    def may_fake_errors(self, table: CommandTable) -> bool:
+        """Return whether the request's command can return any error, even a redirect."""
+        return table.find_traits(self.argv) & (traits.RUNS_SCRIPT | traits.FAKES_ERRORS) != 0
+
+    def is_repeatable(self, table: CommandTable, wire: bytes) -> bool:
         """Return whether the request can be resent after ``wire``, an error in NOT_EXECUTED.
 
         A script can fake such an error, so for a script the error must look like the node's own.
         """
         if self.pinned:
             return False
-        is_script = self.name in CUSTOM_ERROR_COMMANDS
+        is_script = self.may_fake_errors(table)
         if not wire.startswith(REDIRECTS):
             return not is_script or has_node_wording(wire)
         found = REDIRECTION.fullmatch(wire)
@@ -304,9 +302,9 @@ class Request:
         calls = [] if self.receiver is None else self.receiver.list_calls()
         return calls if calls or self.call is None else [self.call]
 
-    def is_ticket(self, wire: bytes) -> bool:
+    def is_ticket(self, table: CommandTable, wire: bytes) -> bool:
         """Return whether a reply is a ticket for fetching a slow read (:mod:`.slow_reads`)."""
-        return wire.startswith(DEFERRED) and self.name not in CUSTOM_ERROR_COMMANDS
+        return wire.startswith(DEFERRED) and not self.may_fake_errors(table)
 
     def find_earlier(self) -> Request | None:
         """Return the client's latest unanswered request before this one, or None."""

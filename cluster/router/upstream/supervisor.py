@@ -44,13 +44,13 @@ from sentrio.cluster.router.upstream.overtaking import (
 from sentrio.cluster.router.upstream.pool import ConnectionEvents, Hold, RecordsCallback, Upstream
 from sentrio.cluster.router.upstream.recovery import Recoveries
 from sentrio.cluster.router.upstream.request import (
-    CUSTOM_ERROR_COMMANDS,
     REDIRECTION,
     Request,
     Sender,
 )
 from sentrio.cluster.router.upstream.sequence import must_wait
 from sentrio.cluster.router.upstream.slow_reads import Claims
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.retries import MIXED_RELEASES, OUTAGES, REDIRECTS, TRY_AGAIN
 
 if TYPE_CHECKING:
@@ -178,9 +178,8 @@ class ConnectionSupervisor(ConnectionEvents):
         host = found[3].decode(errors="replace").strip("[]") or upstream.target.host
         port = int(found[4])
         host = self._slots.ips.get((host, port), host)
-        if not port or (
-            request.name in CUSTOM_ERROR_COMMANDS and (host, port) not in self._slots.targets
-        ):
+        table = self._dispatcher.engine.table
+        if not port or (request.may_fake_errors(table) and (host, port) not in self._slots.targets):
             self._dispatcher.delay(pool, request, UNBOUND, not port)
         elif request.group is not None and int(found[2]) != request.slot:
             # Another key of the transaction has left the node, so no single node can execute it.
@@ -197,7 +196,7 @@ class ConnectionSupervisor(ConnectionEvents):
             else:
                 self._dispatcher.record_failure(request)
                 self._dispatcher.send(pool, request)
-        elif request.name == b"watch":
+        elif table.find_traits(request.argv) & traits.WATCHES:
             # Do not follow ASK, but wait for the migration. EXEC would go to the slot's owner,
             # which would not know of a WATCH at the importing node.
             self._dispatcher.delay(pool, request, UNBOUND)

@@ -15,8 +15,8 @@ from typing import Final
 from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.node import ServerInstance, UpstreamNode
-from sentrio.cluster.router.upstream.request import SCRIPTS
 from sentrio.node.client.errors import Unreachable
+from sentrio.node.protocol import traits
 
 # A node is probed once a connection has waited this long for a reply. This is also the interval
 # between these checks.
@@ -85,7 +85,10 @@ class Watchdog:
             request = None if upstream is None else upstream.get_running()
             if request is not None:
                 requests = [request.argv] if request.group is None else request.group.requests
-                request.is_runaway = any(argv[0].lower() in SCRIPTS for argv in requests)
+                table = self._dispatcher.engine.table
+                request.is_runaway = any(
+                    table.find_traits(argv) & traits.RUNS_SCRIPT for argv in requests
+                )
 
     async def _probe(self, target: UpstreamNode) -> None:
         dispatcher = self._dispatcher

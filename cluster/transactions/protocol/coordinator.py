@@ -105,7 +105,7 @@ from sentrio.cluster.transactions.protocol.steps import (
     Step,
     StepContext,
 )
-from sentrio.node.protocol import refusals, retries
+from sentrio.node.protocol import refusals, retries, traits
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_error
 
@@ -116,15 +116,6 @@ REFUSALS: Final = (*WRITES_REFUSED, retries.BUSY, b"-" + refusals.REFUSED)
 FINAL_ERRORS: Final = (*REFUSALS, b"-ERR ", b"-" + refusals.NOREPLY)
 # Errors that prove that a request was not executed.
 NOT_EXECUTED: Final = (*retries.NOT_EXECUTED, *retries.DENIALS, *REFUSALS)
-# Commands that always have an effect. A transaction with one of them prepares all its shards at
-# once, and any other spends a second round trip on the shards that turn out to be unchanged.
-UNCONDITIONAL_WRITES: Final = frozenset(
-    (
-        *(b"SETEX", b"PSETEX", b"MSET", b"GETSET", b"APPEND", b"HSET", b"HMSET"),
-        *(b"INCR", b"INCRBY", b"INCRBYFLOAT", b"DECR", b"DECRBY", b"HINCRBY", b"HINCRBYFLOAT"),
-        *(b"LPUSH", b"RPUSH", b"ZINCRBY", b"XADD", b"PUBLISH"),
-    )
-)
 REFUSED_SHORTCUTS: Final = {NEEDS_LINKS: IGNORING_LINKS, NEEDS_ROUTER: DELEGATION}
 CLAIM_LOST: Final = (retries.UNCONFIRMED, retries.CLUSTER_DOWN)
 UNDECIDED: Final = encode_error(refusals.DECISION_LOST)
@@ -403,10 +394,9 @@ class Coordinator(Execution):
         write that a client has read. Any word may be a key, and a false match only costs an fsync.
         """
         self._is_durable = step.is_global and not step.is_write
-        is_read_only_script = step.kind == SCRIPT and step.argv[0].upper().endswith(b"_RO")
         for word in step.argv[1:2] if step.is_request else step.argv:
             name = hash(word)
-            if step.is_write and not is_read_only_script:
+            if step.is_write and not step.only_expires:
                 self._writers.setdefault(name, self.script_state)
             elif (writer := self._writers.get(name)) is not None:
                 self._is_durable |= step.is_request or writer is not self.script_state
@@ -730,13 +720,16 @@ def _is_uncertain(wire: bytes) -> bool:
 
 
 def _is_unconditional(step: Step) -> bool:
-    """Return whether a write is expected to change its shard, whatever the data are."""
+    """Return whether a write is expected to change its shard, whatever the data are.
+
+    A transaction with such a write prepares all its shards at once. Any other spends a second round
+    trip on the shards that turn out to be unchanged.
+    """
     if step.kind != WRITE or not step.is_checked:
         return step.kind not in (EXPORT, SCRIPT)  # plans derive the others from what they have read
-    name = step.argv[0].upper()
-    if name == b"SET":
+    if step.traits & traits.SETS_STRING:
         return len(step.argv) == 3 or (len(step.argv) == 5 and step.argv[4].isdigit())
-    return name in UNCONDITIONAL_WRITES
+    return step.traits & traits.ALWAYS_WRITES != 0
 
 
 def _take_deferred(shard: _Shard, commit: Message) -> None:

@@ -11,10 +11,12 @@ from __future__ import annotations
 
 from typing import Final
 
+from sentrio.node.protocol.traits import PUSHES_LEFT, PUSHES_RIGHT, SHORTENS_LIST
+
 MAX_MOVES: Final = 32  # the most moves for which one read prefetches elements
 MAX_READ_BYTES: Final = 16 * 1024  # limits the prefetch, estimated from the last element's size
 # Writes that leave a list key either a list or missing, so that it can still accept a move.
-LIST_WRITES: Final = frozenset((b"LPUSH", b"RPUSH", b"LPOP", b"RPOP", b"LREM", b"LTRIM"))
+LIST_WRITES: Final = PUSHES_LEFT | PUSHES_RIGHT | SHORTENS_LIST
 
 
 class Lookahead:
@@ -26,9 +28,9 @@ class Lookahead:
 
     >>> ahead = Lookahead(source=1, target=2, from_left=False)
     >>> ahead.items = [b"$1\r\n7\r\n"]
-    >>> ahead.note_write(1, b"lpush"), ahead.note_write(2, b"LREM"), len(ahead.items)
+    >>> ahead.note_write(1, PUSHES_LEFT), ahead.note_write(2, SHORTENS_LIST), len(ahead.items)
     (None, None, 1)
-    >>> ahead.note_write(1, b"RPUSH"), len(ahead.items)
+    >>> ahead.note_write(1, PUSHES_RIGHT), len(ahead.items)
     (None, 0)
     """
 
@@ -40,17 +42,17 @@ class Lookahead:
         self.moves = 1
         self._source = source
         self._target = target
-        self._far_push = b"RPUSH" if from_left else b"LPUSH"
+        self._far_push = PUSHES_RIGHT if from_left else PUSHES_LEFT
 
     def note_move(self, size: int, remaining: list[bytes]) -> None:
         """Note that an element of ``size`` bytes has moved, and keep the prefetched elements."""
         self.items = remaining
         self.moves = max(min(MAX_READ_BYTES // size, MAX_MOVES), 1)
 
-    def note_write(self, slot: int, name: bytes) -> None:
+    def note_write(self, slot: int, traits: int) -> None:
         """Drop the prefetched elements if a write to ``slot`` may change the result of a move."""
         if slot == self._source:
-            if name.upper() != self._far_push:
+            if not traits & self._far_push:
                 self.items = []
-        elif slot == self._target and name.upper() not in LIST_WRITES:
+        elif slot == self._target and not traits & LIST_WRITES:
             self.items = []

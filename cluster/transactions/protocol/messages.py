@@ -16,7 +16,6 @@ that gives the reason.
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from librt.strings import BytesWriter
@@ -177,8 +176,6 @@ KEY_SOURCE: Final = b"k"  # a source for SEND: the value of the key that follows
 RESULT_SOURCE: Final = b"r"  # a source for SEND: the EXPORT result whose number follows
 RECEIVED: Final = b"@"  # the value was sent in chunks; its time to live, ":" and name follow
 
-# Commands that give their second key the value of their first key, regardless of the value.
-MOVING_COMMANDS: Final = (b"rename", b"renamenx", b"copy")
 
 # Positions in a request's arguments.
 ENDING_INDEX: Final = 6
@@ -266,17 +263,6 @@ class TransactionRequest:
         """Whether the request only takes or releases shared locks."""
         has_more = bool(self.steps or self.ticket) or any(self.locks.values())
         return not has_more and self.ending in (KEEP, RELEASE)
-
-
-def is_overwritten(name: bytes, flags: Sequence[str]) -> bool:
-    """Return whether a command ignores the former value of a key that has these flags.
-
-    Only the key's existence then matters, so its value need not be sent to another shard.
-    """
-    if name == b"renamenx":
-        return "OW" in flags
-    # SINTERSTORE only overwrites its destination, although its key flags say that it also reads it.
-    return "update" in flags and ("OW" in flags or name == b"sinterstore")
 
 
 def make_request(

@@ -120,6 +120,8 @@ class Step:
 
     slots        the slots of its keys, all in one shard. Without keys, any slot of the shard
     sources      the slots that a write only reads, or None
+    traits       those of its command, or 0. They only serve to save round trips
+    only_expires the step is a write only because it may delete expired keys
     is_checked   the user's ACLs apply. False for steps derived from an already checked command
     is_global    the step concerns all keys of the shard, as DBSIZE does
     has_keys     False if the slot only selects a shard
@@ -140,6 +142,8 @@ class Step:
         "sources",
         "context",
         "is_write",
+        "traits",
+        "only_expires",
         "is_checked",
         "is_global",
         "has_keys",
@@ -158,6 +162,8 @@ class Step:
         self.sources: set[int] | None = None
         self.context = context
         self.is_write = kind in WRITING_KINDS
+        self.traits = 0
+        self.only_expires = False
         self.is_checked = True
         self.is_global = False
         self.has_keys = kind not in KEYLESS_KINDS
@@ -339,7 +345,7 @@ class Execution(ABC):
         if step.is_write and self.lookaheads:
             if step.kind == WRITE:
                 for ahead in self.lookaheads.values():
-                    ahead.note_write(step.slots[0], step.argv[0])
+                    ahead.note_write(step.slots[0], step.traits)
             else:
                 self.lookaheads = {}
         turns = self.turns

@@ -44,6 +44,7 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import Reply, encode_error, encode_request
 from sentrio.node.protocol.retries import MIXED_RELEASES
 from sentrio.node.replication.sync.availability import SyncState
@@ -396,10 +397,10 @@ class ShardTransactions(TaskComponent):
 
         Raises ReplyError.
         """
-        if command.name.startswith(b"fcall"):
+        if command.traits & traits.RUNS_FUNCTION:
             source = self._node.functions.find_source(argv[1])
         else:
-            is_digest = command.name.startswith(b"evalsha")
+            is_digest = command.traits & traits.RUNS_DIGEST != 0
             source = self._node.scripts.find_source(argv[1], is_digest)
         return [source, self._node.scripts.runner.memory_limit]
 

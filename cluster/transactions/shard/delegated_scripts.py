@@ -16,7 +16,8 @@ from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.in_place import InPlaceWrites
 from sentrio.node.engine.command import FOLLOWS_LINKS, TOUCHES_ARBITRARY_KEYS, Command
 from sentrio.node.engine.session import Session
-from sentrio.node.protocol import refusals
+from sentrio.node.engine.strategy import Strategy
+from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.resp import Reply, encode_error
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.scripting.runner import Runner
@@ -24,8 +25,6 @@ from sentrio.node.scripting.runner import Runner
 # The time limit for the scripts of one request, which hold up all other clients. Beyond it,
 # the batch is dissolved, and each script comes again as an ordinary request.
 MAX_DURATION_NS: Final = 1_000_000_000
-KEYLESS_COMMANDS: Final = (b"time", b"publish")  # the ones that such a script may call
-UNCONFINED_COMMANDS: Final = (b"sort", b"sort_ro", b"migrate", b"restore")
 
 
 class DelegatedScripts:
@@ -79,9 +78,13 @@ class DelegatedScripts:
     def admit(self, command: Command, argv: list[bytes]) -> bool:
         """Return whether the running script may make a call, and lock the call's keys."""
         if not command.spec.keys:
-            return command.name in KEYLESS_COMMANDS
+            return command.traits & (traits.READS_CLOCK | traits.PUBLISHES) != 0
         has_more_keys = command.flags & (FOLLOWS_LINKS | TOUCHES_ARBITRARY_KEYS) != 0
-        if has_more_keys or command.name in UNCONFINED_COMMANDS:
+        if (
+            has_more_keys
+            or command.traits & traits.RESTORES
+            or command.strategy in (Strategy.SORT, Strategy.MIGRATE)
+        ):
             return False
         try:
             positions = command.key_positions(argv)

@@ -10,13 +10,10 @@ reads them. Large values of other shards arrive beforehand, and large results ar
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 from sentrio.cluster.transactions.protocol.messages import (
     EXISTING,
-    MOVING_COMMANDS,
     RECEIVED,
-    is_overwritten,
 )
 from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.events import decode_events, encode_event
@@ -33,16 +30,16 @@ from sentrio.node.engine.command import MODULE, WRITE, Command, Group
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.offloading import COPY_NS, offload
 from sentrio.node.engine.session import Session
+from sentrio.node.engine.strategy import Strategy
 from sentrio.node.keyspace.database import EVENT_OVERWRITTEN, EVENT_TYPE_CHANGED, Database
 from sentrio.node.keyspace.key_table import object_memory
 from sentrio.node.keyspace.observer import KeyspaceEvent
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import Reply, encode
 from sentrio.node.rdb.module import MODULE_HEADER_BYTES
 from sentrio.node.rdb.payload import load
 from sentrio.node.structures.collection import Collection, Value
 from sentrio.node.structures.module_value import ModuleValue
-
-OTHER_DATABASES: Final = (b"copy", b"move")  # commands that may use keys of any database
 
 
 class GatheredCommands:
@@ -118,7 +115,8 @@ class GatheredCommands:
         """
         scratch = self._get_scratch()
         try:
-            has_stand_in = command.name in MOVING_COMMANDS and self._use_stand_in(session, argv[1])
+            is_move = command.strategy in (Strategy.RENAME, Strategy.COPY)
+            has_stand_in = is_move and self._use_stand_in(session, argv[1])
             reply = self._run(part, scratch, session, command, argv)
             if scratch.missing:
                 return [None, *scratch.missing]
@@ -239,13 +237,13 @@ class GatheredCommands:
         keys = dict.fromkeys(self.used, is_write and command.flags & MODULE != 0)
         overwritten: list[bytes] = []
         for at, flags in named:
-            if is_overwritten(command.name, flags):
+            if command.overwrites(flags):
                 overwritten.append(argv[at])
             else:
                 may_change = is_write and "RO" not in flags
                 keys[argv[at]] = may_change or keys.get(argv[at], False)
         databases = [session.db]
-        if command.name in OTHER_DATABASES:
+        if command.traits & traits.OTHER_DATABASES:
             databases = self._engine.keyspace.databases
         offload(session, COPY_NS * sum([len(fetched) for fetched in self.given.values()]))
         for db in databases:

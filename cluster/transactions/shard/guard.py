@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.cluster.member.migration.grant_guard import list_requests
-from sentrio.cluster.member.routing import SHARD_CHANNEL_COMMANDS, Redirector
+from sentrio.cluster.member.routing import Redirector
 from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, key_lock
 from sentrio.cluster.transactions.protocol.messages import ENDING_INDEX, FIRST_STEP, RELEASE
 from sentrio.cluster.transactions.protocol.participant import Participant
@@ -25,6 +25,8 @@ from sentrio.node.engine.command import (
 )
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
+from sentrio.node.engine.strategy import Strategy
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 from sentrio.node.protocol.slots import SLOTS, key_slot
@@ -36,26 +38,6 @@ IS_LOCKED: Final = Error(
     b"TRYAGAIN The slot is locked by a transaction over several slots. If this lasts, a shard of "
     b"that transaction has no master."
 )
-SLOT_COMMANDS: Final = (b"cluster|setslot", b"cluster|flushslot")
-UNLOCKED_COMMANDS: Final = frozenset(
-    (
-        *(b"cluster|transaction", b"cluster|transaction_ro", b"cluster|transaction_status"),
-        *SHARD_CHANNEL_COMMANDS,
-    )
-)
-# Commands that see data, although they neither name keys nor are flagged as reads.
-INSPECTING_COMMANDS: Final = frozenset(
-    (
-        *(b"debug", b"module|dump"),
-        *(b"cluster|countkeysinslot", b"cluster|getkeysinslot", b"cluster|slot-stats"),
-    )
-)
-# Commands that vouch for all acknowledged writes, without looking at keys.
-SYNCING_COMMANDS: Final = frozenset(
-    (b"wait", b"waitaof", b"cluster|await_acks", b"save", b"bgsave")
-)
-# Commands that promise a snapshot of the shard.
-LISTING_COMMANDS: Final = frozenset((b"keys", b"dbsize"))
 # What a request may wait for, other than a lock.
 NOTHING: Final = -1
 COMMITS: Final = -2  # the ends of the parts that were prepared when the request arrived
@@ -103,7 +85,7 @@ class LockGuard:
     ) -> None:
         self.waiting: dict[Session, _Reservation] = {}
         self.is_due = False
-        self._listings: dict[Session, int] = {}  # the serials of waiting LISTING_COMMANDS
+        self._listings: dict[Session, int] = {}  # the serials of waiting SNAPSHOT commands
         self._engine = engine
         self._redirector = redirector
         self._participant = participant
@@ -113,7 +95,7 @@ class LockGuard:
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Postpone or refuse a request that conflicts with a lock."""
-        if len(argv) == FIRST_STEP and command.name == b"cluster|transaction_ro":
+        if len(argv) == FIRST_STEP and command.traits & traits.RELEASES_LOCKS:
             # RELEASE tells the node to release a transaction's locks, and is never resent. Record
             # it now, because a later pre-command check may refuse the request, for example with
             # BUSY.
@@ -124,10 +106,13 @@ class LockGuard:
                 lock = self._find_conflict(session, each, words)
                 if lock != NOTHING:
                     reply = self._postpone(session, command, argv, lock, not each.flags & READONLY)
-                    if each.name in LISTING_COMMANDS and reply is NO_REPLY:
+                    if each.traits & traits.SNAPSHOT and reply is NO_REPLY:
                         self._listings[session] = self.waiting[session].serial
                     return reply
-            if command.name == b"exec" and (lock := self._find_watched_lock(session)) != NOTHING:
+            if (
+                command.traits & traits.RUNS_QUEUE
+                and (lock := self._find_watched_lock(session)) != NOTHING
+            ):
                 return self._postpone(session, command, argv, lock, False)
         if self.waiting:
             self.forget(session)
@@ -135,13 +120,16 @@ class LockGuard:
 
     def _find_conflict(self, session: Session, command: Command, argv: list[bytes]) -> int:
         """Return the lock that a command must wait for, or one of the negative constants."""
-        name = command.name
-        if name in SLOT_COMMANDS:
+        if command.traits & traits.CHANGES_SLOT:
             number = parse_integer(argv[2])
             if number is None or not 0 <= number < SLOTS:
                 return NOTHING
             return number if self._participant.is_using(1 << number) else NOTHING
-        if not self._locks.has_holders() or name in UNLOCKED_COMMANDS:
+        if (
+            not self._locks.has_holders()
+            or command.traits & traits.IGNORES_LOCKS
+            or command.has_shard_channels
+        ):
             return NOTHING
         is_exclusive = not command.flags & READONLY
         keys = self._redirector.list_keys(command, argv)
@@ -153,9 +141,9 @@ class LockGuard:
                 return lock
         if keys:
             return LISTINGS if is_exclusive and self._would_overtake(session) else NOTHING
-        if name == b"info":
+        if command.traits & traits.STATISTICS:
             return COMMITS if self._should_delay_info(session) else NOTHING
-        if name in LISTING_COMMANDS:
+        if command.traits & traits.SNAPSHOT:
             session.marked_requests = 0  # writes have not been kept in order since the mark
         if command.flags & NO_MANDATORY_KEYS:
             # A script that declares no keys may use any key, so it must wait for all locks. A
@@ -165,11 +153,11 @@ class LockGuard:
         elif not command.flags & WRITE:
             if self._awaits_metadata(command):
                 return WHOLE_SHARD
-            sees_data = command.flags & READONLY != 0 or name in INSPECTING_COMMANDS
-            if (sees_data or name in SYNCING_COMMANDS) and self._find_unapplied(session):
+            sees_data = command.flags & READONLY != 0 or command.traits & traits.INSPECTS != 0
+            if (sees_data or command.traits & traits.SYNCS) and self._find_unapplied(session):
                 return COMMITS
             # A router's INFO follows CLUSTER COVERAGE, and counts only the committed keys.
-            if (sees_data or name == b"cluster|coverage") and session.wake is not None:
+            if (sees_data or command.traits & traits.PRECEDES_COUNT) and session.wake is not None:
                 if not self._in_place.may_undo():
                     return PROGRESS
             if sees_data:
@@ -225,7 +213,7 @@ class LockGuard:
         Undoing the change for the read would make a module build its indexes again. And another
         node must not rely on a revision that the transaction may replace.
         """
-        if not command.flags & MODULE and command.name != b"cluster|module_ro":
+        if not command.flags & MODULE and not command.traits & traits.READS_METADATA:
             return False
         return self._locks.is_shard_exclusive() and not self._in_place.writer
 
@@ -313,4 +301,4 @@ def _may_use_whole_slot(session: Session, command: Command) -> bool:
     if command.flags & NO_MANDATORY_KEYS:
         return not session.is_proxy  # a router's script is rolled back at a locked key
     has_more_keys = command.flags & (FOLLOWS_LINKS | TOUCHES_ARBITRARY_KEYS) != 0
-    return has_more_keys or command.name in (b"sort", b"sort_ro")
+    return has_more_keys or command.strategy is Strategy.SORT

@@ -23,10 +23,12 @@ from sentrio.node.engine.command import Command
 from sentrio.node.engine.command_log import FILE_ONLY, MESSAGE, REPLICAS_ONLY
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
+from sentrio.node.engine.strategy import Strategy
 from sentrio.node.engine.undo import keep_written_keys
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
 from sentrio.node.keyspace.observer import KeyspaceEvent
 from sentrio.node.keyspace.undo_records import UndoLog
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
 from sentrio.node.services.keys.commands import parse_flush_mode
 from sentrio.node.structures.collection import Collection
@@ -178,15 +180,12 @@ class InPlaceWrites:
         try:
             for change in part.changes[applied.count :]:
                 db = keyspace.databases[int(change[1])]
-                name = change[3].lower()
                 if change[0] == EFFECT:
                     self.replay(db, change[3:])
                 elif change[0] == METADATA:
                     self.store_metadata(change)
-                elif change[0] == DEFERRED and name in (b"flushdb", b"flushall"):
-                    if parse_flush_mode(change[3:]) is None:
-                        continue  # at the commit, the command only returns an error
-                    keyspace.flush([db] if name == b"flushdb" else keyspace.databases)
+                elif change[0] == DEFERRED:
+                    self._flush_early(db, change[3:])
         finally:
             self._end(applied)
         applied.count = len(part.changes)
@@ -198,6 +197,14 @@ class InPlaceWrites:
         """Return the keys with blocked clients that a part has written since the last call."""
         applied = self._applied.get(part.txid)
         return [] if applied is None else applied.undo.take_ready()
+
+    def _flush_early(self, db: Database, argv: list[bytes]) -> None:
+        """If a deferred command is a valid flush, let the later steps see its effect."""
+        command = self._engine.table.find_logged(argv)
+        if type(command) is Command and command.strategy is Strategy.FLUSH:
+            if parse_flush_mode(argv) is not None:
+                is_total = command.traits & traits.OTHER_DATABASES
+                db.keyspace.flush(db.keyspace.databases if is_total else [db])
 
     def may_undo(self) -> bool:
         """Return whether a request that can wait may call :meth:`undo_all` now."""

@@ -135,8 +135,6 @@ class ScratchEngine(KeyspaceObserver):
         session.gate = client.gate
         engine.command_log.selected = -1
         own = engine.table.find(command.name.split(b"|"))
-        if command.name == b"memory|usage":
-            own = command  # MEMORY USAGE needs only the session's database
         if type(own) is not Command:
             raise ValueError(f"{command.name!r} cannot run on copies of keys")
         return engine.call(session, own, argv)

@@ -80,8 +80,9 @@ from sentrio.node.engine.links import LinkExchange
 from sentrio.node.engine.meter import OVERSIZED, is_oversized
 from sentrio.node.engine.proxies import CROWDED, TICKET, is_shared
 from sentrio.node.engine.session import GATE_NO_TOUCH, GATE_READS, GATE_RESTRICTED, Session
+from sentrio.node.engine.strategy import Strategy
 from sentrio.node.keyspace.database import EVENT_TYPE_CHANGED, Database
-from sentrio.node.protocol import refusals
+from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError, encode, encode_error
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.scripting.runner import OOM
@@ -431,9 +432,9 @@ class Workspace:
 
         A step must not bypass `rename-command` or `enable-debug-command`.
         """
-        if command.flags & commands.NO_MANDATORY_KEYS or command.name == b"migrate":
+        if command.flags & commands.NO_MANDATORY_KEYS or command.strategy is Strategy.MIGRATE:
             return False
-        if command.spec.keys or command.name == b"bgsave":
+        if command.spec.keys or command.traits & traits.STARTS_SAVE:
             return self._is_checked or len(command.spec.keys) > 0
         return not command.flags & commands.ADMIN and self._engine.table.find(argv) is command
 
@@ -500,7 +501,7 @@ class Workspace:
             return self.in_place.write(part, session, command, argv)
         # Clear `in_exec` for BGSAVE. Inside EXEC, it would only schedule a save instead of starting
         # one.
-        session.in_exec = command.name != b"bgsave"
+        session.in_exec = not command.traits & traits.STARTS_SAVE
         reply = self._engine.call(session, command, argv)
         session.in_exec = True
         self._engine.keyspace.now = part.time

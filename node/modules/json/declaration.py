@@ -72,7 +72,12 @@ def set_value(ctx: Context, key: Key, path: bytes, value: bytes, *options: bytes
     return deferred.writing.set_value(ctx, key, path, value, options)
 
 
-@write("json.mset", since="2.6.0", syntax="key path value [key path value ...]")
+@write(
+    "json.mset",
+    across_shards="checked_split",
+    since="2.6.0",
+    syntax="key path value [key path value ...]",
+)
 def set_many(ctx: Context, triplets: list[tuple[Key, bytes, bytes]]) -> Reply:
     """Set JSON values in one or more keys, atomically."""
     return deferred.writing.set_many(ctx, triplets)
@@ -103,7 +108,7 @@ def get(ctx: Context, key: Key, *words: bytes) -> Reply:
     return deferred.reading.get(ctx, key, words)
 
 
-@read("json.mget", syntax="key [key ...] path")
+@read("json.mget", across_shards="split", syntax="key [key ...] path")
 def get_many(ctx: Context, keys: list[Key], path: bytes) -> Reply:
     """Return the values at a path in one or more keys."""
     return deferred.reading.get_many(ctx, keys, path)

@@ -633,7 +633,13 @@ def forget_cursor(ctx: Context, request: bytes) -> bytes:
     return streaming.forget_on_shard(ctx, request)
 
 
-@module.command("ft.cursor read", categories="read", since="1.1.0", complexity="O(N) for N rows")
+@module.command(
+    "ft.cursor read",
+    takes_token=True,
+    categories="read",
+    since="1.1.0",
+    complexity="O(N) for N rows",
+)
 async def read_cursor(
     ctx: Context, index: bytes, cursor_id: int, *, count: int = 0, token: int = 0
 ) -> Reply:

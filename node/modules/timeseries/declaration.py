@@ -166,6 +166,7 @@ def add(ctx: Context, key: Key, timestamp: bytes, value: bytes, *words: bytes) -
 
 @write(
     "ts.madd",
+    across_shards="split",
     follows_links=True,
     complexity=f"For each sample: {ADDING}",
     syntax="key timestamp value:double [key timestamp value:double ...]",
@@ -205,6 +206,7 @@ def delete(ctx: Context, key: Key, start: bytes, end: bytes) -> Reply:
 
 @write(
     "ts.createrule",
+    across_shards="link",
     follows_links=True,
     allow_oom=True,
     fast=True,
@@ -218,7 +220,12 @@ def create_rule(ctx: Context, source: Key, destination: Key, *words: bytes) -> R
 
 
 @write(
-    "ts.deleterule", follows_links=True, allow_oom=True, categories="write fast", complexity="O(1)"
+    "ts.deleterule",
+    across_shards="link",
+    follows_links=True,
+    allow_oom=True,
+    categories="write fast",
+    complexity="O(1)",
 )
 def delete_rule(ctx: Context, source: Key, destination: Key) -> Reply:
     """Delete a compaction rule."""

@@ -46,7 +46,9 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("server")
-GROUP.container("acl", since="6.0.0", summary="A container for access control commands.")
+GROUP.container(
+    "acl", traits="setting", since="6.0.0", summary="A container for access control commands."
+)
 
 ADMIN: Final = "admin noscript loading stale"
 NON_ADMIN: Final = "noscript loading stale"
@@ -290,6 +292,7 @@ class AccessControl(Component):
         "acl|deluser",
         -3,
         ADMIN,
+        traits="deletes_users",
         since="6.0.0",
         complexity="O(1) amortized time considering the typical user.",
         summary="Deletes users and disconnects their clients.",
@@ -484,6 +487,7 @@ class AccessControl(Component):
         "acl|setuser",
         -3,
         ADMIN,
+        traits="sets_user",
         since="6.0.0",
         complexity="O(N). Where N is the number of rules provided.",
         summary="Creates or changes a user.",

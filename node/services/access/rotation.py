@@ -233,6 +233,7 @@ class CredentialRotation(Component):
         "credentials",
         -2,
         "admin noscript loading stale no_multi",
+        traits="local",
         since="7.4.0",
         complexity="O(1)",
         summary="Reports or advances a change of this server's password or cluster secret. "

@@ -113,6 +113,7 @@ class Configuration(Component):
         "config|set",
         -4,
         "admin noscript loading stale",
+        traits="peer sets_directives",
         since="2.0.0",
         complexity="O(N) when N is the number of configuration parameters provided",
         summary="Sets directives while the server runs.",

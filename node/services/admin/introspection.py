@@ -84,6 +84,7 @@ class Introspection(Component):
         "command",
         -1,
         "loading stale",
+        traits="local",
         categories="connection",
         since="2.8.13",
         complexity="O(N), N being the number of commands",

@@ -39,7 +39,12 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("connection")
-GROUP.container("client", since="2.4.0", summary="A container for client connection commands.")
+GROUP.container(
+    "client",
+    traits="local about_client",
+    since="2.4.0",
+    summary="A container for client connection commands.",
+)
 
 FLAGS: Final = "noscript loading stale"
 ADMIN_FLAGS: Final = "admin noscript loading stale"
@@ -161,6 +166,7 @@ class Clients(Component):
         "client|list",
         -2,
         ADMIN_FLAGS,
+        traits="peer",
         since="2.4.0",
         complexity="O(N) where N is the number of client connections",
         summary="Lists the open connections.",
@@ -256,6 +262,7 @@ class Clients(Component):
         "client|reply",
         3,
         FLAGS,
+        traits="changes_mode",
         since="3.2.0",
         complexity="O(1)",
         summary="Controls whether the server replies to the connection's commands.",
@@ -328,6 +335,7 @@ class Clients(Component):
         "client|kill",
         -3,
         ADMIN_FLAGS,
+        traits="peer",
         since="2.4.0",
         complexity="O(N) where N is the number of client connections",
         summary="Closes client connections.",
@@ -374,6 +382,7 @@ class Clients(Component):
         "client|unblock",
         -3,
         ADMIN_FLAGS,
+        traits="peer",
         since="5.0.0",
         complexity="O(log N) where N is the number of client connections",
         summary="Unblocks a client that waits in a blocking command.",

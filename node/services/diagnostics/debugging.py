@@ -236,6 +236,7 @@ class Debugging(Component):
         "debug",
         -2,
         "admin noscript loading stale protected",
+        traits="fakes_errors inspects",
         since="1.0.0",
         complexity="Depends on subcommand.",
         summary="A container for debugging commands.",

@@ -105,6 +105,7 @@ class Information(Component):
         "info",
         -1,
         "loading stale",
+        traits="all_keys statistics",
         categories="dangerous",
         since="1.0.0",
         complexity="O(1)",

@@ -72,6 +72,7 @@ class Monitor(Component):
         "monitor",
         1,
         "admin noscript loading stale",
+        traits="peer",
         since="1.0.0",
         summary="Streams every command that the server executes.",
     )

@@ -346,6 +346,7 @@ def _find_keys(argv: Sequence[bytes]) -> list[tuple[int, tuple[str, ...]]]:
         keys_unknown("OW update", notes=_STORE_NOTE),
     ],
     key_finder=_find_keys,
+    across_shards="sort",
     categories="-keyspace set sortedset list dangerous",
     since="1.0.0",
     complexity="O(N+M*log(M)), N being the number of elements and M that of those returned; "
@@ -365,6 +366,7 @@ def sort(ctx: Session, argv: list[bytes]) -> Reply:
     "readonly",
     keys=[key("RO access"), keys_unknown("RO access", notes=_OUTER_KEYS_NOTE)],
     key_finder=lambda argv: [(1, ("RO", "access"))],
+    across_shards="sort",
     categories="-keyspace set sortedset list dangerous",
     since="7.0.0",
     complexity="O(N+M*log(M)), N being the number of elements and M that of those returned; "

@@ -257,6 +257,7 @@ def _await_streams(argv: list[bytes], kind: int, now: int) -> BlockingArguments:
     "readonly blocking",
     keys=[KeySpec("RO access", keyword=b"STREAMS", start=1, last=-1, limit=2)],
     awaits=_await_entries,
+    across_shards="read_streams",
     since="5.0.0",
     complexity="O(N) for N entries returned.",
     summary="Returns the entries of streams after given IDs, blocking until there are some.",
@@ -323,6 +324,7 @@ def xread(ctx: Session, argv: list[bytes]) -> Reply:
     "write blocking",
     keys=[KeySpec("RO access", keyword=b"STREAMS", start=4, last=-1, limit=2)],
     awaits=_await_group,
+    across_shards="read_streams",
     since="5.0.0",
     complexity="O(N) for N entries returned.",
     summary=(

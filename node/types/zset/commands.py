@@ -231,6 +231,7 @@ def _apply(
     4,
     "write denyoom fast",
     keys=[key("RW access update")],
+    traits="always_writes",
     since="1.2.0",
     complexity="O(log(N)) for N members.",
     summary="Increments the score of a member, which is added if it does not exist.",

@@ -21,6 +21,7 @@ from sentrio.cluster.transactions.protocol.steps import (
     Rounds,
     StepContext,
 )
+from sentrio.node.protocol import traits
 from tests.simulation.cross_slot.shard import Shard
 from tests.simulation.timeline import Action
 from tests.workload.ledger import Outcome
@@ -134,6 +135,7 @@ class Router(CoordinatorDriver):
                 else [b"LLEN", key]
             )
             step = attempt.make(WRITE if is_write else READ, argv, slot)
+            step.traits = traits.ALWAYS_WRITES if argv[0] == b"RPUSH" else 0
             if steps.setdefault(key, step) is step or is_write:
                 attempt.defer(step)
             if each.source == "script" and draw.random() < 0.5:

@@ -23,6 +23,7 @@ from sentrio.cluster.router.upstream.errors import UNBOUND
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.watchdog import MIN_SILENCE_NS
 from sentrio.node.engine.session import Session
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import NO_REPLY, Encoded, Reply
 from sentrio.node.protocol.retries import DENIALS
 from sentrio.node.server.barriers import BARRIER_SUBSCRIPTIONS
@@ -32,10 +33,6 @@ from sentrio.node.services.routed_subscribers import CHANNEL
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
-SUBSCRIBING: Final = (b"subscribe", b"psubscribe", b"ssubscribe")
-SUBSCRIPTION_COMMANDS: Final = frozenset(
-    (*SUBSCRIBING, b"unsubscribe", b"punsubscribe", b"sunsubscribe")
-)
 INVALIDATIONS: Final = b"__redis__:invalidate"
 MAX_UNUSED_NS: Final = 60_000_000_000  # how long the feeds stay open without any subscriber
 MIN_WAIT_NS: Final = 1_000_000_000  # how long SUBSCRIBE waits for the nodes before it may fail
@@ -115,7 +112,7 @@ class Subscriptions:
         reply = self._commands[call.command.name](session, call.argv)
         if isinstance(reply, Encoded):
             confirmation.wire = reply.wire
-        is_subscribing = call.command.name in SUBSCRIBING
+        is_subscribing = call.command.traits & traits.SUBSCRIBES != 0
         (self._subscribing if is_subscribing else self._unsubscribing).append(confirmation)
         self._schedule()
         client.fence()
