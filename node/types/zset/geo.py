@@ -4,6 +4,8 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from librt.strings import read_f64_le
@@ -521,11 +523,24 @@ def _stored_keys(start: int) -> list[KeySpec]:
     return [key("RO access"), *[KeySpec("OW update", keyword=w, start=start) for w in words]]
 
 
+def _find_stored_keys(start: int, argv: Sequence[bytes]) -> list[tuple[int, tuple[str, ...]]]:
+    """Return the source and every destination. A key spec would miss a repeated option's key."""
+    found: list[tuple[int, tuple[str, ...]]] = [(1, ("RO", "access"))]
+    at = start
+    while at + 1 < len(argv):
+        if argv[at].lower() in (b"store", b"storedist"):
+            at += 1
+            found.append((at, ("OW", "update")))
+        at += 1
+    return found
+
+
 @GROUP.command(
     "georadius",
     -6,
     "write denyoom",
     keys=_stored_keys(6),
+    key_finder=partial(_find_stored_keys, 6),
     since="3.2.0",
     complexity=_RADIUS_COST,
     summary="Queries a geospatial index for members within a distance from a coordinate, "
@@ -563,6 +578,7 @@ def georadius_ro(ctx: Session, argv: list[bytes]) -> Reply:
     -5,
     "write denyoom",
     keys=_stored_keys(5),
+    key_finder=partial(_find_stored_keys, 5),
     since="3.2.0",
     complexity=_RADIUS_COST,
     summary="Queries a geospatial index for members within a distance from a member, optionally "
