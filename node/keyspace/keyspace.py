@@ -89,6 +89,7 @@ class Keyspace:
         "types",
         "limits",
         "packer",
+        "full_lengths",
         "boxed_now",
         "_now",
         "lfu",
@@ -124,6 +125,9 @@ class Keyspace:
         self.types = types
         self.limits = limits  # the sizes at which collections change their encoding
         self.packer = types.make_packer(limits)
+        # A command across shards may run on copies that have only the members which affect its
+        # result. These are the lengths of their originals, by key.
+        self.full_lengths: dict[bytes, int] = {}
 
         self._now = 0
         self.boxed_now: object = 0

@@ -29,6 +29,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     READ,
     RESULT_SOURCE,
     STORE,
+    SUBSET,
     USE,
     StepRefused,
 )
@@ -42,6 +43,7 @@ from sentrio.cluster.transactions.protocol.steps import (
 )
 from sentrio.node.engine.command import MODULE, WRITE, Command
 from sentrio.node.engine.strategy import Strategy
+from sentrio.node.protocol.resp import ARRAY
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.services.keys.sort import SortPattern, select_unsorted
 
@@ -53,7 +55,6 @@ SOURCES: Final = (KEY_SOURCE, RESULT_SOURCE)
 # Values that take at most this much memory are fetched in the first round, before their sizes are
 # known.
 MAX_SMALL_BYTES: Final = b"4096"
-INTEGER: Final = 58  # ":", the first byte of an integer reply
 
 
 class _Inputs:
@@ -62,14 +63,18 @@ class _Inputs:
     - ``values``: for each key, its fetched value, a reference to the value at its shard (see
       SOURCES), or b"" if the key does not exist.
     - ``sizes``: the sizes in bytes of the values that were too large for the first fetch.
+    - ``lengths``: their numbers of elements.
+    - ``filtered``: the keys whose ``values`` have only the members that can affect the result.
     """
 
-    __slots__ = ("keys", "values", "sizes")
+    __slots__ = ("keys", "values", "sizes", "lengths", "filtered")
 
     def __init__(self, keys: list[bytes]) -> None:
         self.keys = keys
         self.values: dict[bytes, bytes] = {}
         self.sizes: dict[bytes, int] = {}
+        self.lengths: dict[bytes, int] = {}
+        self.filtered: set[bytes] = set()
 
     def measure(self, key: bytes) -> int:
         """Return the approximate size of a key's value, in bytes."""
@@ -112,9 +117,7 @@ def plan_at_one_shard(
             slot = key_slot(argv[2])  # only the destination's shard can check COPY's target DB
         else:
             slot = _choose_slot(execution, inputs, slot)
-        error = yield from _fetch_large(execution, command, inputs, slot)
-        if error:
-            return reply_with(error)
+        yield from _fetch_large(execution, command, inputs, slot, written_keys)
         if command.strategy in (Strategy.RENAME, Strategy.COPY) and inputs.values[
             argv[1]
         ].startswith(SOURCES):
@@ -201,8 +204,9 @@ def _fetch(
     steps = [execution.make(FETCH, [key, *limit], key_slot(key), False) for key in keys]
     yield from execution.run(first + steps)
     for key, step in zip(keys, steps, strict=True):
-        if step.reply[0] == INTEGER:
-            inputs.sizes[key] = read_number(step.reply)
+        if step.reply[0] == ARRAY:
+            size, length = read_items(step.reply)
+            inputs.sizes[key], inputs.lengths[key] = read_number(size), read_number(length)
             inputs.values[key] = KEY_SOURCE + key
         elif find_error([step]):
             raise StepRefused(step.reply)
@@ -238,12 +242,13 @@ def _choose_slot(execution: Execution, inputs: _Inputs, default: int) -> int:
 
 
 def _fetch_large(
-    execution: Execution, command: Command, inputs: _Inputs, slot: int
-) -> Generator[Round, None, bytes]:
+    execution: Execution, command: Command, inputs: _Inputs, slot: int, written: list[bytes]
+) -> Rounds:
     """Fetch the large values that the shard of ``slot`` needs from other shards.
 
     For an intersection or a difference, only the members that can affect the result are fetched.
-    Return an error reply or b"".
+    A key in ``written`` is always fetched whole. Filtering could make it seem not to exist, and
+    the command would then not delete it.
     """
     runner = execution.group(slot)
     foreign = [key for key in inputs.sizes if execution.group(key_slot(key)) != runner]
@@ -252,30 +257,26 @@ def _fetch_large(
         probe = min(inputs.keys, key=inputs.measure)
     elif command.strategy is Strategy.DIFFERENCE:
         probe = inputs.keys[0]
-    if probe is None or all(key == probe for key in foreign):
+    filtered = [key for key in foreign if key != probe and key not in written]
+    if probe is None or not filtered:
         yield from _fetch_medium(execution, inputs, foreign)
-        return b""
-    if probe in inputs.sizes:
-        yield from _fetch_medium(execution, inputs, [probe])
-    filtered = [key for key in foreign if key != probe]
+        return
+    whole = [key for key in inputs.sizes if key == probe or (key in written and key in foreign)]
+    yield from _fetch_medium(execution, inputs, whole)
     # Limit the number of filters per round. Each filter needs a copy of the probe's value, and its
     # result may be as large.
     size = inputs.measure(probe)
     count = 1 if inputs.values[probe].startswith(SOURCES) else MAX_HELD_BYTES // (size + 1) + 1
     for at in range(0, len(filtered), count):
-        error = yield from _filter(execution, command, inputs, filtered[at : at + count], probe)
-        if error:
-            return error
-    return b""
+        yield from _filter(execution, command, inputs, filtered[at : at + count], probe)
 
 
 def _filter(
     execution: Execution, command: Command, inputs: _Inputs, keys: list[bytes], probe: bytes
-) -> Generator[Round, None, bytes]:
+) -> Rounds:
     """Fetch from each of ``keys`` only the members that the key ``probe`` also contains.
 
-    Each set or sorted set is intersected with ``probe`` at its own shard. Return an error reply, or
-    b"".
+    Each set or sorted set is intersected with ``probe`` at its own shard. Raises StepRefused.
     """
     context, execution.context = execution.context, execution.context.allow_oom()
     steps: list[Step] = []
@@ -292,7 +293,9 @@ def _filter(
         value = yield from _send(execution, inputs, probe, members, slot)
         steps += [
             _give(execution, result, b"", slot),
-            _give(execution, members, value, slot),
+            # The length 0 makes the probe the first input. Only there does an infinite score times
+            # the weight 0 count as 0, instead of erasing the sum.
+            _give(execution, members, SUBSET + b"0:" + value, slot),
             export,
         ]
     execution.context = context
@@ -301,10 +304,14 @@ def _filter(
         if error := find_error([export]):
             raise StepRefused(error)
         reply, *changes = read_items(export.reply)
-        if read_text(reply).startswith(b"-"):
-            return read_text(reply)
-        inputs.values[key] = read_text(read_items(changes[0])[2]) if changes else b""
-    return b""
+        if read_text(reply).startswith(b"-WRONGTYPE"):
+            # The placeholder is a string, so the command fails too, but with its own first error.
+            inputs.values[key] = EXISTING
+        elif read_text(reply).startswith(b"-"):
+            raise StepRefused(read_text(reply))
+        else:
+            inputs.values[key] = read_text(read_items(changes[0])[2]) if changes else b""
+            inputs.filtered.add(key)
 
 
 def _send(
@@ -337,6 +344,8 @@ def _provide(
             local.append(key)
         else:
             value = yield from _send(execution, inputs, key, key, slot)
+            if key in inputs.filtered:
+                value = b"%b%d:%b" % (SUBSET, inputs.lengths[key], value)
             steps.append(_give(execution, key, value, slot))
     if names_local and local:
         use = execution.make(USE, local, slot, False)

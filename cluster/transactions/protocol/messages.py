@@ -88,7 +88,7 @@ SCRIPT: Final = b"SCRIPT"  # like WRITE, for a script whose declared keys are in
 RUNNING: Final = b"RUNNING"
 TRIAL: Final = b"TRIAL"  # like WRITE, but undone at once; shows whether the command would fail
 # Returns a key's value, or null. The key may be followed by a size limit in bytes. For a value that
-# exceeds the limit or the chunk size, the reply is only the value's size.
+# exceeds the limit or the chunk size, the reply is an array of its size in bytes and its length.
 FETCH: Final = b"FETCH"
 APPLY: Final = b"APPLY"  # a command for several slots that changes nothing
 # Runs any command for several slots, and keeps its changes to this shard's keys. The reply has the
@@ -175,6 +175,8 @@ EXISTING: Final = b"?"  # the key exists, but the command only overwrites or mov
 KEY_SOURCE: Final = b"k"  # a source for SEND: the value of the key that follows
 RESULT_SOURCE: Final = b"r"  # a source for SEND: the EXPORT result whose number follows
 RECEIVED: Final = b"@"  # the value was sent in chunks; its time to live, ":" and name follow
+# The value has only some of its key's members. The key's full length, ":" and the value follow.
+SUBSET: Final = b"<"
 
 
 # Positions in a request's arguments.

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from sentrio.cluster.transactions.protocol.messages import (
     EXISTING,
     RECEIVED,
+    SUBSET,
 )
 from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.events import decode_events, encode_event
@@ -80,15 +81,15 @@ class GatheredCommands:
     def fetch(self, session: Session, key: bytes, max_bytes: int) -> Reply:
         """Return a key's serialized value, or None if the key does not exist.
 
-        If the value is larger than a chunk, or than a nonzero ``max_bytes``, return its size
-        instead.
+        If the value is larger than a chunk, or than a nonzero ``max_bytes``, return its size in
+        bytes and its length instead.
         """
         value = session.db.find(key)
         if value is None:
             return None
         size = object_memory(value)
         if size > self._transfers.chunk_bytes or 0 < max_bytes < size:
-            return size
+            return [size, len(value)]
         return serialize(session.db, key, value)
 
     def receive(self, part: TransactionPart, name: bytes, chunk: bytes, is_first: bool) -> None:
@@ -254,7 +255,11 @@ class GatheredCommands:
                 if key not in keys and key not in self.given and db.peek(key) is not None:
                     _load(scratch.keyspace.databases[db.index], key, EXISTING)
         target = scratch.keyspace.databases[session.db.index]
-        for key, fetched in self.given.items():
+        for key, given in self.given.items():
+            fetched = given
+            if given.startswith(SUBSET):
+                length, _, fetched = given[len(SUBSET) :].partition(b":")
+                scratch.keyspace.full_lengths[key] = int(length)
             if fetched.startswith(RECEIVED):
                 deadline, name = _split_received(fetched, part.time)
                 may_change = keys.get(key, is_write) or key in overwritten

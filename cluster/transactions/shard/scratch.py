@@ -174,6 +174,7 @@ class ScratchEngine(KeyspaceObserver):
     def clear(self) -> None:
         """Delete all keys."""
         self.available = None
+        self.keyspace.full_lengths.clear()
         for db in self.keyspace.databases:
             for key in list(db.keys()) if db.count else ():
                 db.delete(key)

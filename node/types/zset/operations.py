@@ -54,13 +54,15 @@ _get_member: Final = itemgetter(0)
 class WeightedInput:
     """An input of ZUNION, ZINTER or ZDIFF with its weight: a set, a sorted set or None (no key).
 
-    With ``ignores_scores``, every member counts as having the score 1.
+    With ``ignores_scores``, every member counts as having the score 1. ``full_length`` is the
+    length of the key, even if the value is a partial copy from another shard.
     """
 
-    __slots__ = ("value", "weight", "ignores_scores")
+    __slots__ = ("value", "weight", "ignores_scores", "full_length")
 
-    def __init__(self, value: Set | SortedSet | None) -> None:
+    def __init__(self, value: Set | SortedSet | None, full_length: int) -> None:
         self.value = value
+        self.full_length = full_length
         self.weight = 1.0
         self.ignores_scores = isinstance(value, Set)
 
@@ -167,7 +169,8 @@ class SetOperation:
 
     def intersect(self) -> dict[bytes, float]:
         """Return the members that all sources share, with their aggregated scores."""
-        sources = sorted(self.sources, key=len)
+        # The order must be that of Redis, because it affects rounding and infinite scores.
+        sources = sorted(self.sources, key=lambda source: source.full_length)
         if len(sources) == 1:
             return sources[0].as_dict()
         scores = self._intersect_with(sources[0].items(), sources[1])
@@ -265,8 +268,10 @@ def _prefetch_chunks(
 
 def _find_operand(ctx: Session, name: bytes) -> WeightedInput:
     value = ctx.db.find(name)
-    if value is None or isinstance(value, (Set, SortedSet)):
-        return WeightedInput(value)
+    if value is None:
+        return WeightedInput(None, 0)
+    if isinstance(value, (Set, SortedSet)):
+        return WeightedInput(value, ctx.db.keyspace.full_lengths.get(name, len(value)))
     raise ReplyError(WRONG_TYPE)
 
 
