@@ -23,6 +23,7 @@ from sentrio.cluster.transactions.protocol.locks import (
 )
 from sentrio.cluster.transactions.protocol.participant import MAX_OPEN_MS
 from sentrio.cluster.transactions.protocol.steps import Round
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import encode_request
 from tests.simulation.cross_slot.router import CONTEXT, NO_REPLY, Router
 from tests.simulation.cross_slot.shard import Shard
@@ -184,7 +185,9 @@ def begin(world: CrossSlotWorld, *names: bytes) -> Coordinator:
     for slot, name in enumerate(names):
         attempt.lock(slot, name != b"LLEN")
         kind = m.READ if name == b"LLEN" else m.WRITE
-        attempt.defer(attempt.make(kind, [name, b"%d" % slot, b"t"], slot))
+        step = attempt.make(kind, [name, b"%d" % slot, b"t"], slot)
+        step.traits = traits.ALWAYS_WRITES if name == b"RPUSH" else 0
+        attempt.defer(step)
     return attempt
 
 
