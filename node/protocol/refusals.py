@@ -82,6 +82,10 @@ MODULE_LINK_ACROSS_SLOTS: Final = (
     b"REFUSED '%b' cannot follow a link from the key '%b' to '%b', which is in another slot. Give "
     b"linked keys the same hash tag."
 )
+NOT_ONE_PER_KEY: Final = (
+    b"NOREPLY The command is declared with across_shards='split', so it must return a list with "
+    b"one element for each key. Correct its module."
+)
 LINK_NEEDS_ROUTER: Final = (
     b"REFUSED The command needs the linked key '%b', which is in another slot. Send the command by "
     b"itself through a router, or give linked keys the same hash tag."

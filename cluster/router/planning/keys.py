@@ -3,8 +3,6 @@
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
-from typing import Final
-
 from sentrio.cluster.router.encoded import read_items, read_number, write_items
 from sentrio.cluster.router.planning.merging import Merge, find_merge, take_first
 from sentrio.cluster.transactions.protocol.messages import (
@@ -17,14 +15,10 @@ from sentrio.cluster.transactions.protocol.steps import Execution, Finish, Plan,
 from sentrio.node.engine import command as commands
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.strategy import Strategy
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.protocol.resp import ARRAY
+from sentrio.node.protocol.resp import ARRAY, encode_error
 from sentrio.node.protocol.slots import key_slot
-
-NOT_ONE_PER_KEY: Final = (
-    b"-ERR The command is declared with across_shards='split', so it must return a list with one "
-    b"element for each key. Correct its module.\r\n"
-)
 
 
 def is_divisible(command: Command) -> bool:
@@ -102,7 +96,7 @@ class _KeyOrder:
         for places, part in zip(self.places, parts, strict=True):
             found = read_items(part) if part[0] == ARRAY else []
             if len(found) != len(places):
-                return NOT_ONE_PER_KEY
+                return encode_error(refusals.NOT_ONE_PER_KEY)
             for place, item in zip(places, found, strict=True):
                 items[place] = item
         return write_items(items)
