@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING
 
 from sortedcontainers import SortedList
 
+from sentrio.node.engine.blocking_arguments import NO_WAIT_MS
 from sentrio.node.engine.meter import request_size
-from sentrio.node.engine.proxies import NO_WAIT_MS
 from sentrio.node.engine.session import GATE_NO_KEYSPACE
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 

@@ -9,18 +9,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.engine.arguments import timeout_ms
-from sentrio.node.engine.options import parse_multi_pop
-from sentrio.node.engine.proxies import NO_WAIT_MS
-
 # The kinds of data that a client can wait for.
 LIST: Final = 0
 SORTED_SET: Final = 1
 STREAM: Final = 2  # entries after an ID
 CONSUMER_GROUP: Final = 3  # entries that a group has not delivered, or that can be claimed
 
-# The timeout, in seconds, that tells a node not to block.
-NO_WAIT: Final = b"%.3f" % (NO_WAIT_MS / 1000)
+# With this timeout, a proxy's blocking command returns at once if it finds no data. So the proxy
+# can try the command on a shared connection, without blocking its other clients.
+NO_WAIT_MS: Final = 1
+NO_WAIT: Final = b"%.3f" % (NO_WAIT_MS / 1000)  # the same in seconds
 
 
 class BlockingArguments:
@@ -38,7 +36,7 @@ class BlockingArguments:
     - ``ids_at``: the position of the first stream ID, or 0.
 
     >>> arguments = BlockingArguments(b"BLPOP a b c 5".split(), LIST, keys_at=1, count=3)
-    >>> arguments.parse_timeout(4, now=0)
+    >>> arguments.set_timeout(4, 5000)
     >>> b" ".join(arguments.select([0, 2])), b" ".join(arguments.make_attempt(1))
     (b'BLPOP a c 5', b'BLPOP a 0.001')
     """
@@ -62,10 +60,10 @@ class BlockingArguments:
         self._keys_at = keys_at
         self._timeout_at = 0
 
-    def parse_timeout(self, at: int, now: int) -> None:
-        """Parse ``argv[at]`` as seconds from ``now`` (Unix milliseconds). Raises ReplyError."""
+    def set_timeout(self, at: int, timeout_ms: int) -> None:
+        """Note that ``argv[at]`` gives this timeout in seconds."""
         self._timeout_at = at
-        self.timeout_ms = timeout_ms(self.argv[at], now)
+        self.timeout_ms = timeout_ms
 
     @property
     def is_pop(self) -> bool:
@@ -114,22 +112,3 @@ class BlockingArguments:
         if self.ids_at:
             return words + [argv[self.ids_at + at] for at in positions]
         return words + argv[self._keys_at + len(self.awaited) :]
-
-
-def await_one(argv: list[bytes], kind: int, now: int) -> BlockingArguments:
-    """Parse ``key [key ...] timeout``, as in BLPOP. Raises ReplyError."""
-    arguments = BlockingArguments(argv, kind, 1, len(argv) - 2)
-    arguments.parse_timeout(len(argv) - 1, now)
-    return arguments
-
-
-def await_many(
-    argv: list[bytes], kind: int, ends: dict[bytes, bool], now: int
-) -> BlockingArguments:
-    """Parse ``timeout numkeys key [key ...] end [COUNT count]``. Raises ReplyError."""
-    keys, _, count = parse_multi_pop(argv, 2, ends)
-    arguments = BlockingArguments(argv, kind, 3, len(keys))
-    arguments.has_key_count = True
-    arguments.demand = count
-    arguments.parse_timeout(1, now)
-    return arguments

@@ -23,20 +23,18 @@ The declarations follow Redis's ``src/commands/*.json`` and the replies of ``COM
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from librt.vecs import vec
 from mypy_extensions import i64
 
 from sentrio.node.acl.categories import CATEGORIES
+from sentrio.node.engine.blocking_arguments import BlockingArguments
 from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
 from sentrio.node.engine.strategy import Strategy
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Error
 from sentrio.node.protocol.traits import parse_traits
-
-if TYPE_CHECKING:
-    from sentrio.node.engine.blocking_arguments import BlockingArguments
 
 # Flags, in the order in which COMMAND INFO lists them.
 WRITE: Final = 1 << 0
@@ -291,7 +289,7 @@ def _is_simple_range(spec: KeySpec) -> bool:
 
 Handler = Callable[..., Any]
 KeyFinder = Callable[[Sequence[bytes]], list[tuple[int, tuple[str, ...]]]]
-WaitParser = Callable[[list[bytes], int], "BlockingArguments"]
+WaitParser = Callable[[list[bytes], int], BlockingArguments]
 F = TypeVar("F", bound=Handler)
 
 

@@ -19,7 +19,9 @@ from sentrio.node.engine.arguments import (
     key_count,
     pop_count,
     random_count,
+    timeout_ms,
 )
+from sentrio.node.engine.blocking_arguments import BlockingArguments
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol import pattern
@@ -89,6 +91,25 @@ def parse_multi_pop(
     count = pop_count(args.take()) if args.accept(b"count") else 1
     args.expect_end()
     return keys, end, count
+
+
+def await_one(argv: list[bytes], kind: int, now: int) -> BlockingArguments:
+    """Parse ``key [key ...] timeout``, as in BLPOP. Raises ReplyError."""
+    arguments = BlockingArguments(argv, kind, 1, len(argv) - 2)
+    arguments.set_timeout(len(argv) - 1, timeout_ms(argv[-1], now))
+    return arguments
+
+
+def await_many(
+    argv: list[bytes], kind: int, ends: dict[bytes, bool], now: int
+) -> BlockingArguments:
+    """Parse ``timeout numkeys key [key ...] end [COUNT count]``. Raises ReplyError."""
+    keys, _, count = parse_multi_pop(argv, 2, ends)
+    arguments = BlockingArguments(argv, kind, 3, len(keys))
+    arguments.has_key_count = True
+    arguments.demand = count
+    arguments.set_timeout(1, timeout_ms(argv[1], now))
+    return arguments
 
 
 def parse_random_pairs(ctx: Session, argv: list[bytes], keyword: bytes) -> tuple[int, bool]:

@@ -57,10 +57,6 @@ HELLO_IS_RESERVED: Final = (
     b"NOPERM Only sentinels may publish to __sentinel__:hello. Use another channel."
 )
 
-# With this timeout, a proxy's blocking command returns at once if it finds no data. So the proxy
-# can try the command on a shared connection, without blocking its other clients.
-NO_WAIT_MS: Final = 1
-
 ROUTER_NAME: Final = b"sentrio-router"  # the client name of a router's connections
 # The names that a sentinel gives to its two connections to a server (``setClientName`` in Redis's
 # sentinel.c).

@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.node.engine.arguments import find_typed_for_write, timeout_ms
-from sentrio.node.engine.blocking_arguments import LIST, BlockingArguments, await_many, await_one
+from sentrio.node.engine.blocking_arguments import LIST, BlockingArguments
 from sentrio.node.engine.command import Group, key, keys_counted
-from sentrio.node.engine.options import parse_multi_pop
+from sentrio.node.engine.options import await_many, await_one, parse_multi_pop
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_LIST
 from sentrio.node.protocol.resp import NULL_ARRAY, Reply
@@ -53,7 +53,7 @@ def _await_move(argv: list[bytes], now: int) -> BlockingArguments:
 def _await_source(argv: list[bytes], timeout_at: int, now: int) -> BlockingArguments:
     arguments = BlockingArguments(argv, LIST, 1, 1)
     arguments.keys = argv[1:3]
-    arguments.parse_timeout(timeout_at, now)
+    arguments.set_timeout(timeout_at, timeout_ms(argv[timeout_at], now))
     return arguments
 
 

@@ -14,14 +14,9 @@ from sentrio.node.engine.arguments import (
     positive_integer,
     timeout_ms,
 )
-from sentrio.node.engine.blocking_arguments import (
-    SORTED_SET,
-    BlockingArguments,
-    await_many,
-    await_one,
-)
+from sentrio.node.engine.blocking_arguments import SORTED_SET, BlockingArguments
 from sentrio.node.engine.command import Group, key, keys_counted
-from sentrio.node.engine.options import parse_multi_pop
+from sentrio.node.engine.options import await_many, await_one, parse_multi_pop
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_ZSET
 from sentrio.node.protocol.number import format_double
