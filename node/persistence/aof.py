@@ -942,7 +942,7 @@ class AppendOnlyFile(Component):
         return (
             *(self.state, self.scheduled, self.rewrites, self.last_ok, self.failures),
             self._is_postponed,
-            *(self._child.kind, writer.size, writer.error),
+            *(self._child.kind, writer.size, writer.error, self.directory.manifest),
         )
 
     def _collect(self) -> Fields:
@@ -968,6 +968,12 @@ class AppendOnlyFile(Component):
                 ("aof_buffer_length", writer.buffered),
                 ("aof_pending_bio_fsync", writer.pending_syncs),
                 ("aof_delayed_fsync", writer.delayed),
+            ]
+        history = self.directory.manifest.history
+        if self.state != OFF or history:
+            fields += [
+                ("aof_history_size", self.directory.measure_history()),
+                ("aof_history_files", len(history)),
             ]
         return fields
 

@@ -44,6 +44,7 @@ class AofDirectory:
         "manifest",
         "lengths",
         "synced",
+        "_measured",
         "_files",
         "_clock",
         "_log",
@@ -61,6 +62,7 @@ class AofDirectory:
         # The length up to which each file is known to have been synced, by file name. Set by
         # read().
         self.synced: dict[str, int] = {}
+        self._measured = self.manifest, 0  # a manifest, and the bytes of its superseded files
         self._files = files
         self._clock = clock
         self._log = log
@@ -93,6 +95,15 @@ class AofDirectory:
     def file_size(self, name: str) -> int:
         """Return the size in bytes of a file of the log, 0 if it is missing. Raises OSError."""
         return self._files.length(self.path_of(name)) or 0
+
+    def measure_history(self) -> int:
+        """Return the bytes in the superseded files, or the last known size after an error."""
+        manifest = self.manifest
+        if self._measured[0] is not manifest:
+            with contextlib.suppress(OSError):
+                size = sum(self.file_size(file.name) for file in manifest.history)
+                self._measured = manifest, size
+        return self._measured[1]
 
     def remove(self, path: str) -> None:
         """Remove a file; ignore errors."""
