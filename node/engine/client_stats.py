@@ -40,7 +40,7 @@ class ClientStatistics:
 
     __slots__ = (
         *("_sessions", "_remaining", "_last_info_ns", "_counts", "_bytes"),
-        *("_input_peaks", "_output_peaks", "_second", "tracking_memory"),
+        *("_input_peaks", "_output_peaks", "_second", "tracking_memory", "routed_memory"),
     )
 
     def __init__(self, sessions: Mapping[int, Session]) -> None:
@@ -56,6 +56,9 @@ class ClientStatistics:
         self._second = 0  # the current second
         # The memory of the tracking table (CLIENT TRACKING), in bytes.
         self.tracking_memory = 0
+        # The memory of the routers' subscriptions, in bytes. It is charged to no session, because
+        # evicting a router's connection would disconnect all of that router's subscribers.
+        self.routed_memory = 0
 
     def add(self, session: Session) -> None:
         """Count a new client."""
@@ -152,7 +155,8 @@ class ClientStatistics:
         The output buffers of replicas do not count against maxmemory. Otherwise eviction would feed
         itself, because every evicted key adds a DEL to those buffers.
         """
-        return self._bytes[CLIENT] + self._bytes[MASTER] + self._bytes[LINK] + self.tracking_memory
+        sessions = self._bytes[CLIENT] + self._bytes[MASTER] + self._bytes[LINK]
+        return sessions + self.tracking_memory + self.routed_memory
 
     @property
     def replicas_memory(self) -> int:

@@ -8,6 +8,7 @@ from typing import Final
 from sentrio.cluster.managed.commands.family import ManagedFamily
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer
 from sentrio.node.engine.command import Group
+from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Reply, ReplyError
 from sentrio.node.services.routed_subscribers import CHANNEL, SHARD_CHANNEL
@@ -21,6 +22,12 @@ class FeedCommand(ManagedFamily):
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
+
+    def sections(self) -> Sequence[Section]:
+        return () if self._cluster is None else (Section("Memory", self._collect),)
+
+    def _collect(self) -> Fields:
+        return [("mem_router_subscriptions", self.engine.client_stats.routed_memory)]
 
     def session_closed(self, session: Session) -> None:
         self.session_reset(session)

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 # The limit for the routers with unsent dependencies, and for the dependencies of each. The oldest
 # are dropped, which belong to processes and connections that have ended.
 MAX_DEPENDENCIES: Final = 1024
+# The memory of a subscription in bytes, without the names of its channel and its user.
+SUBSCRIPTION_MEMORY: Final = 448
 
 
 class MessageFeed:
@@ -96,7 +98,10 @@ class MessageFeeds(RoutedSubscribers):
     def set_count(self, feed: MessageFeed, kind: int, name: bytes, user: bytes, count: int) -> None:
         """Record how many of a user's clients have a subscription at the feed's router."""
         feeds = self._topics[kind].setdefault(name, {})
-        total = feeds.pop(feed, 0) + count - feed.counts.pop((kind, name, user), 0)
+        before = feed.counts.pop((kind, name, user), 0)
+        total = feeds.pop(feed, 0) + count - before
+        size = SUBSCRIPTION_MEMORY + len(name) + len(user)
+        self._engine.client_stats.routed_memory += size * (min(count, 1) - min(before, 1))
         if count:
             feed.counts[kind, name, user] = count
             self._check(feed, kind, name, user)
