@@ -136,7 +136,9 @@ class Router(Component):
         self._totals: WorkerTotals | None = None
         if siblings is not None:
             WorkerState(handlers, siblings, broadcasting, clients, self.rights.log)
-            self._totals = WorkerTotals(siblings, broadcasting, self._info)
+            self._totals = WorkerTotals(
+                siblings, broadcasting, self._info, self.coordination.patterns
+            )
             telemetry.totals.append(self._totals.collect)
         config.on_change(("router-order", "router-timeout"), self._configure)
         config.on_change(

@@ -58,5 +58,8 @@ def _table(title: str, section: list[Metric]) -> str:
 
 def write() -> str:
     """Return the whole page."""
-    parts = [_INTRODUCTION, *(_table(title, section) for title, section in SECTIONS)]
+    parts = [_INTRODUCTION]
+    for title, section in SECTIONS:
+        if metrics := [each for each in section if isinstance(each, Metric)]:
+            parts.append(_table(title, metrics))
     return "".join(parts).rstrip("\n") + "\n"

@@ -37,6 +37,7 @@ from sentrio.node.protocol.words import quote
 from sentrio.node.rdb.module_record import ModuleRecord
 from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.structures.module_value import ModuleValue
+from sentrio.node.telemetry.fields import InfoField
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -325,6 +326,13 @@ class Modules(Component):
                 fields = partial(_collect_fields, server, collect)
                 sections.append(Section(f"{module.name}_{name}", fields, module=module.name))
         return sections
+
+    def find_info_field(self, name: str) -> InfoField:
+        """Return a module's declaration of a field of INFO, or else the default one."""
+        for each in self.loaded.values():
+            if field := each.module._declared.info_fields.get(name):
+                return field
+        return InfoField(name)
 
     def _list_fields(self) -> Fields:
         rest = "api=1,filters=0,usedby=[],using=[],options=[]"

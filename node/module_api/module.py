@@ -28,6 +28,7 @@ from sentrio.node.module_api.sizes import estimate_memory
 from sentrio.node.module_api.value_type import T, TypeMethods, ValueType
 from sentrio.node.protocol.number import MAX_INTEGER, MIN_INTEGER
 from sentrio.node.rdb.module import SavedField, name_format
+from sentrio.node.telemetry.fields import NAMED_RULES, InfoField
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -60,6 +61,7 @@ class Declarations:
         self.types: list[DataType] = []
         self.directives: list[Directive] = []
         self.sections: dict[str, InfoCallback] = {}
+        self.info_fields: dict[str, InfoField] = {}  # by their names in INFO
         self.shard_functions: dict[str, ShardFunction] = {}
         self.on_load: list[Callback] = []
         self.on_metadata: list[Callback] = []
@@ -320,13 +322,17 @@ class Module:
         directives.append(make_directive(name, default, summary, minimum, maximum, choices, check))
         return Setting(name, default)
 
-    def info(self, section: str) -> Callable[[InfoCallback], InfoCallback]:
+    def info(
+        self, section: str, *, merge: Mapping[str, str] | None = None
+    ) -> Callable[[InfoCallback], InfoCallback]:
         """Return a decorator for a function that returns the fields of a section of INFO.
 
         As in Redis, the section and its fields get the module's name as a prefix.
 
         The function takes the :class:`Server`, and returns a mapping from field names to values.
-        Raises ValueError for an invalid section name, and TypeError for an async function.
+        A router adds up the masters' numbers, and lists their distinct texts. ``merge`` maps a
+        field's name to another rule: ``"max"`` or ``"min"`` for a number, or ``"distinct"``.
+        Raises ValueError for an invalid section name or rule, and TypeError for an async function.
 
         Example::
 
@@ -335,6 +341,14 @@ class Module:
                 return {"abandoned": server.state(AbandonedCarts).count}
         """
         _check_name("section", section)
+        for field, rule in (merge or {}).items():
+            if rule not in NAMED_RULES:
+                raise ValueError(
+                    f"The INFO field {field} has the unknown merge rule {rule!r}: "
+                    f"use one of {', '.join(NAMED_RULES)}"
+                )
+            name = f"{self.name}_{field}"
+            self._declared.info_fields[name] = InfoField(name, NAMED_RULES[rule])
 
         def declare(function: InfoCallback) -> InfoCallback:
             _check_synchronous(function)

@@ -55,12 +55,8 @@ def list_report_merges(dispatcher: Dispatcher, info: RouterInfo) -> dict[bytes, 
     def list_masters() -> list[UpstreamNode]:
         return [master for _, master in dispatcher.slots.masters() if not master.is_failed]
 
-    def merge_info_of_masters(argv: list[bytes], parts: list[bytes]) -> bytes:
-        hosts = [master.host for master in list_masters() + dispatcher.slots.list_importers()]
-        return info.merge(argv, hosts, parts)
-
     return {
-        b"info": merge_info_of_masters,
+        b"info": info.merge,
         b"debug": merge_debug,
         b"acl|log": merge_acl_log,
         **list_log_merges(dispatcher.engine),

@@ -6,8 +6,6 @@ adds the commands to its own engine's counters and logs, as if it had served the
 
 from __future__ import annotations
 
-import re
-from collections import Counter
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -19,10 +17,9 @@ from sentrio.cluster.router.administration.info import (
     NodeCounts,
     RouterInfo,
     Sections,
-    merge_field,
     parse_sections,
 )
-from sentrio.cluster.router.execution.key_patterns import FIELD_PREFIX, MAX_SHOWN
+from sentrio.cluster.router.execution.key_patterns import KeyPatterns, PatternCounts
 from sentrio.cluster.router.workers.table import MAIN
 from sentrio.node.engine.component import find_component
 from sentrio.node.engine.statistics import MAX_ERROR_CODES
@@ -39,13 +36,6 @@ if TYPE_CHECKING:
 
 REPORT_INTERVAL_SECONDS: Final = 1.0
 SUMMED_SECTIONS: Final = ("Clients", "Stats", "CPU", ROUTER_SECTION)
-# The fields that describe the router as a whole, and so come from its main process.
-MAIN_FIELDS: Final = frozenset(("maxclients", "router_state", "router_workers"))
-# The beginnings of the fields in which a worker still counts after it has exited.
-COUNTERS: Final = re.compile(
-    r"total_(?!blocking|watched)|used_cpu|eventloop|acl_|rejected|evicted|unexpected|.*disconnect"
-    r"|router_(distributed|transaction_|script_|colocated)"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,15 +51,23 @@ class WorkerReport:
     errors: dict[bytes, int]
     logs: list[list[SlowLogEntry]]
     node_counts: NodeCounts
+    patterns: PatternCounts
 
 
 class WorkerTotals:
     """Both sides of the reports. A worker that does not answer counts with its last one."""
 
-    def __init__(self, siblings: Siblings, broadcasting: Broadcasting, info: RouterInfo) -> None:
+    def __init__(
+        self,
+        siblings: Siblings,
+        broadcasting: Broadcasting,
+        info: RouterInfo,
+        patterns: KeyPatterns,
+    ) -> None:
         self._siblings = siblings
         self._engine = siblings.engine
         self._info = info
+        self._patterns = patterns
         self._sections: dict[int, Sections] = {}  # by the base of the worker's client IDs
         self._of_exited: Sections = {}  # the counters of the workers that have exited
         self._relay_reset = broadcasting.relays[b"config|resetstat"]
@@ -92,7 +90,7 @@ class WorkerTotals:
         """Return the sums over all processes, for the metrics of the main process."""
         await self._gather()
         sections = self._add_up().values()
-        return [(name, values[0]) for fields in sections for name, values in fields.items()]
+        return [(name, value) for fields in sections for name in fields for value in fields[name]]
 
     def clear(self) -> None:
         """Forget the reports (CONFIG RESETSTAT)."""
@@ -128,13 +126,15 @@ class WorkerTotals:
             return
         info.totals = totals or info.totals
         used, logs = engine.table.find_used(), find_component(engine.components, SlowLog).logs
+        patterns = self._patterns.take_counts()  # only the main process can rank them
         report = WorkerReport(
             siblings.table.id_bases[siblings.number],
-            parse_sections([info.print(SUMMED_SECTIONS)]),
+            parse_sections(info.print(SUMMED_SECTIONS)),
             {c.name: (c.nanoseconds, c.rejected, c.failed, list(c.histogram)) for c in used},
             engine.statistics.error_counts,
             [list(log.entries) for log in logs],
             info.node_counts,
+            patterns,
         )
         for command in used:
             command.reset_stats()
@@ -160,40 +160,15 @@ class WorkerTotals:
         for log, entries in zip(logs, report.logs, strict=True):
             log.adopt(entries)
         self._info.add_node_counts(report.node_counts)
+        self._patterns.add_counts(report.patterns)
 
     def _find_totals(self) -> Sections:
         return self._info.read_own(self._add_up())
 
     def _add_up(self) -> Sections:
+        info = self._info
         for base in [base for base in self._sections if not self._siblings.find_owner(base)]:
-            counters = {
-                title: {name: values for name, values in fields.items() if COUNTERS.match(name)}
-                for title, fields in self._sections.pop(base).items()
-            }
-            self._of_exited = _add_sections([self._of_exited, counters])
-        own = parse_sections([self._info.print(SUMMED_SECTIONS)])
-        return _add_sections([own, self._of_exited, *self._sections.values()])
-
-
-def _add_sections(reports: list[Sections]) -> Sections:
-    sections: Sections = {}
-    for report in reports:
-        for title, fields in report.items():
-            for name, values in fields.items():
-                sections.setdefault(title, {}).setdefault(name, []).extend(values)
-    return {title: _add_fields(fields) for title, fields in sections.items()}
-
-
-def _add_fields(fields: dict[str, list[str]]) -> dict[str, list[str]]:
-    """Merge the values of each field. Key patterns are added up by their text, and ranked again."""
-    merged = {}
-    patterns: Counter[tuple[str, str]] = Counter()
-    for name, values in fields.items():
-        if name.startswith(FIELD_PREFIX):
-            for keys, requests, tag in (value.split(",") for value in values):
-                patterns[keys, tag] += int(requests.partition("=")[2])
-        else:
-            merged[name] = [values[0] if name in MAIN_FIELDS else merge_field(name, values)]
-    for rank, ((keys, tag), count) in enumerate(patterns.most_common(MAX_SHOWN)):
-        merged[f"{FIELD_PREFIX}{rank}"] = [f"{keys},requests={count},{tag}"]
-    return merged
+            counters = info.select(self._sections.pop(base), lambda field: field.is_cumulative)
+            self._of_exited = info.merge_sections([self._of_exited, counters])
+        own = parse_sections(info.print(SUMMED_SECTIONS))
+        return info.merge_sections([own, self._of_exited, *self._sections.values()])

@@ -20,6 +20,8 @@ MAX_PATTERNS: Final = 6  # how many key patterns one entry may list
 MAX_KEY_BYTES: Final = 80
 FIELD_PREFIX: Final = "router_cross_shard_"
 
+PatternCounts = dict[tuple[bytes, bytes], int]  # requests, by key patterns and hash tag
+
 _SEPARATORS: Final = (b":", b"/", b".")
 _IDENTIFIER: Final = re.compile(rb"[\w-]*\d[\w-]*")  # a word with a digit
 _UNSAFE: Final = re.compile(rb"[^!-~]|[,=|]")  # bytes that are not allowed in an INFO field
@@ -57,7 +59,7 @@ class KeyPatterns:
     """Estimated request counts for each set of key patterns and its suggested hash tag."""
 
     def __init__(self) -> None:
-        self._counts: dict[tuple[bytes, bytes], int] = {}
+        self._counts: PatternCounts = {}
         self._skipped = 0  # requests since the last sample
         self._next_ns = 0
 
@@ -77,11 +79,20 @@ class KeyPatterns:
         """Record the keys of a sampled request that has used several shards."""
         keys = [key[:MAX_KEY_BYTES] for key in keys[:MAX_SAMPLED_KEYS]]
         patterns = sorted({_generalize(key) for key in keys})[:MAX_PATTERNS]
-        entry = b"|".join(patterns), suggest_hash_tag(keys)
+        self.add_counts({(b"|".join(patterns), suggest_hash_tag(keys)): weight})
+
+    def add_counts(self, added: PatternCounts) -> None:
+        """Add counts. If the table is full, a new entry replaces the rarest and takes its count."""
         counts = self._counts
-        if entry not in counts and len(counts) == MAX_ENTRIES:
-            weight += counts.pop(min(counts, key=counts.__getitem__))
-        counts[entry] = counts.get(entry, 0) + weight
+        for entry, weight in added.items():
+            if entry not in counts and len(counts) == MAX_ENTRIES:
+                counts[entry] = counts.pop(min(counts, key=counts.__getitem__))
+            counts[entry] = counts.get(entry, 0) + weight
+
+    def take_counts(self) -> PatternCounts:
+        """Return the counts, and start over."""
+        counts, self._counts = self._counts, {}
+        return counts
 
     def clear(self) -> None:
         """Forget all patterns (CONFIG RESETSTAT)."""

@@ -104,7 +104,7 @@ def restore_indexes(server: Server, saved: Mapping[bytes, list[bytes]]) -> None:
         server.state(catalog.IndexCatalog).restore(saved)
 
 
-@module.info("indexes")
+@module.info("indexes", merge={"number_of_indexes": "max"})
 def report_indexes(server: Server) -> dict[str, object]:
     memory = 0
     if server.state(_Usage).has_catalog:
