@@ -97,7 +97,7 @@ class Router(Component):
         self.coordination = Coordination(dispatcher, scripts.planner, self._start)
 
         handlers: Handlers = {}
-        broadcasting = Broadcasting(handlers, dispatcher, self.discovery, broadcasts, self._start)
+        broadcasting = Broadcasting(dispatcher, self.discovery, broadcasts, self._start)
         broadcasting.reply_filters[b"config|resetstat"] = self._reset_statistics
         self._subscriptions = Subscriptions(server, handlers, dispatcher)
         logins = Logins(handlers, dispatcher, auth_gate, self._subscriptions.note_login)

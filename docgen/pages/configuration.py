@@ -67,6 +67,7 @@ In a managed cluster, the *Scope* column shows which servers a directive governs
 | cluster | All routers and nodes | Survives restarts |
 | nodes | All nodes | Survives restarts |
 | node | Each node by itself | Reaches the running nodes, and lasts until they restart |
+| files | Where a node stores its data | Is refused, as is CONFIG GET with several shards |
 | endpoint | The server that clients connect to. `sentrio up` passes it to the router | Is refused |
 | process | Each process by itself | Is refused |
 

@@ -38,8 +38,10 @@ class Scope(enum.Enum):
     CLUSTER   All nodes and routers. The catalog stores a change, and the routers copy the value
               from the nodes.
     NODES     All nodes. The catalog stores a change.
-    NODE      Each node by itself: its files, its identity, or what it needs before it has the
+    NODE      Each node by itself: its address, its identity, or what it needs before it has the
               catalog. A change through a router reaches only the running nodes.
+    FILES     Where a node stores its data. A router refuses to change it, and reports it only if
+              there is one shard, so that no script takes one shard's file for a full backup.
     ENDPOINT  The server that clients connect to, so `sentrio up` and the fixtures pass it to the
               router. A router reports its own value, and refuses to change it.
     PROCESS   Each process by itself. A router reports its own value, and refuses to change it.
@@ -48,6 +50,7 @@ class Scope(enum.Enum):
     CLUSTER = "cluster"
     NODES = "nodes"
     NODE = "node"
+    FILES = "files"
     ENDPOINT = "endpoint"
     PROCESS = "process"
 
@@ -59,7 +62,7 @@ class Scope(enum.Enum):
     @property
     def governs_routers(self) -> bool:
         """Whether a router's clients are subject to the router's value, rather than the nodes'."""
-        return self not in (Scope.NODES, Scope.NODE)
+        return self not in (Scope.NODES, Scope.NODE, Scope.FILES)
 
 
 class DirectiveOptions(TypedDict, total=False):

@@ -297,7 +297,7 @@ PROCESS: Final[list[Directive]] = [
         "relative paths of later `include` lines start there.",
         protected=True,
         deny_loading=True,
-        scope=Scope.NODE,
+        scope=Scope.FILES,
         router_copy=True,
     ),
     Bool(

@@ -34,7 +34,7 @@ SNAPSHOTS: Final[list[Directive]] = [
         "File name of the snapshot.",
         protected=True,
         check=check_snapshot_name,
-        scope=Scope.NODE,
+        scope=Scope.FILES,
     ),
     Bool("rdbcompression", True, "Compress strings in snapshots."),
     Bool(
@@ -86,7 +86,7 @@ APPEND_ONLY_FILE: Final[list[Directive]] = [
         "Prefix of the file names of the append-only file's parts.",
         mutable=False,
         check=check_log_name,
-        scope=Scope.NODE,
+        scope=Scope.FILES,
     ),
     Text(
         "appenddirname",
@@ -94,7 +94,7 @@ APPEND_ONLY_FILE: Final[list[Directive]] = [
         "Folder of the append-only file's parts, inside `dir`.",
         mutable=False,
         check=check_log_folder,
-        scope=Scope.NODE,
+        scope=Scope.FILES,
     ),
     Enum(
         "appendfsync",

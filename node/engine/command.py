@@ -22,7 +22,7 @@ The declarations follow Redis's ``src/commands/*.json`` and the replies of ``COM
 # Compiled by mypyc.
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from librt.vecs import vec
@@ -306,6 +306,8 @@ class CommandSpec:
         "keys",
         "key_finder",
         "strategy",
+        "variants",
+        "merge",
         "traits",
         "group",
         "since",
@@ -333,6 +335,8 @@ class CommandSpec:
         keys: Sequence[KeySpec],
         key_finder: KeyFinder | None,
         strategy: Strategy,
+        variants: dict[bytes, Strategy],
+        merge: str,
         traits: int,
         group: str,
         since: str,
@@ -355,6 +359,8 @@ class CommandSpec:
         self.keys = tuple(keys)
         self.key_finder = key_finder
         self.strategy = strategy
+        self.variants = variants
+        self.merge = merge
         self.traits = traits
         self.group = group
         self.since = since
@@ -494,6 +500,13 @@ class Command:
         self.rejected = 0
         self.failed = 0
 
+    def find_strategy(self, argv: list[bytes]) -> Strategy:
+        """Return the strategy for a request, which may depend on its first argument."""
+        variants = self.spec.variants
+        if variants and len(argv) > 1:
+            return variants.get(argv[1].lower(), self.strategy)
+        return self.strategy
+
     def accepts(self, argc: int) -> bool:
         """Return whether the arity allows ``argc`` arguments, including the command name."""
         arity = self.arity
@@ -572,6 +585,8 @@ class Group:
         keys: Sequence[KeySpec] = (),
         key_finder: KeyFinder | None = None,
         across_shards: str = "gather",
+        variants: Mapping[bytes, str] | None = None,
+        merge: str = "",
         traits: str = "",
         since: str,
         complexity: str = "",
@@ -599,6 +614,9 @@ class Group:
         key_finder   returns (index, flags) of a request's keys if ``keys`` cannot describe them
         across_shards
                      the value of a :class:`Strategy`; ValueError for an unknown one
+        variants     other values of ``across_shards`` by the first argument, in lower case
+        merge        how a router merges several nodes' replies, if not by the ``response_policy``
+                     tip: a name from MERGES in `cluster/router/planning/merging.py`
         traits       names from :mod:`sentrio.node.protocol.traits`; KeyError for an unknown one
         syntax       the arguments without the name, in the notation of :mod:`.syntax`
         awaits       for a command that blocks on keys: takes a request and the time in Unix
@@ -619,6 +637,8 @@ class Group:
                 keys=keys,
                 key_finder=key_finder,
                 across_shards=across_shards,
+                variants=variants,
+                merge=merge,
                 traits=traits,
                 since=since,
                 complexity=complexity,
@@ -675,6 +695,8 @@ class Group:
         keys: Sequence[KeySpec] = (),
         key_finder: KeyFinder | None = None,
         across_shards: str = "gather",
+        variants: Mapping[bytes, str] | None = None,
+        merge: str = "",
         traits: str = "",
         complexity: str = "",
         syntax: str = "",
@@ -702,7 +724,9 @@ class Group:
                 function,
                 keys=keys,
                 key_finder=key_finder,
-                strategy=Strategy(across_shards),
+                strategy=_choose_strategy(across_shards, () if keys else tips),
+                variants={word: Strategy(text) for word, text in (variants or {}).items()},
+                merge=merge or _find_tip(tips, "response_policy:"),
                 traits=parse_traits(traits),
                 group=group,
                 since=since,
@@ -733,6 +757,18 @@ class Group:
             else:
                 names.discard(category)
         return frozenset(names)
+
+
+def _find_tip(tips: Sequence[str], prefix: str) -> str:
+    return next((tip.removeprefix(prefix) for tip in tips if tip.startswith(prefix)), "")
+
+
+def _choose_strategy(across_shards: str, tips: Sequence[str]) -> Strategy:
+    strategy = Strategy(across_shards)
+    if strategy is not Strategy.GATHER:
+        return strategy
+    implied = {"all_shards": Strategy.MASTERS, "all_nodes": Strategy.LIVE_NODES}
+    return implied.get(_find_tip(tips, "request_policy:"), strategy)
 
 
 def _implied_categories(flags: int, group: str, executable: bool) -> set[str]:

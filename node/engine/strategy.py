@@ -47,5 +47,15 @@ class Strategy(Enum):
     FLUSH = "flush"  # it deletes all keys, on all shards at one instant
     SCAN = "scan"  # its first argument is a cursor, which selects the shard
 
+    # These name the nodes that get an administrative command. A `request_policy` tip implies
+    # MASTERS or LIVE_NODES. With neither, a command without keys goes to any one master.
+    ONE_MASTER = "one_master"  # it only has to be checked, or all masters would reply alike
+    MASTERS = "masters"  # it needs all the data, so it fails while a shard is down
+    LIVE_MASTERS = "live_masters"
+    ALL_COPIES = "all_copies"  # like MASTERS, and also the other nodes that are up
+    LIVE_NODES = "live_nodes"
+    KEY_OWNER = "key_owner"  # the word after its subcommand is a key
+    NO_NODE = "no_node"  # it is refused, since it makes sense only for a node that the user chooses
+
     # It sends its keys to another server. That cannot be undone, so it is refused across slots.
     MIGRATE = "migrate"

@@ -357,6 +357,8 @@ class Modules(Component):
         "module|list",
         2,
         "admin noscript",
+        across_shards="live_masters",
+        traits="harmless",
         since="4.0.0",
         complexity="O(N), N being the number of modules",
         summary="Returns the loaded modules.",

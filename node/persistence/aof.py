@@ -37,7 +37,9 @@ from sentrio.node.engine.command_log import Reader
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.proxies import serves_router
 from sentrio.node.engine.session import Session
+from sentrio.node.keyspace.database import REPLICA_ROLE
 from sentrio.node.persistence.aof_directory import AofDirectory
 from sentrio.node.persistence.aof_loader import AofLoader
 from sentrio.node.persistence.aof_manifest import (
@@ -447,13 +449,17 @@ class AppendOnlyFile(Component):
         "bgrewriteaof",
         1,
         "admin noscript no_async_loading",
+        across_shards="all_copies",
         since="1.0.0",
         complexity="O(1)",
         summary="Rewrites the append-only file in the background.",
     )
     def rewrite_in_background(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return a status that says whether the rewrite has started or is scheduled."""
-        if self._child.kind == KIND_REWRITE:
+        # A router's INFO shows only the masters' rewrites, so its client cannot wait for a
+        # replica's. That replica rewrites once more instead of refusing.
+        is_unseen = serves_router(ctx) and self.engine.keyspace.expiry_inhibitors & REPLICA_ROLE
+        if self._child.kind == KIND_REWRITE and not is_unseen:
             raise ReplyError(IN_PROGRESS)
         if self._child.running or ctx.in_exec or not self.engine.propagation.can_snapshot:
             self.scheduled = True

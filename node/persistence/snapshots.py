@@ -24,6 +24,7 @@ from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.proxies import ROUTER_NAME, serves_router
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.persistence.child import KIND_SNAPSHOT, ChildExit, ForkChild
@@ -77,6 +78,9 @@ class Snapshots(Component):
         self._child = child
         # Last successful save, or the start of the server; Unix seconds.
         self.last_save = int(self._clock.wall())
+        # For routers: `last_save` at the last BGSAVE, and whether no save has succeeded since.
+        self._save_before_request = self.last_save
+        self._is_request_open = False
         self.last_try = 0  # start of the last background save, Unix seconds; 0: none
         self.last_ok = True  # false from a failed background save until a save succeeds
         self.last_seconds = -1  # duration of the last background save; -1: none yet
@@ -130,6 +134,7 @@ class Snapshots(Component):
         "save",
         1,
         "admin noscript no_async_loading no_multi",
+        across_shards="masters",
         traits="syncs",
         since="1.0.0",
         complexity="O(N), N being the number of keys in all databases",
@@ -162,6 +167,8 @@ class Snapshots(Component):
             return self._cancel()
         if len(argv) > 2 or (len(argv) == 2 and argv[1].lower() != b"schedule"):
             raise ReplyError(SYNTAX_ERROR)
+        if serves_router(ctx):
+            self._save_before_request, self._is_request_open = self.last_save, True
         if self._child.kind == KIND_SNAPSHOT:
             raise ReplyError(IN_PROGRESS)
         if self._child.running or ctx.in_exec:
@@ -189,13 +196,20 @@ class Snapshots(Component):
         1,
         "loading stale fast",
         categories="admin dangerous",
+        across_shards="masters",
+        merge="last_save",
         since="1.0.0",
         complexity="O(1)",
         summary="Returns the time of the last successful snapshot.",
         tips=["nondeterministic_output"],
     )
     def last_save_time(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return the Unix time in seconds of the last snapshot, or of startup if there is none."""
+        """Return the Unix time in seconds of the last snapshot, or of startup if there is none.
+
+        A router gets an array: that time, its value at the last BGSAVE, and 1 until that succeeds.
+        """
+        if ctx.info.name == ROUTER_NAME:
+            return [self.last_save, self._save_before_request, int(self._is_request_open)]
         return self.last_save
 
     # Saving.
@@ -212,6 +226,7 @@ class Snapshots(Component):
             return False
         self.reset_changes()
         self.last_save = int(self._clock.wall())
+        self._is_request_open = False
         self.last_ok = True
         self._guard_writes()
         return True
@@ -248,6 +263,7 @@ class Snapshots(Component):
             self._log.notice("Background saving terminated with success")
             self._saved_dirty = self._forked_dirty
             self.last_save = now
+            self._is_request_open = False
             self.last_ok = True
         elif not end.signal:
             self._log.warning("Background saving error")

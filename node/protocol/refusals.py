@@ -229,6 +229,14 @@ CONCERNS_ONE_NODE: Final = (
     b"REFUSED '%b' concerns one node, and a router does not pass it on. Send it to the node's own "
     b"port."
 )
+FILES_OF_ONE_NODE: Final = (
+    b"REFUSED '%b' names the files of one node, which hold only its shard's keys. Use `sentrio "
+    b"cluster backup` to copy all keys, or send the request to the node's own port."
+)
+MASTERS_DIFFER: Final = (
+    b"REFUSED The masters have different values of '%b'. Ask each node at its own port, or give "
+    b"them one value with CONFIG SET."
+)
 NO_SWAPDB: Final = (
     b"REFUSED SWAPDB cannot swap the databases of all shards at once. Let the clients SELECT the "
     b"other database instead, or move keys with MOVE."

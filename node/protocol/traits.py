@@ -77,6 +77,10 @@ READS_METADATA: Final = 1 << 51  # it needs the modules' committed metadata
 ALLOW_STANDALONE: Final = 1 << 52  # from any client
 REPLICATED: Final = 1 << 53  # from a Redis or Valkey master; it changes no data
 
+# Administrative commands that a router sends to several nodes.
+HARMLESS: Final = 1 << 54  # no harm is done if a node misses it, or gets it twice
+READS_DIRECTIVES: Final = 1 << 55  # the replies differ while a change of directives spreads
+
 _BY_NAME: Final = {name.lower(): bit for name, bit in dict(globals()).items() if name.isupper()}
 
 # Combinations, to test for any one of their traits.

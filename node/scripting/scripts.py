@@ -329,7 +329,7 @@ class Scripts(Component):
         "script|load",
         3,
         "noscript stale",
-        traits="loads_script",
+        traits="loads_script harmless",
         since="2.6.0",
         complexity="O(N) with N being the length in bytes of the script body.",
         summary="Loads a server-side Lua script to the script cache.",
@@ -346,6 +346,8 @@ class Scripts(Component):
         "script|exists",
         -3,
         "noscript",
+        across_shards="live_masters",
+        merge="agg_max",  # one master suffices, since a router copies scripts to the others
         since="2.6.0",
         complexity=(
             "O(N) with N being the number of scripts to check "
@@ -363,7 +365,7 @@ class Scripts(Component):
         "script|flush",
         -2,
         "noscript",
-        traits="peer",
+        traits="peer harmless",
         since="2.6.0",
         complexity="O(N) with N being the number of scripts in cache",
         summary="Removes all server-side Lua scripts from the script cache.",
@@ -382,6 +384,7 @@ class Scripts(Component):
         "script|kill",
         2,
         "noscript allow_busy",
+        across_shards="live_masters",
         traits="urgent",
         since="2.6.0",
         complexity="O(1)",
@@ -396,6 +399,8 @@ class Scripts(Component):
         "script|show",
         3,
         "noscript",
+        across_shards="live_masters",
+        merge="one_succeeded",
         since="8.0.0",
         complexity="O(1).",
         summary="Shows a server-side Lua script in the script cache.",

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.engine.strategy import Strategy
 from sentrio.node.protocol import traits
 
 if TYPE_CHECKING:
@@ -23,7 +24,9 @@ _TAGGED_PREFIX: Final = re.compile(rb"[^*?\[\\{]*+\{[^*?\[\\}]++\}")
 def needs_other_shards(cluster: ClusterView, command: Command, argv: list[bytes]) -> bool:
     """Return whether a command covers the whole keyspace, and may need other shards' keys."""
     if not command.traits & traits.ALL_KEYS:
-        return False
+        # Redis's tips also send PING and WAIT to all masters, which a script does not need.
+        is_exempt = command.traits & (traits.LOCAL | traits.SYNCS) != 0
+        return command.strategy in (Strategy.MASTERS, Strategy.ALL_COPIES) and not is_exempt
     # SCAN needs the router even with a hash tag, because its cursor may be in any slot.
     prefix = _TAGGED_PREFIX.match(argv[1]) if command.name == b"keys" else None
     return prefix is None or cluster.is_foreign(prefix[0])

@@ -64,6 +64,7 @@ class Scrub(Component):
         "scrub",
         1,
         "admin noscript",
+        across_shards="all_copies",
         since="8.8.0",
         complexity="O(1)",
         summary="Verifies the server's files and its replicas' data in the background, now.",

@@ -614,6 +614,8 @@ class PubSub(Component):
         "pubsub|channels",
         -2,
         INSPECTING,
+        across_shards="live_masters",
+        merge="union",
         since="2.8.0",
         complexity=(
             "O(N) where N is the number of active channels, and assuming constant time pattern "
@@ -630,6 +632,8 @@ class PubSub(Component):
         "pubsub|numsub",
         -2,
         INSPECTING,
+        across_shards="live_masters",
+        merge="subscribers",
         since="2.8.0",
         complexity=("O(N) for the NUMSUB subcommand, where N is the number of requested channels"),
         summary="Returns the number of subscribers of channels.",
@@ -643,6 +647,8 @@ class PubSub(Component):
         "pubsub|numpat",
         2,
         INSPECTING,
+        across_shards="live_masters",
+        merge="patterns",
         since="2.8.0",
         complexity="O(1)",
         summary="Returns the number of distinct subscribed patterns.",
@@ -661,6 +667,8 @@ class PubSub(Component):
         "pubsub|shardchannels",
         -2,
         INSPECTING,
+        across_shards="live_masters",
+        merge="union",
         since="7.0.0",
         complexity=(
             "O(N) where N is the number of active shard channels, and assuming constant time "
@@ -677,6 +685,8 @@ class PubSub(Component):
         "pubsub|shardnumsub",
         -2,
         INSPECTING,
+        across_shards="live_masters",
+        merge="subscribers",
         since="7.0.0",
         complexity=(
             "O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels"

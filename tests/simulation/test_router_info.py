@@ -19,7 +19,7 @@ async def await_fields(scene: Scene, **expected: int) -> dict[str, str]:
             raise NotYet(f"INFO has {found}")
         return info
 
-    return await scene.cluster.insist(read)
+    return dict(await scene.cluster.insist(read))
 
 
 def test_every_field_is_declared() -> None:

@@ -1,6 +1,6 @@
 """The commands about the deployment as a whole (`docs/reference/router-administration.md`).
 
-- :mod:`.server_commands`: routes ROLE, INFO and DEBUG.
+- :mod:`.server_commands`: routes ROLE and INFO.
 - :mod:`.settings`: CONFIG SET and GET, and the directives that routers copy from the nodes.
 - :mod:`.info` and :mod:`.reports`: merge the masters' INFO, logs and statistics.
 - :mod:`.clients` and :mod:`.monitoring`: CLIENT and MONITOR over all nodes and routers.

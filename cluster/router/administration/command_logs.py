@@ -8,7 +8,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.router.planning.broadcasts import OWN_REPORTS, ReportMerge
+from sentrio.cluster.router.planning.broadcasts import ReportMerge
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import encode
@@ -16,7 +16,10 @@ from sentrio.node.protocol.resp import encode
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
 
-LOG_COMMANDS: Final = (*OWN_REPORTS, b"slowlog|reset", b"commandlog|reset")
+LOG_COMMANDS: Final = (
+    *(b"slowlog|get", b"slowlog|len", b"slowlog|reset", b"latency|histogram"),
+    *(b"commandlog|get", b"commandlog|len", b"commandlog|reset"),
+)
 
 
 def list_log_merges(engine: Engine) -> dict[bytes, ReportMerge]:

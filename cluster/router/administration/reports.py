@@ -25,7 +25,10 @@ from sentrio.cluster.router.encoded import (
 from sentrio.cluster.router.planning.broadcasts import ReportMerge
 from sentrio.cluster.router.planning.merging import merge_max, merge_min, merge_sum
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
-from sentrio.cluster.router.upstream.node import UpstreamNode
+from sentrio.node.config import Scope
+from sentrio.node.config.directives import find_scope
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import encode_error
 
 TEXT_REPORTS: Final = (
     b"latency|doctor",
@@ -52,22 +55,55 @@ MEMORY_QUOTIENTS: Final = {
 def list_report_merges(dispatcher: Dispatcher, info: RouterInfo) -> dict[bytes, ReportMerge]:
     """Return the function that merges each report, by the name of its command."""
 
-    def list_masters() -> list[UpstreamNode]:
-        return [master for _, master in dispatcher.slots.masters() if not master.is_failed]
+    def list_masters() -> list[str]:
+        return [str(master) for _, master in dispatcher.slots.masters() if not master.is_failed]
 
     return {
         b"info": info.merge,
-        b"debug": merge_debug,
+        b"debug": lambda argv, parts: merge_debug(list_masters(), argv, parts),
+        b"config|get": lambda argv, parts: merge_directives(
+            dispatcher.slots.has_one_shard, argv, parts
+        ),
+        b"module|list": lambda _, parts: merge_modules(parts),
         b"acl|log": merge_acl_log,
         **list_log_merges(dispatcher.engine),
         b"function|stats": lambda _, parts: merge_function_stats(parts),
         b"latency|history": lambda _, parts: merge_latency_history(parts),
         b"latency|latest": lambda _, parts: merge_latency_latest(parts),
         b"memory|stats": lambda _, parts: merge_memory_stats(parts),
-        **dict.fromkeys(
-            TEXT_REPORTS, lambda _, parts: merge_texts(list(map(str, list_masters())), parts)
-        ),
+        **dict.fromkeys(TEXT_REPORTS, lambda _, parts: merge_texts(list_masters(), parts)),
     }
+
+
+def merge_directives(has_one_shard: bool, argv: list[bytes], parts: list[bytes]) -> bytes:
+    """Merge CONFIG GET, keeping only the values that hold for the whole cluster.
+
+    A pattern leaves out the other directives. Asking for one of them by name returns an error.
+    """
+    named = {word.lower() for word in argv[2:]}
+    fields = {}
+    for name, values in _group(list(dict.fromkeys(parts))).items():
+        scope = find_scope(name.decode("latin-1"))
+        if scope is Scope.FILES and not has_one_shard:
+            refusal = refusals.FILES_OF_ONE_NODE
+        elif len(set(values)) > 1 and not scope.governs_routers:
+            refusal = refusals.MASTERS_DIFFER
+        else:
+            fields[name] = values[0]
+            continue
+        if name.lower() in named:
+            return encode_error(refusal % name.lower())
+    return write_pairs(fields, parts[0])
+
+
+def merge_modules(parts: list[bytes]) -> bytes:
+    """Merge MODULE LIST: the oldest version of each module that all masters have."""
+    modules: dict[bytes, list[tuple[int, bytes]]] = {}
+    for part in parts:
+        for item in read_items(part):
+            fields = read_pairs(item)
+            modules.setdefault(fields[b"name"], []).append((read_number(fields[b"ver"]), item))
+    return write_items([min(each)[1] for each in modules.values() if len(each) == len(parts)])
 
 
 def merge_acl_log(argv: list[bytes], parts: list[bytes]) -> bytes:
@@ -172,15 +208,15 @@ def merge_texts(masters: Sequence[str], parts: list[bytes]) -> bytes:
     return write_text(b"\n".join(texts), parts[0])
 
 
-def merge_debug(argv: list[bytes], parts: list[bytes]) -> bytes:
-    """Merge DEBUG: combine digests, and otherwise take the first reply.
+def merge_debug(masters: Sequence[str], argv: list[bytes], parts: list[bytes]) -> bytes:
+    """Merge DEBUG: combine digests, and list the texts that differ.
 
     As on a single server, the digest of an empty data set or of a missing key is zero.
     """
     if argv[1].lower() == b"digest-value":
         return write_items([max(each) for each in zip(*map(read_items, parts), strict=True)])
     if argv[1].lower() != b"digest":
-        return parts[0]
+        return merge_texts(masters, parts)
     digest = 0
     for part in parts:
         digest ^= int(read_text(part), 16)

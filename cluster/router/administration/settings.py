@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import trio
 
 from sentrio.cluster.router.encoded import read_pairs, write_pairs, write_text
-from sentrio.cluster.router.sessions.unsupported import find_refusal
 from sentrio.cluster.router.upstream.discovery import REFRESH_INTERVAL_SECONDS, Discovery
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.config import Scope, SetError
@@ -176,7 +175,7 @@ class ConfigRouting:
     def _route_set(self, client: Client, call: Call) -> Reply:
         if is_internal(client.session):
             return self._clients.begin(self._answer_router, client, call)
-        return find_refusal(call.command, call.argv) or self._broadcasting.broadcast(client, call)
+        return self._broadcasting.broadcast(client, call)
 
     async def _answer_router(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Copy what another router has set. The values come from the nodes, not from ``argv``."""

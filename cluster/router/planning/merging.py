@@ -94,6 +94,16 @@ def merge_patterns(parts: list[bytes]) -> bytes:
     return write_number(len({item for part in parts for item in read_items(part)}))
 
 
+def merge_last_save(parts: list[bytes]) -> bytes:
+    """Merge LASTSAVE: the oldest time, which stands still until BGSAVE has succeeded everywhere.
+
+    Otherwise it would rise as soon as the master with the oldest snapshot had finished.
+    """
+    reports = [[read_number(item) for item in read_items(part)] for part in parts]
+    is_saving = any(is_open for _, _, is_open in reports)
+    return write_number(min(before if is_saving else last for last, before, _ in reports))
+
+
 def choose_any(parts: list[bytes]) -> bytes:
     found = [part for part in parts if part not in NULLS]
     return random.choice(found) if found else parts[0]
@@ -106,12 +116,15 @@ MERGES: Final[dict[str, Merge]] = {
     "agg_logical_and": merge_min,
     "all_succeeded": take_first,
     "one_succeeded": take_first,
+    # The names above are Redis's response policies. These are for what it calls "special".
+    "last_save": merge_last_save,
+    "any": choose_any,
+    "union": merge_union,
+    "subscribers": merge_subscribers,
+    "patterns": merge_patterns,
 }
 
 
 def find_merge(command: Command, default: Merge) -> Merge:
-    """Return the merge function for the command's ``response_policy`` tip, or ``default``."""
-    for tip in command.spec.tips:
-        if tip.startswith("response_policy:"):
-            return MERGES.get(tip.partition(":")[2], default)
-    return default
+    """Return the merge function that the command declares, or ``default``."""
+    return MERGES.get(command.spec.merge, default)

@@ -209,10 +209,12 @@ class Planner:
             # libraries are shared too, but they count as data, so a transaction changes them on all
             # masters atomically.
             to_one = is_setting(command) and self._broadcasts.is_shared(command, argv)
+            # Only that master is sure to have the transaction's own changes of directives.
+            to_one |= command.traits & traits.READS_DIRECTIVES != 0
             parts, merge = self._broadcasts.fan_out(command, argv, to_one)
             slots = [slot for slot, _ in parts] or slots
         elif is_setting(command):
-            # CONFIG GET and ACL GETUSER ask the master that gets the transaction's changes first.
+            # ACL GETUSER and ACL LIST ask the master that gets the transaction's changes first.
             parts, _ = self._broadcasts.fan_out(command, argv, to_one=True)
             slots = [slot for slot, _ in parts] or slots
         is_write = _may_write(command)

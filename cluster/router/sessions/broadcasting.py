@@ -14,17 +14,18 @@ from typing import Final
 import trio
 
 from sentrio.cluster.router.call import NO_SLOT, Call
-from sentrio.cluster.router.client import Client, Handlers
+from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.encoded import read_items, write_items
 from sentrio.cluster.router.execution.collector import ReplyCollector
 from sentrio.cluster.router.planning.broadcasts import (
     Broadcasts,
-    changes_settings,
+    changes_nodes,
     concerns_all_nodes,
     is_best_effort,
 )
 from sentrio.cluster.router.planning.coverage import Coverage
 from sentrio.cluster.router.planning.merging import Merge, Parts
+from sentrio.cluster.router.sessions.unsupported import find_refusal
 from sentrio.cluster.router.upstream.catalog import await_catalog
 from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS, Dispatcher
@@ -32,7 +33,6 @@ from sentrio.cluster.router.upstream.errors import DISPUTED, SKIPPED, UNBOUND, U
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Pool
 from sentrio.cluster.router.upstream.request import Callback, ChunkCallback, Request
-from sentrio.node.acl.selector import KEY_REPORTS
 from sentrio.node.engine.command import READONLY, Command
 from sentrio.node.engine.promises import ReplyBatch
 from sentrio.node.engine.transaction import QueuedCommand
@@ -44,6 +44,7 @@ from sentrio.node.protocol.retries import NOT_EXECUTED
 # The minimum time for retrying a broadcast whose replies do not cover each slot exactly once. After
 # this time, INFO is answered with inexact counts, since INFO is needed most during faults.
 MIN_TIMEOUT_NS: Final = 1_000_000_000
+MASTERS_DIFFER: Final = b"-" + refusals.MASTERS_DIFFER.partition(b"%b")[0]
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +76,6 @@ class Broadcasting:
 
     def __init__(
         self,
-        handlers: Handlers,
         dispatcher: Dispatcher,
         discovery: Discovery,
         broadcasts: Broadcasts,
@@ -89,10 +89,12 @@ class Broadcasting:
         self._dispatcher = dispatcher
         self._discovery = discovery
         self._start = start
-        handlers |= dict.fromkeys((*broadcasts.names, *KEY_REPORTS), self.broadcast)
 
     def broadcast(self, client: Client, call: Call) -> Reply:
         """Send a request to all masters that own slots, or to all nodes."""
+        refusal = find_refusal(call.command, call.argv)
+        if refusal is not None:
+            return refusal
         if client.try_fence(call, not call.command.traits & traits.URGENT):
             is_shared = self.broadcasts.is_shared(call.command, call.argv)
             parts, merge = self.broadcasts.fan_out(call.command, call.argv, is_shared)
@@ -112,26 +114,26 @@ class Broadcasting:
 
     def _send(self, broadcast: _Broadcast, parts: Parts, merge: Merge) -> None:
         client, command, argv = broadcast.client, broadcast.call.command, broadcast.call.argv
-        if command.name in self.own_parts:
-            merge = partial(_add_part, merge, partial(self.own_parts[command.name], client, argv))
+        merge = self._add_own_part(client, command, argv, merge)
         dispatcher = self._dispatcher
         pool = dispatcher.control if command.traits & traits.URGENT else dispatcher.shared
         slotless_nodes = [] if broadcast.is_shared else self._list_slotless_nodes(command, argv)
         coverage = Coverage(command, argv)
         end = partial(self._end, broadcast, coverage)
         collector = ReplyCollector(client, len(parts) + len(slotless_nodes), merge, end)
-        collector.one_success_suffices = (
-            "response_policy:one_succeeded" in command.spec.tips or command.name == b"latency|graph"
-        )
-        if command.name == b"keys":
-            collector.on_chunks = partial(self._end_in_chunks, broadcast, coverage)
+        collector.one_success_suffices = command.spec.merge == "one_succeeded"
+        collector.on_chunks = partial(self._end_in_chunks, broadcast, coverage)
+        is_harmless = bool(command.traits & traits.HARMLESS)
+        is_retryable = is_harmless or bool(command.flags & READONLY)
         for number, (slot, _) in enumerate(parts):
-            request = dispatcher.make(argv, slot, bool(command.flags & READONLY), client)
+            request = dispatcher.make(argv, slot, is_retryable, client)
             coverage.add(request)
-            request.is_optional = is_best_effort(command) and not broadcast.is_shared
+            # Applications read settings when they start, and should not wait for a dead shard.
+            request.any_node = is_harmless and not concerns_all_nodes(command, argv)
+            request.is_optional = is_best_effort(command, argv) and not broadcast.is_shared
             take = partial(collector.take, number)
             request.receiver = ChunkCallback(
-                partial(self._note_skipped, command, slot, take),
+                partial(self._note_skipped, broadcast.call, slot, take),
                 partial(collector.take_chunks, number),
             )
             dispatcher.send(pool, request)
@@ -139,7 +141,7 @@ class Broadcasting:
             request = dispatcher.make(argv, 0, False, client)
             coverage.add(request)
             take = partial(collector.take, number)
-            take = partial(self._filter_slotless_reply, command, target, take)
+            take = partial(self._filter_slotless_reply, command, argv, target, take)
             self._post(pool, request, target, take)
 
     def _post(
@@ -159,15 +161,19 @@ class Broadcasting:
         A command that counts or lists keys goes to the masters that are importing their first slot,
         because they may already have keys.
         """
-        if command.name in KEY_REPORTS:
+        if command.traits & traits.ALL_KEYS:
             return self._dispatcher.slots.list_importers()
         if concerns_all_nodes(command, argv):
             return self._dispatcher.slots.slotless_nodes
         return []
 
     def _end(self, broadcast: _Broadcast, coverage: Coverage, wire: bytes) -> None:
+        waited_ns = self._dispatcher.engine.ended_ns - broadcast.began_ns
         if wire[0] != ERROR and broadcast.is_shared:
             self._start(partial(self._reply_when_followed, broadcast, wire))
+        elif wire.startswith(MASTERS_DIFFER) and waited_ns < MIN_TIMEOUT_NS:
+            # Another client's CONFIG SET may not have reached all masters yet.
+            self._start(partial(self._repeat_later, broadcast, max(RETRY_DELAY_NS, waited_ns // 2)))
         elif wire[0] == ERROR or self._accept(broadcast, coverage):
             self._reply(broadcast, wire)
 
@@ -197,34 +203,48 @@ class Broadcasting:
         EXEC. Each command's callbacks in ``reply_filters`` and ``observers`` run as they do outside
         a transaction.
         """
+        requests = {at: (each.command, each.argv) for at, each in settings.items()}
+        shared = [at for at, request in requests.items() if self.broadcasts.is_shared(*request)]
 
-        def reply() -> None:
-            requests = {at: (each.command, each.argv) for at, each in settings.items()}
-            self._finish(
-                client, requests, read_items(wire), lambda items: fulfill(write_items(items))
-            )
+        async def complete() -> None:
+            if shared:
+                await self._await_nodes()
+            items = read_items(wire)
+            for at, (command, argv) in requests.items():
+                if at not in shared and concerns_all_nodes(command, argv) and items[at][0] != ERROR:
+                    items[at] = await self._extend(client, command, argv, items[at])
+            self._finish(client, requests, items, lambda replies: fulfill(write_items(replies)))
+            self._dispatcher.flush()
 
+        self._dispatcher.slots.expire_topology()
+        self._start(complete)
+
+    async def _extend(
+        self, client: Client, command: Command, argv: list[bytes], wire: bytes
+    ) -> bytes:
+        """Send a request to the nodes without slots, and merge their replies with the masters'."""
         dispatcher = self._dispatcher
-        dispatcher.slots.expire_topology()
-        for queued in settings.values():
-            command, argv = queued.command, queued.argv
-            if concerns_all_nodes(command, argv) and not self.broadcasts.is_shared(command, argv):
-                for target in dispatcher.slots.slotless_nodes:
-                    take = partial(self._filter_slotless_reply, command, target, _ignore)
-                    self._post(
-                        client.dispatcher.shared,
-                        dispatcher.make(argv, 0, False, client),
-                        target,
-                        take,
-                    )
-        if any(self.broadcasts.is_shared(each.command, each.argv) for each in settings.values()):
-            self._start(partial(self._call_when_followed, reply))
-        else:
-            reply()
+        targets = dispatcher.slots.slotless_nodes
+        merge = self._add_own_part(
+            client, command, argv, self.broadcasts.choose_merge(command, argv)
+        )
+        sender, receiver = trio.open_memory_channel[bytes](1)
+        collector = ReplyCollector(client, 1 + len(targets), merge, sender.send_nowait)
+        collector.take(0, wire)
+        for number, target in enumerate(targets, 1):
+            take = partial(collector.take, number)
+            take = partial(self._filter_slotless_reply, command, argv, target, take)
+            self._post(dispatcher.shared, dispatcher.make(argv, 0, False, client), target, take)
+        dispatcher.flush()
+        return await receiver.receive()
 
-    async def _call_when_followed(self, then: Callable[[], None]) -> None:
-        await self._await_nodes()
-        then()
+    def _add_own_part(
+        self, client: Client, command: Command, argv: list[bytes], merge: Merge
+    ) -> Merge:
+        make_part = self.own_parts.get(command.name)
+        if make_part is None:
+            return merge
+        return lambda parts: merge([*parts, make_part(client, argv)])
 
     async def _await_nodes(self) -> bool:
         """Wait for the nodes to apply the shared settings. Return whether all did so in time."""
@@ -238,7 +258,7 @@ class Broadcasting:
 
     def _reply(self, broadcast: _Broadcast, wire: bytes) -> None:
         command, argv = broadcast.call.command, broadcast.call.argv
-        if changes_settings(command):
+        if changes_nodes(command, argv):
             self._dispatcher.slots.expire_topology()
         fulfill = partial(broadcast.batch.fulfill, broadcast.index)
         self._finish(broadcast.client, {0: (command, argv)}, [wire], lambda items: fulfill(*items))
@@ -290,7 +310,7 @@ class Broadcasting:
             return True
         dispatcher = self._dispatcher
         waited_ns = dispatcher.engine.ended_ns - broadcast.began_ns
-        if is_best_effort(broadcast.call.command):
+        if is_best_effort(broadcast.call.command, broadcast.call.argv):
             if waited_ns > MIN_TIMEOUT_NS or any(
                 node.is_failed for _, node in dispatcher.slots.masters()
             ):
@@ -315,36 +335,33 @@ class Broadcasting:
             broadcast.batch.fulfill(broadcast.index, UNBOUND)
 
     def _note_skipped(
-        self, command: Command, slot: int, take: Callable[[bytes], None], wire: bytes
+        self, call: Call, slot: int, take: Callable[[bytes], None], wire: bytes
     ) -> None:
         """Pass on a master's reply, with a warning if the master was skipped as failed."""
         owner = self._dispatcher.slots.owners[slot]
         if wire == SKIPPED and owner is not None:
-            self.broadcasts.warn_missed(command, owner)
+            self.broadcasts.warn_missed(call.command, call.argv, owner)
         take(wire)
 
     def _filter_slotless_reply(
-        self, command: Command, target: UpstreamNode, take: Callable[[bytes], None], wire: bytes
+        self,
+        command: Command,
+        argv: list[bytes],
+        target: UpstreamNode,
+        take: Callable[[bytes], None],
+        wire: bytes,
     ) -> None:
         """Pass on the reply of a node without slots, or skip the node if it is down.
 
-        Other errors are passed on only for commands that change settings, because a node that has
+        Other errors are passed on only for commands that change the node, because a node that has
         just joined may not know the user yet. A master that is importing its first slot is never
         skipped if the command must count or list all keys.
         """
-        if command.name in KEY_REPORTS and not is_best_effort(command):
+        if command.traits & traits.ALL_KEYS and not is_best_effort(command, argv):
             wire = UNBOUND if wire.startswith((*NOT_EXECUTED, UNCERTAIN)) else wire
         elif wire == SKIPPED or wire.startswith((*NOT_EXECUTED, UNCERTAIN)):
-            self.broadcasts.warn_missed(command, target)
+            self.broadcasts.warn_missed(command, argv, target)
             wire = SKIPPED
-        elif wire[0] == ERROR and not changes_settings(command):
+        elif wire[0] == ERROR and not changes_nodes(command, argv):
             wire = SKIPPED
         take(wire)
-
-
-def _ignore(wire: bytes) -> None:
-    """Discard a reply."""
-
-
-def _add_part(merge: Merge, make_part: Callable[[], bytes], parts: list[bytes]) -> bytes:
-    return merge([*parts, make_part()])

@@ -151,6 +151,10 @@ class RouterGuard:
             return _Route(None, False, True, True)
         if command.flags & BLOCKING:
             return _Route(self._blocking.route, False, True, False)
+        if self._broadcasting.broadcasts.is_broadcast(command):
+            # A node that runs a script cannot send the user's rules, but checks the request itself.
+            is_checked = not command.traits & traits.URGENT
+            return _Route(self._broadcasting.broadcast, False, is_checked, False)
         return _Route(self._route_by_keys, find_kind(command) == FIRST, False, True)
 
     def _route(self, client: Client, call: Call, route: _Route) -> Reply:
@@ -228,11 +232,8 @@ class RouterGuard:
     def _route_by_keys(self, client: Client, call: Call) -> Reply:
         if call.slot == MULTI_SLOT:
             return self._cross_slot.route(client, call)
-        if call.slot == NO_SLOT:
-            if self._broadcasting.broadcasts.is_broadcast(call.command):
-                return self._broadcasting.broadcast(client, call)
-            if call.command.flags & MODULE:
-                return self._module_commands.route(client, call)
+        if call.slot == NO_SLOT and call.command.flags & MODULE:
+            return self._module_commands.route(client, call)
         request = client.make_request(call.command, call.argv, call.slot)
         if call.command.traits & traits.PUBLISHES:
             # Any master will do. Behind the client's previous request, the message need not wait.

@@ -17,6 +17,7 @@ from sentrio.cluster.router.call import MULTI_SLOT, NO_SLOT, Call, find_slot
 from sentrio.cluster.router.client import Client, ClientWatch, Handlers
 from sentrio.cluster.router.encoded import MASTER_ROLE, NULLS, write_items
 from sentrio.cluster.router.execution.job import time_plan
+from sentrio.cluster.router.planning.broadcasts import concerns_all_nodes
 from sentrio.cluster.router.planning.modules import may_use_all_shards
 from sentrio.cluster.router.planning.planner import is_script, is_setting, lock_keys
 from sentrio.cluster.router.planning.script_runner import make_digest
@@ -231,6 +232,7 @@ class _ExecReceiver(Receiver):
         for position, queued in enumerate(executed):
             if (
                 is_setting(queued.command)
+                or concerns_all_nodes(queued.command, queued.argv)
                 or queued.command.name in self._router.broadcasting.relays
             ):
                 settings[position] = queued

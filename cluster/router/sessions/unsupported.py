@@ -10,9 +10,11 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.call import Call
 from sentrio.cluster.router.client import Client
+from sentrio.node.config import Scope
 from sentrio.node.config.directives import find_scope
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.proxies import CLUSTER_DISABLED
+from sentrio.node.engine.strategy import Strategy
 from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.resp import Error, Reply
 
@@ -36,11 +38,15 @@ def find_refusal(command: Command, argv: list[bytes]) -> Error | None:
     """Return the error for a request that must never reach a node, or None if it may."""
     if command.traits & traits.SWAPS_DATABASES:
         return NO_SWAP
+    if command.find_strategy(argv) is Strategy.NO_NODE:
+        return Error(refusals.CONCERNS_ONE_NODE % b" ".join(argv[:2]).lower())
     if command.traits & traits.SETS_DIRECTIVES:
         for name in argv[2::2]:
             scope = find_scope(name.decode("latin-1"))
             if scope.governs_routers and not scope.is_shared:
                 return Error(refusals.ROUTER_NOT_CONFIGURABLE % name.lower())
+            if scope is Scope.FILES:
+                return Error(refusals.FILES_OF_ONE_NODE % name.lower())
     return None
 
 

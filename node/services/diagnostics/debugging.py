@@ -137,6 +137,22 @@ HELP: Final = (
     "    Return the sizes in bytes of the server's internal objects.",
 )
 
+# Where a router sends each subcommand, including those that other components add.
+ACROSS_SHARDS: Final = {
+    word: strategy
+    for strategy, words in (
+        ("one_master", b"error help protocol stringmatch-len stringmatch-test structsize"),
+        ("key_owner", b"htstats-key listpack object quicklist sdslen"),
+        ("masters", b"client-eviction digest digest-value htstats loadaof reload sleep"),
+        ("live_nodes", b"aof-flush-sleep config-rewrite-force-all log quicklist-packed-threshold"),
+        ("live_nodes", b"replybuffer set-active-expire set-skip-checksum-validation"),
+        ("no_node", b"assert change-repl-id clusterlink crash-and-recover leak oom panic"),
+        ("no_node", b"drop-cluster-packet-filter pause-cron populate replicate restart segfault"),
+        ("no_node", b"slotmigration"),
+    )
+    for word in words.split()
+}
+
 NOT_ALLOWED: Final = (
     b'ERR DEBUG command not allowed. If the enable-debug-command option is set to "local", you '
     b"can run it from a local connection, otherwise you need to set this option in the "
@@ -221,7 +237,7 @@ class Debugging(Component):
     ) -> None:
         """Add another component's subcommand. Argument counts include DEBUG and the name.
 
-        ``lines`` are added to HELP.
+        ``lines`` are added to HELP. The name also belongs in ACROSS_SHARDS.
         """
         self._subcommands[name] = (minimum, maximum, handler)
         self._help_lines += lines
@@ -236,6 +252,8 @@ class Debugging(Component):
         "debug",
         -2,
         "admin noscript loading stale protected",
+        across_shards="one_master",
+        variants=ACROSS_SHARDS,
         traits="fakes_errors inspects",
         since="1.0.0",
         complexity="Depends on subcommand.",

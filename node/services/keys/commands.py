@@ -399,6 +399,7 @@ def choose_keys(db: Database, found: list[bytes], options: ScanOptions) -> list[
     1,
     "readonly touches_arbitrary_keys",
     across_shards="read_all",
+    merge="any",
     traits="all_keys",
     since="1.0.0",
     complexity="O(1)",

@@ -246,6 +246,7 @@ class MemoryCommands(Component):
     @GROUP.command(
         "memory|purge",
         2,
+        across_shards="all_copies",
         since="4.0.0",
         complexity="O(N), N being the size of the heap",
         summary="Returns free memory to the operating system.",

@@ -262,6 +262,7 @@ def _describe_runs(value: bytes | bytearray) -> bytes:
     "pfselftest",
     1,
     "admin",
+    across_shards="one_master",
     since="2.8.9",
     complexity="N/A",
     summary="An internal command for testing HyperLogLog values.",

@@ -17,8 +17,8 @@ from tests.support.checkout.installation import ROOT
 COMMAND_NAME: Final = re.compile(
     r"(command|container|spec|request|each|\])\)?\.name\b|argv\[0\]\.(lower|upper)\("
 )
-# The operator's tools are clients, which have no declarations. Broadcasts have their own tables.
-EXEMPT: Final = ("operator/", "router/planning/broadcasts.py", "router/sessions/broadcasting.py")
+# The operator's tools are clients, which have no declarations.
+EXEMPT: Final = "operator/"
 
 
 def is_constant(node: ast.expr) -> bool:
