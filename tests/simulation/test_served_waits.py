@@ -301,3 +301,13 @@ def test_nothing_is_popped_for_a_client_that_has_just_left() -> None:
                 assert await direct.pipeline(parse(f"{PUSH}; LLEN {{b}}q")) == [1, 1]
 
     play_with_workers(scenario)
+
+
+def test_a_new_pop_is_refused_like_any_write_although_it_finds_nothing() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        spanning = "BLPOP {a}q {b}q 0.1"
+        await send(client, spanning, "CONFIG SET min-replicas-to-write 5")
+        replies = await client.pipeline(parse(f"BLPOP {{b}}q 0.1; {spanning}"))
+        assert [reply and reply.code for reply in replies] == ["NOREPLICAS"] * 2
+
+    play_with_workers(scenario)

@@ -63,7 +63,7 @@ class WaitExecutor:
         """
         waiter.is_claimed = True  # an eviction or the command itself may serve the queue again
         wire: bytes | None = None
-        if self._passes_guards(waiter, argv, STAGE_SHUTDOWN, STAGE_PAUSE):
+        if self._ask_guards(waiter, argv, STAGE_SHUTDOWN, STAGE_PAUSE) is None:
             propagation = self._engine.propagation
             propagation.begin_unit()
             try:
@@ -84,21 +84,24 @@ class WaitExecutor:
         """Execute a request as a step of the transaction that has locked its keys."""
         waiter.is_claimed = True
         wire: bytes | None = None
-        if self._passes_guards(waiter, argv, STAGE_MEMORY, STAGE_REPLICA):
+        if self._ask_guards(waiter, argv, STAGE_MEMORY, STAGE_REPLICA) is None:
             wire = self._call(waiter, argv, part)
         waiter.is_claimed = bool(wire)
         return wire
 
-    def _passes_guards(
-        self, waiter: RemoteWaiter, argv: list[bytes], first: int, last: int
-    ) -> bool:
+    def is_refused(self, waiter: RemoteWaiter) -> bool:
+        """Return whether memory, disks or replicas forbid a command, even if it finds no data."""
+        refusal = self._ask_guards(waiter, waiter.arguments.argv, STAGE_MEMORY, STAGE_REPLICA)
+        return type(refusal) is Error
+
+    def _ask_guards(self, waiter: RemoteWaiter, argv: list[bytes], first: int, last: int) -> Reply:
         engine, session = self._engine, self._session
         session.db = waiter.db
         session.wake = waiter.link.session.wake  # a pause exempts the sessions that cannot wait
         refusal = engine.guards.ask(first, last, session, waiter.command, argv)
         if session.blocked is not None:
             engine.blocking.cancel(session.blocked)
-        return refusal is None
+        return refusal
 
     def _call(
         self, waiter: RemoteWaiter, argv: list[bytes], part: TransactionPart | None

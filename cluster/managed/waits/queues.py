@@ -132,7 +132,7 @@ class WaitQueues:
         if waiter.arguments.kind == STREAM:
             _resolve_ids(waiter)
         is_outranked = False
-        if not (is_new and waiter.identity and self._try_to_end(waiter)):
+        if not (is_new and self._try_to_end(waiter)):
             is_outranked = self._serve_added(waiter, self._enqueue(waiter), is_new)
         if earlier is not None and earlier.reserved_in is not None:
             self.serve(earlier.reserved_in, None)
@@ -140,19 +140,21 @@ class WaitQueues:
 
     def _try_to_end(self, waiter: RemoteWaiter) -> bool:
         """Execute a new command, or leave it to its router. Return False if it has to wait."""
-        arguments = waiter.arguments
-        if arguments.kind != CONSUMER_GROUP:  # XREADGROUP must check its IDs, and may read history
-            for key in arguments.awaited:
-                queue = self.queues.get(waiter.name_queue(key))
-                if queue is not None and queue.reserved:
-                    return False
+        arguments, executor = waiter.arguments, self._executor
+        # XREADGROUP cannot wait unexecuted: it checks its IDs, and may only want pending entries.
+        must_run = arguments.kind == CONSUMER_GROUP and len(waiter.identity) > 0
         wire: bytes | None = None
-        if waiter.may_run_here and not self._executor.list_locked(arguments.keys, waiter.is_write):
-            wire = self._executor.run(waiter, arguments.argv)
-        if wire is None and arguments.kind == CONSUMER_GROUP:
+        if waiter.may_run_here and (must_run or not self._has_reservations(waiter)):
+            if not executor.list_locked(arguments.keys, waiter.is_write):
+                wire = executor.run(waiter, arguments.argv)
+        if wire is None and (must_run or executor.is_refused(waiter)):
             report(waiter.link.session, waiter.id, [0])
             return True
         return bool(wire)
+
+    def _has_reservations(self, waiter: RemoteWaiter) -> bool:
+        queues = [self.queues.get(waiter.name_queue(key)) for key in waiter.arguments.awaited]
+        return any(queue is not None and queue.reserved > 0 for queue in queues)
 
     def _serve_added(self, waiter: RemoteWaiter, queues: list[WaitQueue], is_new: bool) -> bool:
         is_outranked = False
