@@ -22,6 +22,7 @@ from tests.differential.encodings import SMALL
 from tests.differential.families import FAMILIES, NEWER_FAMILIES
 from tests.differential.grammar import CLEANING, PROLOGUE, Command, Step, steps
 from tests.differential.pair import Pair, compare, exact, members_of, plain
+from tests.differential.several_clients.clients import CALLING_SCRIPT
 from tests.plugins.suites import long
 from tests.support.clients.wire import Client, Error, encode
 from tests.support.deployments.clusters import make_managed_cluster
@@ -31,16 +32,7 @@ OTHER_FAMILIES: Final = ("connection", "snapshots", "replication", "cluster", "h
 # A cluster refuses the first, and a router the second.
 LEFT_OUT: Final = ("SWAPDB", "SCRIPT DEBUG")
 DATABASES: Final = (0, 1, 2)
-# Calls each request, which its length precedes in ARGV. Lua's arrays end at the first nil.
-SCRIPT: Final = b"""
-local replies, at = {}, 1
-while ARGV[at] do
-    local last = at + ARGV[at]
-    replies[#replies + 1] = {redis.pcall(unpack(ARGV, at + 1, last))}
-    at = last + 1
-end
-return replies
-"""
+SCRIPT: Final = CALLING_SCRIPT.encode()
 
 Oracles = dict[bool, ServerProcess]
 
