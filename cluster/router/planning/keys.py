@@ -134,6 +134,7 @@ def plan_conditional_set(
     if any(read_number(test.reply) != must_exist for test in tests):
         return reply_with(b":0\r\n")
     for at in positions:
-        words = [b"SET", argv[at], argv[at + 1], *options]
+        # SET would emit the events of an expiry in another order.
+        words = [b"MSETEX", b"1", argv[at], argv[at + 1], *options]
         execution.defer(execution.make(WRITE, words, key_slot(argv[at]), False), False)
     return reply_with(b":1\r\n")
