@@ -224,4 +224,4 @@ class ComparingWaiter(ComparingClient):
             self.receive([make_command(*self.request.words)])
             self.request = None
         elif self.pair.ours.has_input():
-            raise self.pair.fail(f"{self.pair.name} is woken with {self.pair.ours.read()}")
+            raise self.pair.fail(f"{self.pair.name} is woken with {self.pair.ours.read()!r}")

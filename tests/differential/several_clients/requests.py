@@ -11,7 +11,7 @@ from sentrio.cluster.router.planning.gathering import MAX_HELD_BYTES
 from sentrio.cluster.router.planning.scripts import MAX_UNSENT_STEPS
 from sentrio.cluster.transactions.shard.transfers import MAX_COPIED_ELEMENTS
 from sentrio.node.composition import DATA_GROUPS
-from sentrio.node.engine.command import BLOCKING, READONLY
+from sentrio.node.engine.command import BLOCKING
 from sentrio.node.engine.syntax import ArgumentSyntax, parse
 
 # With three shards, the suffixes give keys that share a slot, only a shard, or nothing.
@@ -57,6 +57,7 @@ VALUES: Final = {
 LEFT_OUT: Final = (
     *({"BY", "ALPHA"}, {"geo", "COUNT"}),  # the server chooses among equal elements
     *({"WITHCOORD"}, {"STOREDIST"}),  # the last digits differ between versions of Redis
+    {"GET", "string:{b}*", "STORE"},  # stores empty elements, which Redis 8 refuses to sort
     {"CLAIM", "0", ">"},  # after a stream's history, Redis ignores CLAIM for the next streams
 )
 
@@ -185,13 +186,15 @@ class RequestSource:
 
     def draw_multi_key(self, group: str) -> DrawnRequest:
         """Return a request of a group's multi-key commands, or else of the generic ones."""
-        random = self.random
         names = [name for name in MULTI_KEY if SPECS[name].group == group]
         if not names:
             return self.draw_multi_key("generic")
-        spec = SPECS[
-            random.choices(names, [1 if SPECS[n].flags & READONLY else 2 for n in names])[0]
-        ]
+        return self.draw_command(self.random.choice(names))
+
+    def draw_command(self, name: str) -> DrawnRequest:
+        """Return a request of a multi-key command, with at most three different keys."""
+        random, spec = self.random, SPECS[name]
+        group = spec.group
         keys = list_keys(random.choice(self.groups) if group == "generic" else group)
         if spec.name == "lcs":
             keys = TEXTS
@@ -207,7 +210,7 @@ class RequestSource:
         for argument in parse(spec.syntax, len(spec.keys)):
             words += self._expand(argument, values, repeats)
         if any(options <= {group, *words} for options in LEFT_OUT):
-            return self.draw_multi_key(group)
+            return self.draw_command(name)
         return DrawnRequest(words)
 
     def _expand(

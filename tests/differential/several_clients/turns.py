@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from itertools import permutations
 from typing import Final
 
 from tests.differential.pair import Pair
@@ -70,7 +71,7 @@ class ClientTurns:
         weights = {
             self._write: 4,
             self._cache: 5,
-            self._combine: 3,
+            self._combine: 2,
             self._block: 4,
             self._feed: 4,
             self._watch: 1,
@@ -89,6 +90,20 @@ class ClientTurns:
             self._admin.run([make_command("SELECT", db), make_command("DBSIZE")])
             self._compare_data(self._source.keys)
         self._run([make_command("XPENDING", key, "g") for key in list_keys("stream")])
+
+    def vary_sizes(self, name: str) -> None:
+        """Run a multi-key command with each key as the smallest, middle and largest in turn.
+
+        The sizes decide which values travel, and to which shard. Raises Difference.
+        """
+        self._subscribers[0].run([make_command("PSUBSCRIBE", "__keyspace@*")])
+        for candidates in (2, 5, 30, 30):
+            request = max(
+                (self._source.draw_command(name) for _ in range(candidates)),
+                key=lambda each: (each.is_spread, len(each.keys), len({*each.keys[1:]})),
+            )
+            for sizes in permutations([SIZES[0], *SIZES[2:]]):
+                self._run_on_values(request, sizes)
 
     # Comparing.
 
@@ -139,25 +154,26 @@ class ClientTurns:
         self._run(self._draw_pipeline())
 
     def _cache(self) -> None:
-        units = self._draw_pipeline()
-        self._random.choice(self._caches).read_through(units, self._random.random() < 0.6)
+        """Let a tracking client run a pipeline, and another client then change what it has read."""
+        source, random = self._source, self._random
+        singles = [source.draw_single(key) for key in random.sample(source.keys, 8)]
+        units = self._wrap("command", singles) if random.random() < 0.5 else self._draw_pipeline()
+        random.choice(self._caches).read_through(units, random.random() < 0.6)
         self._check(units)
+        reads = [each for unit in units for each in unit.requests if not may_change(each)]
+        keys = sorted({key for each in reads for key in each.keys} - {*TEXTS})
+        self._run(self._wrap(self._draw_form(), [source.draw_single(k, adds=True) for k in keys]))
 
     def _combine(self) -> None:
-        """Give the keys of multi-key commands values of any size, just before each command."""
         source, random = self._source, self._random
-        for _ in range(4):
-            group = random.choice([*source.groups, *[source.groups[0]] * 2, "generic"])
-            # Prefer requests that both repeat a key and span shards.
-            request = max(
-                (source.draw_multi_key(group) for _ in range(random.randint(1, 5))),
-                key=lambda each: each.is_spread and len({*each.keys}) < len(each.keys),
-            )
-            for key in sorted({*request.keys} - {*TEXTS}):
-                self._run(
-                    self._wrap("command", source.draw_value(key, *random.choice(self._sizes)))
-                )
-            self._run(self._wrap("multi" if request.may_block else self._draw_form(), [request]))
+        for group in (*source.groups, "generic"):
+            self._run_on_values(source.draw_multi_key(group), random.choices(self._sizes, k=3))
+
+    def _run_on_values(self, request: DrawnRequest, sizes: Iterable[tuple[int, int]]) -> None:
+        """Give a request's keys new values of these sizes, and run it."""
+        for key, size in zip(sorted({*request.keys} - {*TEXTS}), sizes, strict=False):
+            self._run(self._wrap("command", self._source.draw_value(key, *size)))
+        self._run(self._wrap("multi" if request.may_block else self._draw_form(), [request]))
 
     def _watch(self) -> None:
         watcher, other = self._random.sample(self._writers, 2)
