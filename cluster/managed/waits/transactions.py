@@ -25,6 +25,7 @@ from sentrio.cluster.managed.waits.waiter import RemoteWaiter
 from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, LockTable
 from sentrio.cluster.transactions.protocol.messages import (
     NEEDS_SEPARATION,
+    RANKS_PER_REQUEST,
     READ,
     SCRIPT,
     StepRefused,
@@ -150,6 +151,10 @@ class TransactionWaits(PartObserver):
         """Serve the clients for which the requests so far have left data. Raises StepRefused."""
         self._in_place.catch_up(part)
         ready, state.ready = state.ready + self._in_place.take_ready(part), []
+        if ready:
+            # The events of the pops follow their request, although the last step may be an earlier
+            # request's.
+            part.ranks[len(part.changes)] = (state.request + 1) * RANKS_PER_REQUEST - 1
         while ready:
             for db, key in dict.fromkeys(ready):
                 for queue in list(self._queues.by_key.get((db, key), [])):
