@@ -19,6 +19,7 @@ from sentrio.cluster.operator.deployment.local.plan import (
     ANY_PORT,
     DATABASES,
     FIRST_PORT,
+    INSPECTED_DIRECTIVES,
     SECRET_NAME,
     ClusterPlan,
     find_directive,
@@ -29,6 +30,7 @@ from sentrio.node.client.address import LOOPBACK
 from sentrio.node.config import Config, ConfigFileError, make_config
 from sentrio.node.config.modules import is_module_directive, resolve_module_options
 from sentrio.node.config.settings import STATEMENTS
+from sentrio.node.config.syntax import decode
 from sentrio.node.protocol.ports import MAX_PORT
 
 
@@ -114,6 +116,7 @@ def make_plan(
     with suppress(ConfigFileError):  # the nodes report an invalid line when they start
         config = read_directives(["--cluster-databases", str(DATABASES), *plan.directives])
         check_applicable(config, plan)
+        plan = replace(plan, resolved=_list_inspected(config))
         if plan.router == ANY_PORT and "port" in config.loaded:
             plan = replace(plan, router=config.integer("port") or ANY_PORT)
     if plan.user and not plan.secret:
@@ -125,6 +128,11 @@ def make_plan(
         plan = replace(plan, port=find_ports(LOOPBACK, plan.ports, min_offset=0) or FIRST_PORT)
     check_size(plan)
     return plan
+
+
+def _list_inspected(config: Config) -> tuple[str, ...]:
+    names = [name for name in INSPECTED_DIRECTIVES if name in config.loaded]
+    return tuple(word for name in names for word in (f"--{name}", decode(config.formatted(name))))
 
 
 def check_applicable(config: Config, plan: ClusterPlan) -> None:

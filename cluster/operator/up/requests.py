@@ -127,7 +127,10 @@ class ControlHandlers:
         plan = replace(plan, cluster_secret=renew_value(plan.cluster_secret, (SECRET,)))
         password = renew_value(plan.requirepass, (PASSWORD,))
         if password != plan.requirepass:
-            plan = replace(plan, directives=(*plan.directives, "--requirepass", password))
+            words = "--requirepass", password
+            plan = replace(
+                plan, directives=(*plan.directives, *words), resolved=(*plan.resolved, *words)
+            )
         return asdict(plan)
 
     async def await_ready(self, words: Sequence[str]) -> dict[str, Any]:

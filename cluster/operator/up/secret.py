@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.local.plan import SECRET_NAME, ClusterPlan, find_directive
+from sentrio.cluster.operator.deployment.local.plan import SECRET_NAME, ClusterPlan
 from sentrio.cluster.operator.up.sentinels import read_directive
 from sentrio.node.protocol.words import quote_if_needed
 from sentrio.node.system.replacement import replace_file
@@ -25,7 +25,7 @@ def add_cluster_secret(plan: ClusterPlan, folder: Path) -> ClusterPlan:
         return plan
     path = folder / SECRET_NAME
     secret = (
-        find_directive(plan.directives, "cluster-secret")
+        plan.find_value("cluster-secret")
         or read_directive(path, b"cluster-secret")
         or secrets.token_hex(SECRET_BYTES)
     )

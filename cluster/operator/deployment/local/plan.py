@@ -50,6 +50,13 @@ FAILOVER_TIMEOUT_MS: Final = 5 * DOWN_AFTER_MS
 """The sentinels' `failover-timeout`."""
 NODE_TIMEOUT_MS: Final = 5000
 """The nodes' `cluster-node-timeout`, in milliseconds."""
+INSPECTED_DIRECTIVES: Final = (
+    "requirepass",
+    "cluster-secret",
+    "protected-control",
+    "router-drain-timeout",
+)
+"""The directives on which `sentrio up` itself depends."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +67,8 @@ class ClusterPlan:
     - ``router`` and ``console`` are ports, or 0 if that process does not run.
     - ``archive`` is an absolute path or a URL, or empty.
     - ``directives`` are added to every node's command line. The router gets those for clients.
+    - ``resolved`` has the values in effect of INSPECTED_DIRECTIVES, which may come from included
+      files. It has the form of ``directives``, but stays off the command lines.
     - ``secret`` is the value of --password.
     - ``cluster_secret`` is generated when a cluster with a password starts.
     - ``port_conflicts`` has a warning for each default port that was in use at the start.
@@ -80,12 +89,17 @@ class ClusterPlan:
     cluster_secret: str = ""
     archive: str = ""
     port_conflicts: tuple[str, ...] = ()
+    resolved: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         each = "1 replica" if self.replicas == 1 else f"{self.replicas or 'no'} replicas"
         return (
             "1 shard with " + each if self.shards == 1 else f"{self.shards} shards with {each} each"
         )
+
+    def find_value(self, name: str) -> str:
+        """Return the value of one of INSPECTED_DIRECTIVES, or "" if it was not given."""
+        return find_directive((*self.directives, *self.resolved), name)
 
     @property
     def nodes(self) -> int:
@@ -123,7 +137,7 @@ class ClusterPlan:
     @property
     def requirepass(self) -> str:
         """The password of the nodes' default user, unless an ACL file defines that user."""
-        return find_directive(self.directives, "requirepass") or self.secret
+        return self.find_value("requirepass") or self.secret
 
     @property
     def credentials(self) -> Credentials:
@@ -139,7 +153,7 @@ class ClusterPlan:
         The password is then for applications only. The directive is off if ``user`` is set, because
         the operator has then chosen an ACL user for the servers to log in as.
         """
-        is_declined = find_directive(self.directives, "protected-control").lower() == "no"
+        is_declined = self.find_value("protected-control").lower() == "no"
         return bool(self.cluster_secret) and not self.user and not is_declined
 
     @property
@@ -191,7 +205,7 @@ class ClusterPlan:
             # Start a full sync at once, without waiting for more replicas to connect.
             *("--appendonly", "yes", "--repl-diskless-sync-delay", "0"),
             *(("--metrics-port", str(metrics)) if self.metrics_port else ()),
-            *(("--requirepass", self.requirepass) if self.requirepass else ()),
+            *(("--requirepass", self.secret) if self.secret else ()),
             # A replica logs in to its master, which has the same users.
             *self._login_words("--masteruser", "--masterauth"),
             *self.secret_words,
@@ -226,7 +240,7 @@ class ClusterPlan:
     @property
     def drain_seconds(self) -> float:
         """The router's `router-drain-timeout`, in seconds."""
-        value = find_directive(self.directives, "router-drain-timeout")
+        value = self.find_value("router-drain-timeout")
         return (int(value) if value.isdecimal() else DRAIN_TIMEOUT_MS) / 1000
 
     def router_words(self, home: str = "") -> list[str]:

@@ -9,7 +9,8 @@ import pytest
 
 from sentrio.cluster.operator.deployment.local.directives import read_directives
 from sentrio.cluster.operator.deployment.local.plan import ClusterPlan, find_directive
-from sentrio.cluster.operator.up.options import check_applicable
+from sentrio.cluster.operator.up.options import check_applicable, make_plan
+from sentrio.cluster.operator.up.secret import add_cluster_secret
 
 DIRECTIVES = ("--router-order", "full", "--save", "60", "5", "--ROUTER-TIMEOUT", "9", "--hz", "20")
 
@@ -31,6 +32,22 @@ def test_the_addresses_in_an_included_file_are_the_routers(tmp_path: Path) -> No
     names = "bind", "port", "unixsocket", "timeout", "protected-mode"
     assert list(map(router.value, names)) == [("*",), 6400, "/run/r.sock", 7, True]
     assert list(map(node.value, names)) == [("127.0.0.1",), 7000, "", 7, True]
+
+
+def plan_with_file(folder: Path, text: str) -> ClusterPlan:
+    """Return the plan of `sentrio up --include` for a file with this text."""
+    (folder / "redis.conf").write_text(text)
+    directives = "--include", str(folder / "redis.conf")
+    options = {"shards": 3, "replicas": 1, "port": 7000, "router": 6379, "directives": directives}
+    return make_plan(click.Context(click.Command("up")), folder, options, {})
+
+
+def test_secrets_in_an_included_file_are_used_and_stay_off_command_lines(tmp_path: Path) -> None:
+    password, secret = "open sesame", "s" * 32
+    text = f"requirepass '{password}'\ncluster-secret {secret}\ndir ./\ndaemonize no\n"
+    plan = add_cluster_secret(plan_with_file(tmp_path, text), tmp_path)
+    assert (plan.password, plan.credentials.password) == (password, secret)
+    assert not {password, secret} & {*plan.node_words(plan.addresses[0]), *plan.router_words()}
 
 
 @pytest.mark.parametrize("line", ["--databases 32", "--bind * --enable-debug-command local"])
