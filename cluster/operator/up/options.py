@@ -136,7 +136,18 @@ def _list_inspected(config: Config) -> tuple[str, ...]:
 
 
 def check_applicable(config: Config, plan: ClusterPlan) -> None:
-    """Raise UsageError for directives that would not hold for the router's clients."""
+    """Raise UsageError for directives that would not hold, or would break the cluster."""
+    if config.boolean("daemonize"):
+        raise click.UsageError(
+            "`sentrio up` cannot supervise servers with `daemonize yes`. Remove that directive, "
+            "and use --wait to run the cluster in the background."
+        )
+    # The usual `dir ./` leaves each node in its own folder.
+    if plan.nodes > 1 and "dir" in config.loaded and Path(config.text("dir")) != Path.cwd():
+        raise click.UsageError(
+            "The nodes cannot share one `dir`. Remove that directive from the included file, and "
+            "name the cluster's folder with --dir."
+        )
     if "databases" in config.loaded and config.integer("databases") > config.integer(
         "cluster-databases"
     ):

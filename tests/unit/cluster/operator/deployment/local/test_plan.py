@@ -50,6 +50,12 @@ def test_secrets_in_an_included_file_are_used_and_stay_off_command_lines(tmp_pat
     assert not {password, secret} & {*plan.node_words(plan.addresses[0]), *plan.router_words()}
 
 
+@pytest.mark.parametrize(("line", "remedy"), [("daemonize yes", "--wait"), ("dir /", "--dir")])
+def test_directives_for_a_single_server_are_refused(line: str, remedy: str, tmp_path: Path) -> None:
+    with pytest.raises(click.UsageError, match=remedy):
+        plan_with_file(tmp_path, line)
+
+
 @pytest.mark.parametrize("line", ["--databases 32", "--bind * --enable-debug-command local"])
 def test_directives_that_would_not_hold_are_refused(line: str) -> None:
     with pytest.raises(click.UsageError):
