@@ -108,6 +108,7 @@ def test_only_commands_that_need_its_data_fail_for_a_lost_shard() -> None:
         await client.call("MEMORY", "PURGE")
         scene.kill()
         await client.call("CONFIG", "GET", "hz")
+        assert await send(client, "CONFIG GET hz", True) == await client.call("CONFIG", "GET", "hz")
         await client.call("MODULE", "LIST")
         for line in ("FUNCTION STATS", "ACL LOG", "CONFIG RESETSTAT"):
             await scene.cluster.order(scene.router, *line.split())
@@ -155,6 +156,8 @@ def test_config_get_shows_only_what_all_masters_have() -> None:
 
         await scene.cluster.order(scene.cluster.second[0], "CONFIG", "SET", "maxmemory-samples", 7)
         assert await client.call("CONFIG", "GET", "maxmemory-s*") == []
+        assert await send(client, "CONFIG GET maxmemory-s*", True) == []
+        assert "different values" in str(await send(client, "CONFIG GET maxmemory-samples", True))
         with pytest.raises(ErrorReply, match="different values of 'maxmemory-samples'"):
             await client.call("CONFIG", "GET", "maxmemory-samples")
         async with trio.open_nursery() as nursery:

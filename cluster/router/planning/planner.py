@@ -210,9 +210,14 @@ class Planner:
             # masters atomically.
             to_one = is_setting(command) and self._broadcasts.is_shared(command, argv)
             # Only that master is sure to have the transaction's own changes of directives.
-            to_one |= command.traits & traits.READS_DIRECTIVES != 0
+            reads_directives = command.traits & traits.READS_DIRECTIVES != 0
+            to_one |= reads_directives and execution.sets_directives
+            execution.sets_directives |= command.traits & traits.SETS_DIRECTIVES != 0
             parts, merge = self._broadcasts.fan_out(command, argv, to_one)
             slots = [slot for slot, _ in parts] or slots
+            if reads_directives:
+                # Applications read settings when they start, and should not wait for a dead shard.
+                slots = [self._dispatcher.slots.find_live_slot(slot) for slot in slots]
         elif is_setting(command):
             # ACL GETUSER and ACL LIST ask the master that gets the transaction's changes first.
             parts, _ = self._broadcasts.fan_out(command, argv, to_one=True)

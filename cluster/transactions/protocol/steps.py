@@ -280,6 +280,7 @@ class Execution(ABC):
         self.script_state = ScriptState(0)
         self.deferred: list[Step] = []  # the deferred steps that have not been sent yet
         self._afterwards: list[Step] = []
+        self.sets_directives = False  # whether one of those steps is a CONFIG SET
 
     @property
     def follows_links(self) -> bool:
