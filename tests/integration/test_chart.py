@@ -126,6 +126,7 @@ def test_directives_reach_the_servers() -> None:
         ({"nodes": {"config": {"requirepass": "x"}}}, "sets the directive requirepass itself"),
         ({"nodes": {"config": {"maxmemroy": "1gb"}}}, "nodes.config .* directive maxmemroy"),
         ({"routers": {"config": {"timout": 1}}}, "routers.config .* directive timout"),
+        ({"nodes": {"config": {"router-timeout": 5}}}, "router-timeout .* to routers.config"),
         ({"nodes": {"config": {"carts.prefix": "a"}}}, "unsupported directive carts.prefix"),
         ({"nodes": {"config": {"shutdown-on-sigterm": "now"}}}, "shutdown-on-sigterm itself"),
         ({"nodes": {"config": {"daemonize": True}}}, "daemonize itself"),

@@ -71,6 +71,7 @@ sentinels:
 routers:
   count: 2
   # Directives. Those of the scope "cluster", such as timeout, default to the values in nodes.config.
+  # Those of the scope "endpoint", such as tls-protocols, reach the routers only from here.
   config: {}
   resources:
     requests: {cpu: 500m, memory: 256Mi}

@@ -59,6 +59,8 @@ directives have a dot, and are left to the job `check`.
 {{- fail (printf "The chart sets the directive %s itself. Remove it from %s.config." $name $section) }}
 {{- else if not (or (has $name $known) (and $modules (contains "." $name))) }}
 {{- fail (printf "%s.config has the unknown or unsupported directive %s. Use one from the tables in docs/reference/configuration.md." $section $name) }}
+{{- else if and (eq $section "nodes") (hasPrefix "router-" $name) }}
+{{- fail (printf "The directive %s has no effect on nodes. Move it from nodes.config to routers.config." $name) }}
 {{- end }}
 - --{{ $name }}
 {{- if kindIs "bool" $value }}
