@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from unittest.mock import Mock
+
 import pytest
 import trio
 
+from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.up.readiness import await_router
+from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
@@ -135,5 +141,20 @@ def test_what_cannot_be_applied_is_refused() -> None:
             with pytest.raises(ErrorReply, match=reason):
                 await client.call("CONFIG", "SET", "timeout", 9, name, value)
         assert await client.call("CONFIG", "GET", "timeout") == [b"timeout", b"0"]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("limit", [1, 2])
+def test_sentrio_up_neither_needs_nor_keeps_a_connection_to_its_router(limit: int) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        address = Address(scene.router.host, cluster.platform.port)
+        await client.call("CONFIG", "SET", "maxclients", limit)
+        with closing(NodePool(cluster.platform.connector, address, cluster.credentials, 1)) as pool:
+            with trio.fail_after(2):
+                await await_router(pool, Mock(address=address, ended=""))
+            await trio.sleep(0.1)  # in virtual time
+            assert parse_info(await client.call("INFO", "clients"))["connected_clients"] == "1"
 
     play(scenario)

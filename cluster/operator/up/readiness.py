@@ -67,9 +67,14 @@ async def await_router(pool: NodePool, process: ManagedProcess) -> None:
                 f"log:\n{process.tail()}"
             )
         try:
-            await pool.call(process.address, "PING")
+            # A pooled connection would stay open, and count towards `maxclients`.
+            with contextlib.closing(pool.open(process.address, pool.timeout)) as connection:
+                await connection.call("PING")
             return
         except (Unreachable, ErrorReply) as error:
+            # After a restart, the applications may fill the router before this check connects.
+            if "max number of clients reached" in str(error):
+                return
             if await deadline.has_passed():
                 raise Failed(f"{process.address}: {error}") from None
         await trio.sleep(POLL_INTERVAL_SECONDS)
