@@ -249,22 +249,27 @@ def test_a_message_follows_unconfirmed_changes_of_subscriptions() -> None:
         ("SUBSCRIBE news", f"EVAL {PUBLISHING} 0"),
         ("SUBSCRIBE news", f"EVAL {PUBLISHING} 2 a b"),
         ("PSUBSCRIBE __keyspace*", "SET a 1"),
+        ("SUBSCRIBE other; PSUBSCRIBE __keyspace*", "SET a 1"),
+        ("SUBSCRIBE __keyevent@0__:keymiss", "STRLEN missing"),
     ]
 
     async def scenario(scene: Scene) -> None:
-        publisher = await scene.connect(scene.near, ("PING",))
+        events = ("CONFIG", "SET", "notify-keyspace-events", "KEAm")
+        publisher = await scene.connect(scene.near, events)
         hosts = [node.host for node in scene.cluster.nodes]
 
         async def race(subscriber: AsyncConnection, change: str, requests: str) -> object:
             """Return the last reply to requests that reach the router before any confirmation."""
             scene.cluster.platform.cut(hosts, [scene.near.host])
-            await subscriber.send(*change.split())
+            for request in change.split(";"):
+                await subscriber.send(*request.split())
             await trio.sleep(0.02)
             for request in requests.split(";"):
                 await publisher.send(*request.split())
             await trio.sleep(0.02)
             scene.cluster.platform.heal()
-            await subscriber.read()
+            for _ in change.split(";"):
+                await subscriber.read()
             return [await publisher.read() for _ in requests.split(";")][-1]
 
         for change, requests in cases:

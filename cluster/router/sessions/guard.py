@@ -135,7 +135,7 @@ class RouterGuard:
             call = Call(command, argv)
         reply = self._route(client, call, route)
         if command.traits & traits.CHANGES_SUBSCRIPTIONS:
-            self._pending.note_command(call, session.blocked is not None, session.engine.ended_ns)
+            self._pending.note_command(client, call, session.engine.ended_ns)
         return reply
 
     def _classify(self, command: Command) -> _Route:

@@ -8,11 +8,12 @@ waits in the router if it may publish to a channel whose subscribers the masters
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import islice
 from typing import Final
 
 from sentrio.cluster.router.call import Call
 from sentrio.cluster.router.client import Client, PostponedCall
-from sentrio.node.engine.command import MAY_REPLICATE, MODULE, PUBSUB, WRITE, Command
+from sentrio.node.engine.command import MAY_REPLICATE, MODULE, PUBSUB, READONLY, WRITE, Command
 from sentrio.node.protocol import pattern as glob
 from sentrio.node.services.routed_subscribers import PATTERN
 
@@ -32,6 +33,29 @@ class _HeldRequest:
         self.version = version
 
 
+class _PostponedChange:
+    """A SUBSCRIBE or related command that waits, for its user's rules for example."""
+
+    def __init__(self, client: Client, call: Call, number: int, since_ns: int) -> None:
+        self.number = number
+        self.since_ns = since_ns
+        self._client = client
+        self._has_events = _names_events(call.argv)
+        self._checked = 0  # the number of pipelined requests that `_has_events` covers
+
+    def concerns_events(self) -> bool:
+        """Return whether it, or a request behind it, may name a channel of keyspace events."""
+        backlog = self._client.connection.backlog
+        if not self._has_events and len(backlog) > self._checked:
+            self._has_events = any(map(_names_events, islice(backlog, self._checked, None)))
+            self._checked = len(backlog)
+        return self._has_events
+
+
+def _names_events(argv: list[bytes]) -> bool:
+    return any(word.startswith(EVENT_PREFIXES) for word in argv)
+
+
 class PendingChanges:
     """The changes of subscriptions that a master may lack, and the requests that wait for them.
 
@@ -44,21 +68,16 @@ class PendingChanges:
         self._event_version = 0  # the same for changes that concern keyspace events, or 0
         self._channels: dict[bytes, int] = {}  # the version of each channel's latest change
         self._patterns: dict[bytes, tuple[int, Callable[[bytes], bool]]] = {}
-        # The SUBSCRIBE and related commands that wait, for their users' rules for example, each
-        # with its number and arrival time. Others may be pipelined behind such a command, so it
-        # counts as a change of every channel.
-        self._postponed: dict[Call, tuple[int, int]] = {}
+        # Others may be pipelined behind such a command, so it counts as a change of every channel.
+        self._postponed: dict[Call, _PostponedChange] = {}
         self._number = 0  # of the last such command
-        self._event_number = 0  # of the last one that concerns keyspace events, or 0
         self._held: list[_HeldRequest] = []
 
-    def note_command(self, call: Call, is_postponed: bool, now_ns: int) -> None:
+    def note_command(self, client: Client, call: Call, now_ns: int) -> None:
         """Note whether SUBSCRIBE or a related command has been postponed instead of executed."""
-        if is_postponed:
+        if client.session.blocked is not None:
             self._number += 1
-            self._postponed.setdefault(call, (self._number, now_ns))
-            if any(name.startswith(EVENT_PREFIXES) for name in call.argv):
-                self._event_number = self._number
+            self._postponed.setdefault(call, _PostponedChange(client, call, self._number, now_ns))
             self.is_active = True
         else:
             self._postponed.pop(call, None)
@@ -91,7 +110,11 @@ class PendingChanges:
             return any(matches(argv[1]) for _, matches in self._patterns.values())
         if flags & (PUBSUB | MAY_REPLICATE) or (flags & MODULE and flags & WRITE):
             return True  # scripts, modules and PUBSUB do not declare their channels
-        return flags & WRITE != 0 and (self._event_version > 0 or self._event_number > 0)
+        if not flags & (WRITE | READONLY):  # a read can emit `keymiss` and `expired`
+            return False
+        if self._event_version:
+            return True
+        return any(each.concerns_events() for each in self._postponed.values())
 
     def hold(self, client: Client, call: Call) -> None:
         """Postpone a request until the masters have all changes so far, but no later ones."""
@@ -105,10 +128,10 @@ class PendingChanges:
 
         Commands that have been postponed since before ``oldest_ns`` are no longer awaited.
         """
-        self._postponed = {call: at for call, at in self._postponed.items() if at[1] >= oldest_ns}
-        first = min([number for number, _ in self._postponed.values()], default=self._number + 1)
-        if self._event_number < first:
-            self._event_number = 0
+        self._postponed = {
+            call: each for call, each in self._postponed.items() if each.since_ns >= oldest_ns
+        }
+        first = min([each.number for each in self._postponed.values()], default=self._number + 1)
         self._channels = {name: at for name, at in self._channels.items() if at > version}
         self._patterns = {name: each for name, each in self._patterns.items() if each[0] > version}
         if self._event_version <= version:
