@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from sentrio.testing import Cluster
+from sentrio.testing import Cluster, wait_until
 from tests.support.clients.wire import OK, Client, Push, Reply, encode
 from tests.support.deployments.clusters import make_managed_cluster
 from tests.support.samples import relay
@@ -128,6 +128,19 @@ def test_a_module_calls_with_its_client_s_rights(
             assert admin("ACL", "LOG", "RESET") == OK
             assert "No permissions to access a channel" in repr(run(client, path % request))
             assert "news" in repr(admin("ACL", "LOG")), request
+
+
+def test_an_invalidation_follows_the_reply_to_a_blocked_read(
+    cluster: Cluster, admin: Client
+) -> None:
+    with Client(cluster.router, 3) as reader:
+        run(reader, "DEL b; CLIENT TRACKING ON")
+        reader.send("XREAD", "BLOCK", 0, "STREAMS", "b", 0)
+        wait_until(lambda: "flags=b" in repr(admin("CLIENT", "LIST")), "a blocked reader")
+        run(admin, PATHS["batch on two shards"] % "XADD b 1 n 1; XADD b 2 n 2")
+        while isinstance(reader.read(), Push):
+            pass
+        assert reader.read() == Push([b"invalidate", [b"b"]])
 
 
 def test_a_transaction_lists_the_library_that_it_has_loaded(admin: Client) -> None:

@@ -95,6 +95,8 @@ class TransactionWaits(PartObserver):
             served = len(state.claims)
             self._serve(part, state)
             for waiter, _ in state.claims[served:]:
+                if waiter.is_cached:
+                    raise StepRefused(NEEDS_SEPARATION)  # an invalidation would overtake the reply
                 if waiter.is_write and not state.prefetched.isdisjoint(waiter.arguments.keys):
                     raise StepRefused(NEEDS_SEPARATION)
         state.note_request(request)

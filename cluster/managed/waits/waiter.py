@@ -6,6 +6,7 @@ from __future__ import annotations
 from sentrio.cluster.managed.waits.messages import MAX_SILENCE_NS
 from sentrio.node.engine.blocking_arguments import STREAM, BlockingArguments
 from sentrio.node.engine.command import Command
+from sentrio.node.engine.impersonation import TRACKS_READS
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
 
@@ -79,6 +80,11 @@ class RemoteWaiter:
     def may_run_here(self) -> bool:
         """True if the node executes the command, instead of waking the router."""
         return len(self.identity) > 0 and self.link.takes_replies
+
+    @property
+    def is_cached(self) -> bool:
+        """True if the client caches the reply until one of the keys is invalidated."""
+        return not self.is_write and len(self.identity) > 0 and TRACKS_READS in self.identity[3]
 
     def name_queue(self, key: bytes) -> QueueName:
         """Return the name of the queue in which the client waits for a key."""
