@@ -51,6 +51,8 @@ def test_a_client_is_served_before_the_next_request_of_a_pipeline(frame: str) ->
         ("XREAD BLOCK 0 STREAMS {b}q $", f"{ADD}; DEL {{b}}q", ENTRY, 1),
         (f"{CREATE_GROUP}; XREADGROUP GROUP g me BLOCK 0 STREAMS {{b}}q >",
          f"{ADD}; XACK {{b}}q g 1-1", ENTRY, 1),
+        ("XREAD BLOCK 0 STREAMS {b}q +",
+         f"MULTI; XADD {{b}}q 1-0 text old; {ADD}; EXEC; DEL {{b}}q", ENTRY, 1),
         (POP, f"{PUSH}; SETNX {{b}}q done", JOB, 1),
         ("BLMPOP 0 2 {c}q {b}q LEFT COUNT 5", f"{PUSH}; {PUSH}", [b"{b}q", [b"job"]], 1),
         ("BZPOPMIN {b}q 0", "ZADD {b}q 2 job; ZADD {b}q 1 job", [*JOB, b"2"], 1),
@@ -266,6 +268,18 @@ def test_nothing_is_popped_while_the_node_pauses_writes() -> None:
         await scene.cluster.call(scene.master, "CLIENT", "UNPAUSE")
         await send(client)
         assert workers.replies == {0: JOB}
+
+    play_with_workers(scenario)
+
+
+def test_a_router_is_not_silent_while_the_node_postpones_its_heartbeats() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        scene.replica.freeze(True)  # otherwise it would replace the paused master
+        await send(client, WARM_UP)
+        await workers.add(POP)
+        with scene.connect(scene.master) as direct:
+            pause = f"CLIENT PAUSE {MAX_SILENCE_NS // 1_000_000 + 200} ALL"
+            assert await direct.pipeline(parse(f"{pause}; {PUSH}; DEL {{b}}q")) == [b"OK", 1, 0]
 
     play_with_workers(scenario)
 

@@ -255,7 +255,8 @@ class WaitQueues:
         if self._engine.suspension.is_active:
             return
         for link in self._links.values():
-            link.silent_ns += elapsed_ns
+            if link.session.blocked is None:  # a pause of this node postpones heartbeats, too
+                link.silent_ns += elapsed_ns
         for name in list(islice(self.queues, MAX_CHECKS_PER_TICK)):
             queue = self.queues.pop(name, None)
             if queue is not None:
@@ -351,21 +352,20 @@ def _find_value(db: Database, key: bytes) -> object:
 
 
 def _resolve_ids(waiter: RemoteWaiter) -> None:
-    """Give XREAD the IDs that will mean later what its ``$`` and ``+`` mean now."""
+    """Give XREAD the IDs that will mean later what its ``$`` means now."""
     arguments = waiter.arguments
     for position, key in enumerate(arguments.awaited):
         word, value = arguments.argv[arguments.ids_at + position], _find_value(waiter.db, key)
         if word == b"$":
             last_id = value.last_id if isinstance(value, Stream) else 0
             arguments.resolve_id(position, format_id(last_id))
-        elif word == b"+" and not (isinstance(value, Stream) and value.length):
-            arguments.resolve_id(position, format_id(0))
 
 
 def _find_minimum(waiter: RemoteWaiter, position: int) -> int:
     arguments = waiter.arguments
     if arguments.kind != STREAM:
         return arguments.minimum
-    last_id = parse_id(arguments.argv[arguments.ids_at + position], 0)
-    # `+` and invalid IDs need nothing, since the command has its reply at once.
+    word = arguments.argv[arguments.ids_at + position]
+    last_id = 0 if word == b"+" else parse_id(word, 0)
+    # An invalid ID needs nothing, since the command has its reply at once.
     return 0 if last_id is None else last_id + 1
