@@ -325,3 +325,27 @@ def test_a_new_pop_is_refused_like_any_write_although_it_finds_nothing() -> None
         assert [reply and reply.code for reply in replies] == ["NOREPLICAS"] * 2
 
     play_with_workers(scenario)
+
+
+@pytest.mark.parametrize("frame", ["%s", "INCR {c}x; %s; INCR {c}x"], ids=["node", "transaction"])
+@pytest.mark.parametrize("change", ["move", "failover"])
+def test_no_request_overtakes_a_wait_on_its_way_to_a_new_master(change: str, frame: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        async def change_owner() -> None:
+            if change == "move":
+                await scene.cluster.move(scene.cluster.second, key_by_key=False)
+            else:
+                scene.kill()
+            is_changed.set()
+
+        is_changed = trio.Event()
+        await workers.add(POP, 40)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(change_owner)
+            for _ in range(40):
+                replies = await client.pipeline(parse(frame % f"{PUSH}; DEL {{b}}q"))
+                assert replies[-1 if frame == "%s" else -2] == 0
+                await trio.sleep(0.01)
+            assert is_changed.is_set()
+
+    play_with_workers(scenario)

@@ -348,6 +348,8 @@ class PipelinedConnection:
         wire = self._wire
         if wire is None or self._unsent is not None or not self.queue or self.is_stopped:
             return
+        if self.target.arriving_waits and self._yields_to_waits():
+            return
         if self._answered == len(self._sent):
             self.last_read_ns = self.transport.engine.ended_ns
         if self.stream:
@@ -512,6 +514,10 @@ class PipelinedConnection:
 
     def fail(self) -> None:
         """Close the broken connection, and reroute its requests."""
+        raise NotImplementedError
+
+    def _yields_to_waits(self) -> bool:
+        """Return whether requests stay queued while ``UpstreamNode.arriving_waits`` is not 0."""
         raise NotImplementedError
 
     def _take_push(self, wire: bytes) -> None:

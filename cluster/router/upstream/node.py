@@ -26,6 +26,7 @@ class UpstreamNode:
         "is_importing",
         "has_missed_probe",
         "silent_since_ns",
+        "arriving_waits",
     )
 
     def __init__(self, host: str, port: int) -> None:
@@ -37,6 +38,9 @@ class UpstreamNode:
         self.is_importing = False
         self.has_missed_probe = False
         self.silent_since_ns = 0
+        # The blocked commands that are following their slots to this node. Requests for data are
+        # not sent until these commands have arrived, or they would miss the data.
+        self.arriving_waits = 0
 
     def __repr__(self) -> str:
         return f"{self.host}:{self.port}"

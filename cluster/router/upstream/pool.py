@@ -94,6 +94,7 @@ class Pool:
 
     - ``is_recorded``: its connections ask the nodes to record the replies to writes
       (:mod:`.recovery`). By default, this is off for pools that receive push messages.
+    - ``carries_waits``: it registers blocked commands, which go to a new master first.
     - ``on_push``: called with each push message.
     - ``awaits_pushes``: its nodes are probed while they are silent, as if it had ``on_push``.
     - ``on_loss``: called with the node when a connection ends, unless the pool was closed.
@@ -104,6 +105,7 @@ class Pool:
         "upstreams",
         "holds",
         "is_recorded",
+        "carries_waits",
         "on_push",
         "awaits_pushes",
         "on_loss",
@@ -119,6 +121,7 @@ class Pool:
         self.upstreams: dict[UpstreamNode, Upstream] = {}
         self.holds: dict[int, Hold] = {}  # by slot
         self.is_recorded = on_push is None
+        self.carries_waits = False
         self.on_push = on_push
         self.awaits_pushes = False
         self.on_loss = on_loss
@@ -222,6 +225,9 @@ class Upstream(PipelinedConnection):
         super()._prepend(request)
         sent = self._removed + len(self._sent)
         self._holds = [(count + 1 if count > sent else count, hold) for count, hold in self._holds]
+
+    def _yields_to_waits(self) -> bool:
+        return self.pool.is_recorded and not self.pool.carries_waits
 
     def _take_push(self, wire: bytes) -> None:
         pool = self.pool

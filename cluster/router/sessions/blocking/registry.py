@@ -29,6 +29,9 @@ from sentrio.node.protocol.resp import encode_error
 
 # How long after a client's timeout the router still waits for nodes that have not answered.
 GRACE_MS: Final = 1000
+# How long requests to a slot's new owner wait for the blocked commands of that slot. The former
+# owner may not give those back, or their keys may be locked until a request has been sent.
+MAX_ARRIVAL_NS: Final = 200_000_000
 CANCEL: Final = [b"CLUSTER", b"AWAIT_CANCEL"]  # without IDs, it is a heartbeat
 
 
@@ -52,6 +55,10 @@ class Registration(Receiver):
     def make_argv(self) -> list[bytes]:
         """Return the request that adds the registration."""
         raise NotImplementedError
+
+    def may_be_served(self) -> bool:
+        """Return whether the node may execute a command for the registration."""
+        return False
 
     def may_change_data(self) -> bool:
         """Return whether the node may execute a write for the registration."""
@@ -128,13 +135,14 @@ class Registration(Receiver):
             if is_at_node:
                 self.cancel()
             self.detach()
+            self._registry.note_arrival(self)
 
     def leave(self, node: UpstreamNode) -> None:
-        """Take a pop back from a node that has lost the slot, before their connection is closed.
+        """Take a wait back from a node that has lost the slot, before their connection is closed.
 
         A shard that has given away its last slot could not say afterwards what it has served.
         """
-        if self._upstream is not None and self._upstream.target is node and self.may_change_data():
+        if self._upstream is not None and self._upstream.target is node:
             self.cancel()
 
     def note_loss(self) -> None:
@@ -151,6 +159,7 @@ class Registration(Receiver):
             self._upstream = self._registry.find_origin()
         elif wire.startswith(retries.DENIALS):
             wire = encode_error(refusals.ROUTER_LACKS_RIGHTS % wire[1:-2])
+        self._registry.note_arrival(self)
         self.take_reply(wire)
 
 
@@ -165,6 +174,9 @@ class Registry:
         # The number of blocked clients that wait for a key, by database and key.
         self.awaited: dict[tuple[int, bytes], int] = {}
         self._pool = dispatcher.open_pool(on_loss=self._note_loss)
+        self._pool.carries_waits = True
+        # The waits that are following their slots, each with the new owner and a deadline.
+        self._arriving: dict[Registration, tuple[UpstreamNode, int]] = {}
         self._refusing: dict[Upstream, None] = {}  # connections that have refused a cancellation
         self._heartbeat_ns = 0
         dispatcher.slots.on_move.append(self._note_move)
@@ -195,6 +207,9 @@ class Registry:
             self._refusing.popitem()[0].fail()
         for registration in list(self.postponed):
             registration.send()
+        for registration, (_, deadline_ns) in list(self._arriving.items()):
+            if now_ns > deadline_ns:
+                self.note_arrival(registration)
         if not self.active:
             self._pool.on_push = None  # the watchdog probes the nodes of a pool that has a handler
         elif now_ns - self._heartbeat_ns >= HEARTBEAT_INTERVAL_NS:
@@ -219,9 +234,25 @@ class Registry:
     # Slot moves and broken connections.
 
     def _note_move(self, former: UpstreamNode, slots: set[int]) -> None:
+        deadline_ns = self.dispatcher.engine.clock.monotonic_ns() + MAX_ARRIVAL_NS
         for registration in list(self.active.values()):
-            if registration.slot in slots:
+            if registration.slot in slots and registration.may_be_served():
+                self.note_arrival(registration)
+                owner = self.dispatcher.slots.owners[registration.slot]
+                if owner is not None:
+                    owner.arriving_waits += 1
+                    self._arriving[registration] = owner, deadline_ns
                 registration.leave(former)
+
+    def note_arrival(self, registration: Registration) -> None:
+        """Stop holding back requests for the sake of a wait, if it was following its slot."""
+        if registration in self._arriving:
+            node = self._arriving.pop(registration)[0]
+            node.arriving_waits -= 1
+            if not node.arriving_waits:
+                for pool in self.dispatcher.pools:
+                    if node in pool.upstreams:
+                        self.dispatcher.to_flush.append(pool.upstreams[node])
 
     def _note_loss(self, node: UpstreamNode) -> None:
         uncertain: dict[Upstream, list[Registration]] = {}

@@ -49,9 +49,11 @@ class KeyRegistration(Registration):
         head = [b"CLUSTER", b"AWAIT_KEYS", b"%d" % self.id, b"%d" % len(self._keys)]
         return [*head, *self._keys, *self._waiter.describe(self.positions)]
 
+    def may_be_served(self) -> bool:
+        return self._waiter.is_delegated and not self.is_woken
+
     def may_change_data(self) -> bool:
-        waiter = self._waiter
-        return waiter.is_delegated and waiter.arguments.kind != STREAM and not self.is_woken
+        return self.may_be_served() and self._waiter.arguments.kind != STREAM
 
     def take_result(self, wire: bytes) -> None:
         self.end(False)
