@@ -22,6 +22,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import site
 import subprocess
 import sysconfig
 from collections.abc import Iterable
@@ -234,6 +235,16 @@ class ParallelBuild(build_ext):
         super().build_extension(ext)
 
 
+def hide_installed_packages() -> None:
+    """Limit mypy to the packages on ``sys.path``, so that all isolated builds give the same code.
+
+    mypy also searches the environment in which pip runs. The tests' build would find numpy's types
+    there, whereas the image and the released wheels are compiled without them.
+    """
+    site.PREFIXES.clear()
+    site.ENABLE_USER_SITE = False
+
+
 class BuildCore(build_ext):
     """Builds everything that the installation needs, or nothing."""
 
@@ -271,7 +282,7 @@ class BuildCore(build_ext):
         print("Checking the types of the core and translating it to C", flush=True)
         written = own_extensions()
         # A process of its own ends without freeing mypy's memory, which would take seconds.
-        with ProcessPoolExecutor(1, get_context("fork")) as pool:
+        with ProcessPoolExecutor(1, get_context("fork"), hide_installed_packages) as pool:
             translating = pool.submit(
                 mypycify,
                 # The build may lack trio and the other dependencies, which are then untyped. So

@@ -159,7 +159,8 @@ class _Scorer:
         """Return the term frequency factor of each document's score, saturated for BM25 scorers."""
         average = self._average_length
         if self._is_standard:
-            ratios = self._find_lengths(ids) / average if average else 1.0
+            # With a float as the alternative, mypyc would take the product below for a float too.
+            ratios = self._find_lengths(ids) / average if average else np.ones(len(ids))
             return counts * (K1 + 1) / (counts + K1 * (1 - B + B * ratios))
         return counts / (counts + K1 * (0.5 + 0.5 * average)) if self._name == b"BM25" else counts
 
