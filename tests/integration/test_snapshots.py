@@ -233,7 +233,8 @@ def test_fields_of_info(logged: str) -> None:
         Client(node) as client,
         Client(oracle) as other,
     ):
-        assert info(client, "persistence").keys() == info(other, "persistence").keys()
+        kept_logs = {"aof_history_size", "aof_history_files"}  # Redis deletes those logs
+        assert info(client, "persistence").keys() - kept_logs == info(other, "persistence").keys()
 
 
 # Loading.
