@@ -177,7 +177,7 @@ class Registry:
         self._pool.carries_waits = True
         # The waits that are following their slots, each with the new owner and a deadline.
         self._arriving: dict[Registration, tuple[UpstreamNode, int]] = {}
-        self._refusing: dict[Upstream, None] = {}  # connections that have refused a cancellation
+        self._refusing: set[bytes] = set()  # the streams that have refused a cancellation
         self._heartbeat_ns = 0
         dispatcher.slots.on_move.append(self._note_move)
 
@@ -189,11 +189,13 @@ class Registry:
 
     def post(self, upstream: Upstream, argv: list[bytes]) -> None:
         """Send a cancellation. If the node refuses it, closing the connection takes its place."""
-        self.dispatcher.notify(upstream, argv, Callback(partial(self._check_reply, upstream)))
+        # The connection keeps the request, so a callback that named it would form a cycle.
+        check = partial(self._check_reply, upstream.stream)
+        self.dispatcher.notify(upstream, argv, Callback(check))
 
-    def _check_reply(self, upstream: Upstream, wire: bytes) -> None:
-        if wire[0] == ERROR:
-            self._refusing[upstream] = None
+    def _check_reply(self, stream: bytes, wire: bytes) -> None:
+        if stream and wire[0] == ERROR:
+            self._refusing.add(stream)
 
     def find_origin(self) -> Upstream:
         """Return the connection whose reply is being handled."""
@@ -203,8 +205,11 @@ class Registry:
 
     def tick(self, now_ns: int) -> None:
         """Send the postponed registrations, and heartbeats."""
-        while self._refusing:
-            self._refusing.popitem()[0].fail()
+        if self._refusing:
+            refusing, self._refusing = self._refusing, set()
+            for upstream in list(self._pool.upstreams.values()):
+                if upstream.stream in refusing:
+                    upstream.fail()
         for registration in list(self.postponed):
             registration.send()
         for registration, (_, deadline_ns) in list(self._arriving.items()):
