@@ -238,7 +238,7 @@ class Planner:
                 step.is_write = True
                 execution.send_afterwards(step)
                 continue
-            # These are BGSAVE and FUNCTION LIST, for example. No script waits for their replies.
+            # A command that scripts cannot call, such as BGSAVE, may wait for the commit.
             step.reads_committed = command.flags & commands.NOSCRIPT != 0
             if is_global:
                 step.is_global = True

@@ -107,7 +107,8 @@ def set_client_name(loop: EventLoop, session: Session, name: bytes) -> None:
     If the name marks a sentinel, the event loop serves the client first under high load, because a
     sentinel considers a slow server to be down.
     """
-    # A router repeats its HELLO while it acts as one of its clients, who has fewer rights.
+    # Rights are checked only when the name changes, because a router may repeat its HELLO while
+    # it impersonates a client with fewer rights.
     if name != session.info.name and not session.is_routed:
         loop.set_link(session, is_internal_name(name) and may_be_sentinel(session))
     session.info.name = name

@@ -175,7 +175,9 @@ class ComparingCache(ComparingClient):
         while due or self.pushes[self.pair.ours] or self.pair.ours.has_input():
             keys = {*_list_invalidated(self.take_push(f"an invalidation of {sorted(due)}"))}
             if not keys <= written:
-                raise self.pair.fail(f"{self.pair.name} is told of changes of {keys - written}")
+                raise self.pair.fail(
+                    f"{self.pair.name} has needless invalidations: {keys - written}"
+                )
             due -= keys
             self._cached -= keys
 

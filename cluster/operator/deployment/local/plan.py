@@ -212,7 +212,7 @@ class ClusterPlan:
             *("--sync-sentinels", *map(str, self.sentinel_addresses)),
             *self._login_words("--sync-sentinel-user", "--sync-sentinel-pass"),
             *self.directives,
-            # The addresses in the directives are the router's, if there is one.
+            # With a router, the user's `bind`, `unixsocket` and `tls-port` apply only to it.
             *(
                 ("--bind", address.host, "--unixsocket", "", "--tls-port", "0")
                 if self.router

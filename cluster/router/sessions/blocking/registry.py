@@ -146,7 +146,7 @@ class Registration(Receiver):
             self.cancel()
 
     def note_loss(self) -> None:
-        """Handle the loss of the connection, over which the node has changed nothing."""
+        """Handle a broken connection, if the node cannot have popped anything for this wait."""
         if self._request is None:  # the dispatcher retries an unanswered request
             self.detach()
             self.take_back()

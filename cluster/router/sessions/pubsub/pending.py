@@ -34,7 +34,7 @@ class _HeldRequest:
 
 
 class _PostponedChange:
-    """A SUBSCRIBE or related command that waits, for its user's rules for example."""
+    """A change of subscriptions that is postponed, for example while ACL rules are fetched."""
 
     def __init__(self, client: Client, call: Call, number: int, since_ns: int) -> None:
         self.number = number
