@@ -192,6 +192,10 @@ class Simulation:
         """Replace the network's latency, which the seed has chosen."""
         self._network.latency = seconds
 
+    def delay(self, source: str, target: str, seconds: float) -> None:
+        """Add a constant delay to everything that one host sends to another."""
+        self._network.delays[source, target] = seconds
+
     def lose(self, source: str, target: str) -> None:
         """Lose what one host sends on its open connections to another, which notices nothing."""
         route = source, target

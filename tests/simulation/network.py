@@ -268,6 +268,7 @@ class Network:
         # What is sent is lost, and so is everything that follows it on the same connection.
         self.losing: set[Route] = set()
         self.latencies: dict[Route, float] = {}  # where they differ from `latency`
+        self.delays: dict[Route, float] = {}  # constant, and added to the latencies
         self.delivered = 0  # packets
         self.listeners: dict[tuple[str, int], Listener] = {}
         self._draw = draw
@@ -328,6 +329,7 @@ class Network:
         if end.lost:
             return
         delay = MIN_LATENCY + self._draw.expovariate(1 / self.latencies.get(route, self.latency))
+        delay += self.delays.get(route, 0)
 
         def arrive() -> None:
             if end.held:

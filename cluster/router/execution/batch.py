@@ -7,6 +7,9 @@ contend for the same hot keys cost little more than their own steps.
 One job's failure must not fail the others. If a shared attempt fails for any reason but a brief
 lock conflict, the batch is *dissolved*: nothing has changed, and each of its jobs starts again
 alone.
+
+An attempt that a shard has timed out was slow, not dead. The next one asks for a grace period that
+fits the measured duration. A large request asks for one at once, which only saves it a retry.
 """
 
 # Compiled by mypyc with -O2.
@@ -43,6 +46,7 @@ from sentrio.cluster.transactions.protocol.coordinator import (
 from sentrio.cluster.transactions.protocol.locks import Locks
 from sentrio.cluster.transactions.protocol.messages import (
     FIRST_REPLY,
+    MAX_CLOCK_SKEW_MS,
     QUEUED,
     READY,
     WAIT,
@@ -60,6 +64,7 @@ from sentrio.cluster.transactions.protocol.shortcuts import (
 from sentrio.cluster.transactions.protocol.steps import (
     CLAIM,
     COMMITTING,
+    GRACE_FACTOR,
     PINNED,
     PREPARING,
     YIELD,
@@ -98,6 +103,12 @@ HEARTBEAT_AGE_NS: Final = COORDINATOR_TIMEOUT_NS // 10
 # The interval between keep-alive requests. Without them, a node that gets no steps for a while
 # would time out its part of the transaction.
 KEEP_ALIVE_NS: Final = 3 * HEARTBEAT_AGE_NS
+# Beyond this size or round-trip time, a request may reach its shards too late for its timestamp.
+MAX_QUICK_BYTES: Final = 1024 * 1024
+MAX_QUICK_ROUND_TRIP_NS: Final = MAX_CLOCK_SKEW_MS * 1_000_000
+GRACE_BYTES_PER_MS: Final = 5_000  # how slowly a busy router may work through a large request
+# The longest grace period, and so the longest that a frozen router can keep its locks.
+MAX_GRACE_MS: Final = 30_000
 INTERNAL_ERROR: Final = encode_error(refusals.COORDINATOR_FAILED)
 
 
@@ -146,9 +157,9 @@ class TransactionBatch:
         self._driver = driver
         self._dispatcher = driver.masters.dispatcher
         self._began_ns = self._kept_alive_ns = self.created_ns  # both are reset for each attempt
-        # When the current round of messages was sent; 0 if the round may wait (for locks, say) and
-        # so does not measure the round-trip time.
-        self._sent_ns = 0
+        self._sent_ns = self.created_ns  # when the current round of messages was sent
+        self._is_round_trip = False  # False if the round may wait, for example for locks
+        self._grace_ms = 0  # not 0 once the batch is known to be slow
         self._commits: list[Request] = []  # messages of the attempt that may have changed something
         self._shortcuts = ALL_SHORTCUTS
         self._known = KnownLocks()
@@ -165,7 +176,7 @@ class TransactionBatch:
     def advance(self) -> None:
         """Run the batch until it has to wait for replies, or has ended."""
         engine = self._dispatcher.engine
-        if self._sent_ns:
+        if self._is_round_trip:
             self.masters.note_round_trip(engine.ended_ns - self._sent_ns)
         while not self.missing:
             try:
@@ -179,7 +190,7 @@ class TransactionBatch:
             if messages is None:
                 self._end()
                 return
-            self._sent_ns = engine.ended_ns if _is_answered_at_once(messages) else 0
+            self._sent_ns, self._is_round_trip = engine.ended_ns, _is_answered_at_once(messages)
             self.missing = len(messages) + 1
             for message in messages:
                 self._send(message)
@@ -241,8 +252,6 @@ class TransactionBatch:
                     yield from attempt.wait_for_locks()
                 has_turn = True
                 self._configure(attempt)
-                if self._known.was_stale:
-                    yield from attempt.lock_and_choose_time()
                 yield from self._execute(attempt)
                 return
             except (ShortcutFailed, AttemptFailed, StepRefused, OutcomeUnknown) as error:
@@ -252,6 +261,8 @@ class TransactionBatch:
                 self._replies = [failure.wire] * self._planned
                 return
             self._commits.clear()
+            if attempt.was_late:
+                self._extend_grace(GRACE_FACTOR * self._measure_attempt() // 1_000_000 + 1)
             if isinstance(failure, ShortcutFailed):
                 self._drop_shortcut(failure.shortcut)
             elif isinstance(failure, StepRefused):
@@ -260,6 +271,13 @@ class TransactionBatch:
             elif isinstance(failure, AttemptFailed):
                 if not (yield from self._prepare_retry(failure, has_turn)):
                     return
+
+    def _measure_attempt(self) -> int:
+        """Return the nanoseconds since the last attempt began."""
+        return self._dispatcher.engine.ended_ns - self._began_ns
+
+    def _extend_grace(self, grace_ms: int) -> None:
+        self._grace_ms = max(self._grace_ms, min(grace_ms, MAX_GRACE_MS))
 
     def _drop_shortcut(self, shortcut: int) -> None:
         assert self._shortcuts & shortcut, "an attempt has taken a shortcut that had failed before"
@@ -282,17 +300,22 @@ class TransactionBatch:
         self._conflicts += failure.is_conflict
         self.has_conflicted |= failure.is_conflict
         is_brief = failure.is_conflict and had_turn
+        is_late = False
+        for job in self.jobs:
+            # The wait for a shard that has not answered counts towards the timeout.
+            since_ns = 0 if failure.is_conflict else self._sent_ns
+            is_late |= self._dispatcher.record_failure(job.request, since_ns)
         if self.is_shared:
             if self._known.has_read_only_shard:
                 # That shard is released first, and a node's script could take more locks
                 # afterwards.
                 self._shortcuts &= ~DELEGATION
-            return is_brief and self._conflicts < MAX_CONFLICTS
+            return is_brief and self._conflicts < MAX_CONFLICTS and not is_late
         if not is_brief and self._shortcuts & SPECULATION:
             # A wrong prediction may be the only reason why a script needs the unavailable key.
             self._shortcuts &= ~SPECULATION
             self._known = KnownLocks()
-        if is_brief and self._conflicts >= MAX_CONFLICTS:
+        if is_brief and (self._conflicts >= MAX_CONFLICTS or self._is_last_chance()):
             self._known.shards = {slot: True for slot, _ in self._dispatcher.slots.masters()}
         if not failure.is_conflict or self._conflicts > MAX_IMMEDIATE_RETRIES:
             self._dispatcher.slots.refresh_soon()
@@ -301,14 +324,27 @@ class TransactionBatch:
             self._replies = [error]
         return not error
 
+    def _is_last_chance(self) -> bool:
+        """Return whether a long job would miss its deadline if the next attempt failed too."""
+        duration_ns = self._measure_attempt()
+        left_ns = self.jobs[0].request.deadline - self._dispatcher.engine.ended_ns
+        return duration_ns > COORDINATOR_TIMEOUT_NS and left_ns < 2 * duration_ns
+
     def _begin_attempt(self) -> Coordinator:
         masters, first = self.masters, self.jobs[0]
         self._began_ns = self._kept_alive_ns = self._dispatcher.engine.ended_ns
         self._planned = 0
         self.attempt = Coordinator(first.context, masters, masters.make_id(), self._known)
+        self.attempt.grace_ms = self._grace_ms
         return self.attempt
 
     def _configure(self, attempt: Coordinator) -> None:
+        size = sum([job.size or job.measure() for job in self.jobs])
+        if size > MAX_QUICK_BYTES:
+            self._extend_grace(size // GRACE_BYTES_PER_MS)
+        attempt.grace_ms = self._grace_ms
+        is_far = self.masters.round_trip_ns > MAX_QUICK_ROUND_TRIP_NS
+        attempt.locks_first = is_far or self._grace_ms > 0
         attempt.is_shared = self.is_shared
         attempt.shortcuts = self._shortcuts if self.is_shared else self._shortcuts & ~INTERLEAVING
         attempt.may_offload = all(job.is_read for job in self.jobs)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.planning.planner import choose_lock, find_accesses
@@ -23,6 +24,8 @@ from sentrio.cluster.transactions.protocol.steps import (
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.forwarded import ForwardedCall
 from sentrio.node.protocol.replies import ERROR
+
+WORD_BYTES: Final = 48  # the memory overhead of each argument
 
 
 def time_plan(call: ForwardedCall | None, plan: Plan) -> Plan:
@@ -174,12 +177,12 @@ class Job:
         return self._locks
 
     def measure(self) -> int:
-        """Return the total size of the request's arguments, in bytes."""
+        """Return the memory that the request's arguments take, in bytes."""
         request = self.request
         size = 0
         for argv in [request.argv] if request.group is None else request.group.requests:
             for word in argv:
-                size += len(word)
+                size += len(word) + WORD_BYTES
         return size
 
     def finish(self, wire: bytes) -> None:

@@ -86,7 +86,8 @@ class Masters(CoordinatorDriver):
         return self.dispatcher.slots.owners.count(node)
 
     def read_clock(self) -> int:
-        return self.dispatcher.engine.keyspace.now
+        # The engine's cached time is from before the planning, which may have taken long.
+        return int(self.dispatcher.engine.clock.wall() * 1000)
 
     def is_responsive(self, node: object) -> bool:
         assert isinstance(node, UpstreamNode)

@@ -105,7 +105,8 @@ def plan_at_one_shard(
         # must not refuse the command for being out of memory.
         written_keys = [argv[at] for at, flags in named if "RO" not in flags]
         check = execution.make(CHECK, argv, key_slot(written_keys[0]) if written_keys else slot)
-        targets = [argv[at] for at, _ in named if argv[at] not in read]
+        sources = set(read)
+        targets = [argv[at] for at, _ in named if argv[at] not in sources]
         tests = [execution.make(READ, [b"EXISTS", key], key_slot(key), False) for key in targets]
         yield from _fetch(execution, inputs, inputs.keys, [MAX_SMALL_BYTES], [check, *tests])
         for key, test in zip(targets, tests, strict=True):
@@ -362,12 +363,18 @@ def _read(
     step.slots = [key_slot(key) for key in local]
     step.may_offload = execution.may_offload
     if execution.may_offload:
-        for each in [*given, step]:
-            each.slots = step.slots  # steps with the same slots are sent together
-            execution.defer(each)  # run at the commit, so that no writer waits for a slow read
+        _defer_together(execution, given, step)  # so that no writer waits for a slow read
     else:
         yield from execution.run([*given, step])
     return lambda: step.reply
+
+
+def _defer_together(execution: Execution, given: list[Step], step: Step) -> None:
+    """Defer a command with its inputs. A step is never sent before an earlier one of its slots."""
+    for each in given:
+        each.slots = step.slots[:1]
+        execution.defer(each)
+    execution.defer(step)
 
 
 def _is_small_store(execution: Execution, command: Command, inputs: _Inputs) -> bool:
@@ -394,9 +401,7 @@ def _store(
     runner = execution.group(slot)
     step.slots = [key_slot(key) for key in keys if execution.group(key_slot(key)) == runner]
     step.sources = set(step.slots) - {slot}
-    for each in [*given, step]:
-        each.slots = step.slots  # steps with the same slots are sent together
-        execution.defer(each)
+    _defer_together(execution, given, step)
     return lambda: step.reply
 
 

@@ -21,13 +21,18 @@ REPORT_INTERVAL_NS: Final = 250_000_000
 
 
 class ScriptWatch:
-    """Watches one run of a script. Call :meth:`check` whenever :meth:`is_due`."""
+    """Watches one run of a script. Call :meth:`check` whenever :meth:`is_due`.
 
-    def __init__(self, execution: Execution, runner: ScriptRunner, run: ScriptRun) -> None:
+    A script that ``may_stall`` the router is reported at once, because it may get no later chance.
+    """
+
+    def __init__(
+        self, execution: Execution, runner: ScriptRunner, run: ScriptRun, may_stall: bool
+    ) -> None:
         self._execution = execution
         self._runner = runner
         self._run = run
-        self._lease_ms = execution.script_state.lease_ms
+        self._may_stall = may_stall
         self._began_ns = runner.engine.ended_ns
         self._report_ns = self._began_ns + FIRST_REPORT_NS
         self._informed = 0  # the number of shards that got the last report
@@ -38,7 +43,7 @@ class ScriptWatch:
             self._runner.end(refusals.SCRIPT_ABORTED)
         if self._run.stop or self._runner.engine.ended_ns >= self._report_ns:
             return True
-        return self._lease_ms > 0 and len(self._execution.list_shards()) > self._informed
+        return self._may_stall and len(self._execution.list_shards()) > self._informed
 
     def check(self) -> Rounds:
         """Report the script. Raises StepRefused if it must end, or start again alone."""
@@ -55,7 +60,7 @@ class ScriptWatch:
     def _report(self, kind: bytes) -> Rounds:
         execution, engine = self._execution, self._runner.engine
         age_ms = (engine.ended_ns - self._began_ns) // 1_000_000
-        words = [kind, b"%d" % age_ms, b"%d" % self._lease_ms]
+        words = [kind, b"%d" % age_ms]
         steps = [execution.make(RUNNING, words, slot, False) for slot in execution.list_shards()]
         # The deferred steps stay behind, because a refusal of one of them concerns the script.
         deferred, execution.deferred = execution.deferred, []

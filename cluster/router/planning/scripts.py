@@ -35,6 +35,7 @@ from sentrio.cluster.transactions.protocol.locks import key_lock
 from sentrio.cluster.transactions.protocol.messages import ADMIT, CHECK, PERMIT, SCRIPT, StepRefused
 from sentrio.cluster.transactions.protocol.shortcuts import DELEGATION, SPECULATION, ShortcutFailed
 from sentrio.cluster.transactions.protocol.steps import (
+    GRACE_FACTOR,
     Execution,
     Plan,
     Round,
@@ -78,10 +79,9 @@ MAX_CACHED_SCRIPT_BYTES: Final = 32 * 1024 * 1024
 LOCAL_RUNS: Final = 8
 MAX_REMEMBERED: Final = 10_000  # the limit for the scripts in each table about earlier runs
 # One of Lua's own functions, such as table.sort, cannot be paused, and the router sends no
-# heartbeats meanwhile. After a stall of this length, the script's next run asks the shards to keep
-# its locks through a silence that is LEASE_FACTOR times as long.
+# heartbeats meanwhile. After a stall of this length, the script's next run asks the shards for a
+# grace period.
 MIN_STALL_MS: Final = 500
-LEASE_FACTOR: Final = 3
 # The default COUNT for a script's SCAN after its first page. Each page takes a round trip, during
 # which the shard is locked.
 SCAN_COUNT: Final = b"500"
@@ -107,7 +107,7 @@ class ScriptPlans:
         # For each script (`identify_script`), how many more runs in a row must stay on one shard
         # before the router lets a node run the script again.
         self._missing_runs: dict[int, int] = {}
-        self._leases_ms: dict[int, int] = {}  # for the scripts whose last run stalled the router
+        self._stalls_ms: dict[int, int] = {}  # for the scripts whose last run stalled the router
         # Lua's memory limit, for the requests that a node has accepted: by node, user and script.
         self._accepted: dict[tuple[object, bytes, int], int] = {}
         self._idle: list[ScriptRunner] = []
@@ -177,11 +177,11 @@ class ScriptPlans:
         if missing > 0:
             self._missing_runs[script] = missing
 
-    def _note_stall(self, argv: list[bytes], state: ScriptState, stall_ms: int) -> None:
+    def _note_stall(self, argv: list[bytes], stall_ms: int) -> None:
         if stall_ms >= MIN_STALL_MS:
-            if len(self._leases_ms) >= MAX_REMEMBERED:
-                self._leases_ms = {}
-            state.lease_ms = self._leases_ms[hash(argv[1])] = LEASE_FACTOR * stall_ms
+            if len(self._stalls_ms) >= MAX_REMEMBERED:
+                self._stalls_ms = {}
+            self._stalls_ms[hash(argv[1])] = stall_ms
 
     # Planning and running scripts.
 
@@ -232,7 +232,8 @@ class ScriptPlans:
         runner.longest_ns = 0
         state.begun += 1
         state.keys = head[3:]
-        state.lease_ms = max(state.lease_ms, self._leases_ms.get(hash(argv[1]), 0))
+        stall_ms = self._stalls_ms.get(hash(argv[1]), 0)
+        execution.grace_ms = max(execution.grace_ms, GRACE_FACTOR * stall_ms)
         context = execution.context
         try:
             runner.memory_limit = source[1]
@@ -252,7 +253,7 @@ class ScriptPlans:
                 )
                 runner.held_lines = []
             slots = yield from self._serve(execution, runner, run, speculation)
-            self._leases_ms.pop(hash(argv[1]), 0)
+            self._stalls_ms.pop(hash(argv[1]), 0)
             owners = self._dispatcher.slots.owners
             home = owners[slot if positions else execution.home_slot]
             if all(owners[key_slot(argv[at])] is home for at in positions):
@@ -265,7 +266,7 @@ class ScriptPlans:
             execution.context = context
             runner.abandon()
             runner.held_lines = None
-            self._note_stall(argv, state, runner.longest_ns // 1_000_000)
+            self._note_stall(argv, runner.longest_ns // 1_000_000)
             del self._running[runner]
             if len(self._idle) < MAX_IDLE_RUNNERS:
                 self._idle.append(runner)
@@ -363,7 +364,7 @@ class ScriptPlans:
         """
         slots: set[int] = set()
         protocol = execution.context.protocol
-        watch = ScriptWatch(execution, runner, run)
+        watch = ScriptWatch(execution, runner, run, hash(run.argv[1]) in self._stalls_ms)
         if watch.is_due():
             yield from watch.check()
         runner.begin(run, protocol)

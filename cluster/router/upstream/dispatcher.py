@@ -55,8 +55,10 @@ RETRY_DELAY_NS: Final = 10_000_000
 # longer than RETRY_DELAY_NS, since each refused attempt makes a shared connection stop sending for
 # a round trip.
 PARKING_DELAY_NS: Final = 5 * RETRY_DELAY_NS
-# A failure this long after the previous one restarts the retry deadline.
-RETRY_RESET_NS: Final = 5_000_000_000
+# For this long after a request has timed out, those pipelined behind it fail without a retry.
+SHARED_TIMEOUT_NS: Final = 5_000_000_000
+# The least time for retries after a node's silence has used up `router-timeout`.
+MIN_RETRY_NS: Final = 1_000_000_000
 # Time for a node that has lost its slots to answer the requests still in flight.
 DRAIN_TIMEOUT_NS: Final = 1_000_000_000
 
@@ -299,13 +301,20 @@ class Dispatcher(PoolDriver):
                 upstream.hold_slot(hold.slot)
             self.release(hold)
 
-    def record_failure(self, request: Request) -> bool:
-        """Record a failed attempt. Return whether the request's deadline has passed."""
+    def find_deadline(self, since_ns: int) -> int:
+        """Return when retries end, for a wait that began at ``since_ns``, or now if that is 0."""
         now = self.engine.clock.monotonic_ns()
-        if now - request.failed_ns > RETRY_RESET_NS:
-            # The first failure, or the first in a long time if the request was blocked in a node.
-            request.deadline = now + self.timeout_ns
-            request.connection_losses = 0
+        return max((since_ns or now) + self.timeout_ns, now + min(self.timeout_ns, MIN_RETRY_NS))
+
+    def record_failure(self, request: Request, since_ns: int = 0) -> bool:
+        """Record a failed attempt. Return whether the request's deadline has passed.
+
+        The first failure sets the deadline (:meth:`find_deadline`), and nothing renews it.
+        """
+        now = self.engine.clock.monotonic_ns()
+        if not request.failed_ns:
+            if not request.deadline or now - request.deadline > SHARED_TIMEOUT_NS:
+                request.deadline = self.find_deadline(since_ns)
         request.failed_ns = now
         return now > request.deadline
 

@@ -15,7 +15,6 @@ from typing import Final
 from sentrio.cluster.router.encoded import read_items, read_number, read_text
 from sentrio.cluster.router.upstream.dispatcher import (
     MAX_CONNECTION_LOSSES,
-    RETRY_RESET_NS,
     Dispatcher,
 )
 from sentrio.cluster.router.upstream.errors import (
@@ -36,9 +35,8 @@ from sentrio.node.protocol.retries import DENIALS, NOT_EXECUTED
 
 # Errors from CLUSTER COMPLETIONS FETCH that a retry would not change.
 FINAL_ERRORS: Final = (b"-ERR ", b"-REFUSED", b"-NOREPLY", *DENIALS)
-# How often the waiting requests record a failed attempt. The interval must be shorter than the
-# dispatcher's RETRY_RESET_NS, or the requests' deadlines would restart.
-FAILURE_INTERVAL_NS: Final = RETRY_RESET_NS // 5
+# How often the deadlines of newly held requests are started.
+FAILURE_INTERVAL_NS: Final = 1_000_000_000
 
 
 class Recoveries:
@@ -100,7 +98,7 @@ class RecordFetch:
         self._slot = slot
         self._start = start
         self._pool = pool
-        self._deadline_ns = dispatcher.engine.clock.monotonic_ns() + dispatcher.timeout_ns
+        self._deadline_ns = dispatcher.find_deadline(upstream.target.silent_since_ns)
         self._asked: set[UpstreamNode] = set()  # nodes whose answer is awaited
         self._foreign: set[UpstreamNode] = set()  # nodes of other shards, or that refuse to answer
 
@@ -219,9 +217,9 @@ class Recovery(RecordFetch):
         if not self.has_ended and now_ns >= self._next_failure_ns:
             # The wait for the recorded replies counts towards each request's own timeout.
             self._next_failure_ns = now_ns + FAILURE_INTERVAL_NS
-            held = [request for hold in self._holds.values() for request in hold.requests]
-            for request in [*held, *self._refused, *(request for _, request in self._sent)]:
-                self._dispatcher.record_failure(request)
+            for hold in self._holds.values():
+                for request in hold.requests:
+                    self._dispatcher.record_failure(request)
 
     def _note_outage(self) -> None:
         """Mark the waiting requests as stalled, so they are dropped if their clients disconnect."""

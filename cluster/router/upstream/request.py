@@ -349,8 +349,9 @@ class Request:
         """Resume the later request that has been waiting for this request, if there is one."""
         later, self.later = self.later, None
         if later is not None and self.sender is not None:
-            if self.failed_ns > later.failed_ns and self.is_answered:
-                # The later request inherits the retry deadline, since it has waited just as long. A
-                # whole pipeline thus times out after one `router-timeout`.
-                later.failed_ns, later.deadline = self.failed_ns, self.deadline
+            clock = self.sender.session.engine.clock
+            if self.is_answered and 0 < self.deadline <= clock.monotonic_ns():
+                # The later request inherits the timeout, since it has waited just as long. A whole
+                # pipeline thus fails after one `router-timeout`.
+                later.deadline = later.deadline or max(self.deadline, self.failed_ns)
             self.sender.proceed(later)

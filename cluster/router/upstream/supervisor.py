@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.cluster.router.upstream.connector import PoolConnector
 from sentrio.cluster.router.upstream.dispatcher import (
@@ -52,9 +52,6 @@ from sentrio.cluster.router.upstream.sequence import must_wait
 from sentrio.cluster.router.upstream.slow_reads import Claims
 from sentrio.node.protocol import traits
 from sentrio.node.protocol.retries import MIXED_RELEASES, OUTAGES, REDIRECTS, TRY_AGAIN
-
-if TYPE_CHECKING:
-    pass
 
 ASKING: Final = [b"ASKING"]
 
@@ -218,6 +215,8 @@ class ConnectionSupervisor(ConnectionEvents):
         if pool.on_loss is not None and upstream.sock is not None:
             pool.on_loss(target)
         self._slots.refresh_soon()
+        for request in upstream.list_unexecuted():
+            self._dispatcher.record_failure(request, target.silent_since_ns)
         # A node that is merely slow to answer may be running a script, which is not an outage.
         is_outage = target.is_failed or (target.is_lost and not target.silent_since_ns)
         table = self._dispatcher.engine.table

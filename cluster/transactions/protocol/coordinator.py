@@ -14,7 +14,9 @@ A transaction that changes nothing logs nothing. Instead, the replies to its REL
 shards held their locks together. So MULTI over several shards takes one round trip, and MGET two.
 
 **The time** of a transaction is the coordinator's. A shard whose clock is further from it than
-MAX_CLOCK_SKEW_MS refuses the first request, and uses its own time from then on.
+MAX_CLOCK_SKEW_MS refuses the first request, and uses its own time from then on. A shard cannot
+tell a late request from a wrong clock, so an attempt that may be slow first takes its locks without
+a time. The replies show the shards' clocks, and no later request is refused for being late.
 
 A node may answer a step of a **slow read** with a ticket, and compute the reply in a child process.
 The child has a snapshot of the data, so the reply can be claimed after the locks have been
@@ -48,9 +50,11 @@ from sentrio.cluster.transactions.protocol.messages import (
     EXPORT,
     FIRST_REPLY,
     GIVE,
+    GRACE,
     KEEP,
     LOCKED,
     LOGGED_ENDINGS,
+    LOST,
     MAX_CLOCK_SKEW_MS,
     MORE,
     NEEDS_COMMIT,
@@ -125,9 +129,9 @@ INCOMPLETE: Final = encode_error(refusals.COMMIT_INCOMPLETE)
 class AttemptFailed(Exception):
     """An attempt has failed without changing anything, and a retry may succeed.
 
-    ``is_conflict`` is True if a lock was not free, and False if a shard was unavailable. ``wire``
-    is the error for the client if this is the last attempt, or b"" if the shard has given no
-    reason.
+    ``is_conflict`` is True if a lock was not free or the attempt was too slow, and False if a shard
+    was unavailable. ``wire`` is the error for the client if this is the last attempt, or b"" if the
+    shard has given no reason.
     """
 
     def __init__(self, is_conflict: bool, wire: bytes = b"") -> None:
@@ -188,16 +192,15 @@ class KnownLocks:
 
     ``shards`` has the locks on whole shards. Each shard is identified by any one of its slots.
     ``has_read_only_shard`` is set if a shard that is only read has refused to log its locks.
-    ``was_stale`` is set if a shard has refused an attempt's time or token. All attempts queue with
-    the same ``ticket``, so that none starves. It is 0 until one has queued.
+    All attempts queue with the same ``ticket``, so that none starves. It is 0 until one has queued.
     """
 
-    __slots__ = ("slots", "shards", "has_read_only_shard", "was_stale", "ticket")
+    __slots__ = ("slots", "shards", "has_read_only_shard", "ticket")
 
     def __init__(self) -> None:
         self.slots: Locks = {}
         self.shards: Locks = {}
-        self.has_read_only_shard = self.was_stale = False
+        self.has_read_only_shard = False
         self.ticket = 0
 
 
@@ -251,6 +254,9 @@ class Coordinator(Execution):
     With ``collects_steps``, a plan that needs a reply yields an empty list instead of messages.
     The caller may run other plans, and must then call :meth:`send_collected` before it resumes any
     of the plans.
+
+    ``was_late`` is set if a shard has refused the attempt's time or token, or has timed it out. The
+    next attempt should then have ``locks_first`` set, and a longer ``grace_ms``.
     """
 
     def __init__(
@@ -264,7 +270,7 @@ class Coordinator(Execution):
         self.txid = txid
         self.shards: dict[object, _Shard] = {}  # by node
         self.before_first_round: Callable[[], None] | None = None
-        self.collects_steps = False
+        self.collects_steps = self.locks_first = self.was_late = False
         self._time = 0  # the transaction's time in Unix ms, once a request has needed it
         self._sent_at = 0  # the clock when the current round began; 0 between rounds
         self._driver = driver
@@ -359,13 +365,15 @@ class Coordinator(Execution):
             shard.is_open = shard.is_queued = True
             argv = make_request(self.txid, WAIT, shard.missing, KEEP, [], False)
             add_step(argv, TICKET, [b"%d" % known.ticket])
+            self._add_grace(argv)
             messages.append(Message(PINNED, shard.node, shard.slot, argv))
         return self._exchange(shards, messages)
 
-    def lock_and_choose_time(self) -> Rounds:
-        """Take the locks so far before the attempt has a time, so that no expiry makes it stale."""
+    def _lock_and_choose_time(self) -> Rounds:
+        """Take the locks so far without a time, which a delay or an expiry could make stale."""
         shards = list(self.shards.values())
-        messages = [self._make_message(shard, KEEP, [], has_time=False) for shard in shards]
+        messages = [self._make_lock_message(shard) for shard in shards]
+        self.locks_first = False
         yield from self._exchange(shards, messages)
         latest = 0
         for shard, message in zip(shards, messages, strict=True):
@@ -429,6 +437,9 @@ class Coordinator(Execution):
             shards = [shard for shard in self.shards.values() if shard.steps or shard.missing]
             if not shards:
                 return
+            if self.locks_first:
+                yield from self._lock_and_choose_time()
+                continue
             messages = [self._make_message(each, KEEP, []) for each in shards]
             yield from self._exchange(shards, messages)
 
@@ -459,6 +470,8 @@ class Coordinator(Execution):
         for step in self.deferred:
             self._assign(step)
         self.deferred = []
+        if self.locks_first:
+            yield from self._lock_and_choose_time()
         shards = list(self.shards.values())
         changed = [shard for shard in shards if shard.is_changed]
         for shard in changed:
@@ -479,12 +492,7 @@ class Coordinator(Execution):
     def _lock_rest(self, shards: list[_Shard]) -> Rounds:
         """Acquire the missing locks, without executing steps."""
         asked = [shard for shard in shards if shard.missing]
-        messages: Round = []
-        for shard in asked:
-            steps, shard.steps = shard.steps, []
-            messages.append(self._make_message(shard, KEEP, []))
-            shard.steps = steps
-        return self._exchange(asked, messages)
+        return self._exchange(asked, [self._make_lock_message(shard) for shard in asked])
 
     def _release(self, shards: list[_Shard]) -> Rounds:
         return self._exchange(shards, [self._make_message(each, RELEASE, []) for each in shards])
@@ -552,9 +560,13 @@ class Coordinator(Execution):
 
     # Messages.
 
-    def _make_message(
-        self, shard: _Shard, ending: bytes, slots: list[int], has_time: bool = True
-    ) -> Message:
+    def _make_lock_message(self, shard: _Shard) -> Message:
+        steps, shard.steps = shard.steps, []
+        message = self._make_message(shard, KEEP, [])
+        shard.steps = steps
+        return message
+
+    def _make_message(self, shard: _Shard, ending: bytes, slots: list[int]) -> Message:
         if CHECKS_INVARIANTS:
             self._assert_may_send(shard, ending, slots)
         mode = MORE if shard.is_open and not shard.is_queued else TRY
@@ -562,9 +574,10 @@ class Coordinator(Execution):
         is_logged = ending in LOGGED_ENDINGS or any(step.kind == STAGE for step in shard.steps)
         argv = make_request(self.txid, mode, shard.missing, ending, slots, is_logged)
         self._sent_at = self._sent_at or self._driver.read_clock()
-        if has_time and not shard.is_skewed and (shard.steps or shard.missing):
+        if not (self.locks_first or shard.is_skewed) and (shard.steps or shard.missing):
             self._time = self._time or self._sent_at
             add_step(argv, TIME, [b"%d" % self._time, b"%d" % self._sent_at])
+        self._add_grace(argv)
         if prepares and mode == TRY:
             add_step(argv, TOKEN, [self._driver.tokens[shard.node]])
         if self._is_durable and (prepares or ending == RELEASE):
@@ -579,6 +592,10 @@ class Coordinator(Execution):
         shard.is_open, shard.is_queued = True, False
         delivery = COMMITTING if ending == COMMIT else PREPARING if prepares else PINNED
         return Message(delivery, shard.node, shard.slot, argv)
+
+    def _add_grace(self, argv: list[bytes]) -> None:
+        if self.grace_ms:
+            add_step(argv, GRACE, [b"%d" % self.grace_ms])
 
     def _add_steps(self, argv: list[bytes], shard: _Shard) -> None:
         steps, shard.steps = shard.steps, []
@@ -669,8 +686,8 @@ class Coordinator(Execution):
         if status in (READY, QUEUED):
             return
         if status not in (DONE, NEEDS_COMMIT, UNCHANGED, REFUSED):
-            self._known.was_stale |= status == STALE
-            raise AttemptFailed(status in (LOCKED, STALE))
+            self.was_late |= status in (STALE, LOST)
+            raise AttemptFailed(status in (LOCKED, STALE, LOST))
         shard.is_started = True
         self._awaits_commit = self._awaits_commit or status == NEEDS_COMMIT
         if status == REFUSED:

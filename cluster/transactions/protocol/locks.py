@@ -215,11 +215,13 @@ class LockTable:
         if not self.waiting:
             return granted
         earlier = _LockCounts()
+        previous: Locks = {}
         for txid, waiter in self.waiting.items():
+            earlier.count_all(previous, 1)
+            previous = waiter.locks
             if not waiter.is_granted and self._is_free(txid, waiter.locks, earlier):
                 waiter.is_granted = True
                 granted.append(txid)
-            earlier.count_all(waiter.locks, 1)
         return granted
 
     def reserve(self, lock: int) -> None:

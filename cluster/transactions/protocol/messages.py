@@ -50,6 +50,8 @@ MAX_CLOCK_SKEW_MS: Final = 250
 TIME: Final = b"AT"
 TOKEN: Final = b"TOKEN"  # the fencing token, which a first request needs in order to prepare
 TICKET: Final = b"TICKET"  # the place of a WAIT in the queue. The default, 0, is the front
+# For how many ms longer than usual the shard waits for a silent coordinator. It never decreases.
+GRACE: Final = b"GRACE"
 DURABLE: Final = b"DURABLE"  # has no words; the reply waits until the shard has fsynced its log
 # Sets the database and RESP version of the following steps. If ACLs apply to these steps, the user,
 # the proof of its login and the context for ACL LOG follow. The client's modes, if any, come last.
@@ -83,8 +85,7 @@ READ: Final = b"READ"  # a command that changes nothing
 WRITE: Final = b"WRITE"  # a single-slot write, executed now and undone if necessary
 SCRIPT: Final = b"SCRIPT"  # like WRITE, for a script whose declared keys are in one slot
 # Reports a long script that the router runs. The words are "SCRIPT" or "FUNCTION" (empty once it
-# has ended), its age in ms, and for how many ms the router may be silent. The reply is OK, or the
-# script's error if it has been killed.
+# has ended) and its age in ms. The reply is OK, or the script's error if it has been killed.
 RUNNING: Final = b"RUNNING"
 TRIAL: Final = b"TRIAL"  # like WRITE, but undone at once; shows whether the command would fail
 # Returns a key's value, or null. The key may be followed by a size limit in bytes. For a value that
@@ -204,7 +205,7 @@ class TransactionRequest:
 
     __slots__ = (
         *("txid", "mode", "locks", "lock_texts", "ending", "slots"),
-        *("time", "clock", "token", "ticket", "is_durable", "steps"),
+        *("time", "clock", "token", "ticket", "grace_ms", "is_durable", "steps"),
     )
 
     def __init__(self, argv: list[bytes]) -> None:
@@ -215,7 +216,7 @@ class TransactionRequest:
         self.lock_texts = argv[4], argv[5]
         self.ending = argv[ENDING_INDEX]
         self.slots = parse_numbers(argv[7])
-        self.time = self.clock = self.ticket = 0
+        self.time = self.clock = self.ticket = self.grace_ms = 0
         self.token = -1
         self.is_durable = False
         self.steps: list[tuple[bytes, list[bytes]]] = []
@@ -244,6 +245,8 @@ class TransactionRequest:
             self.token = int(words[0])
         elif kind == TICKET:
             self.ticket = _parse_natural(words[0])
+        elif kind == GRACE:
+            self.grace_ms = _parse_natural(words[0])
         elif kind == DURABLE:
             self.is_durable = True
         else:
@@ -263,7 +266,7 @@ class TransactionRequest:
     @property
     def only_locks(self) -> bool:
         """Whether the request only takes or releases shared locks."""
-        has_more = bool(self.steps or self.ticket) or any(self.locks.values())
+        has_more = bool(self.steps or self.ticket or self.grace_ms) or any(self.locks.values())
         return not has_more and self.ending in (KEEP, RELEASE)
 
 

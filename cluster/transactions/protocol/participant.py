@@ -221,6 +221,7 @@ class Participant(ParticipantState):
                 return LOCKED
         part.is_started = True
         part.heard = now
+        part.grace_ms = max(part.grace_ms, request.grace_ms)
         part.time = request.time or part.time or self._driver.read_clock()
         return self._execute(part, request, now, replies)
 
@@ -279,7 +280,8 @@ class Participant(ParticipantState):
             self.parts[txid] = TransactionPart(txid, link, now)
             return DONE
         if part is None:
-            self.parts[txid] = TransactionPart(txid, link, now)
+            part = self.parts[txid] = TransactionPart(txid, link, now)
+            part.grace_ms = request.grace_ms
             self.locks.enqueue(txid, request.locks, request.ticket)
         return READY if self.locks.waiting[txid].is_granted else QUEUED
 
@@ -425,13 +427,14 @@ class Participant(ParticipantState):
         obligations = invariants.list_obligations(self) if CHECKS_INVARIANTS else None
         questions: list[tuple[int, bytes]] = []
         for part in list(self.parts.values()):
+            idle_ms = now - part.heard - part.grace_ms
             if part.slots:
-                if not part.link or now - part.heard >= COORDINATOR_TIMEOUT_MS:
+                if not part.link or idle_ms >= COORDINATOR_TIMEOUT_MS:
                     questions += [(slot, part.txid) for slot in part.unknown]
             elif (
                 part.is_released
-                or now - part.heard >= MAX_OPEN_MS + part.lease_ms
-                or (self._driver.is_silent(part.link) and now - part.heard >= part.lease_ms)
+                or idle_ms >= MAX_OPEN_MS
+                or (idle_ms >= COORDINATOR_TIMEOUT_MS and self._driver.is_silent(part.link))
             ):
                 self._abort(part)
         excess = self.retained - MAX_RETAINED_BYTES

@@ -16,6 +16,7 @@ class TransactionPart:
     link      the ID of the coordinator's connection, or 0 if it is gone
     since     when the part got its locks, or was prepared
     heard     when the last request for the part arrived
+    grace_ms  how much longer than usual the coordinator may be silent
     time      the current time for the part's commands, in Unix milliseconds
     changes   what the commit executes. Only the driver interprets them
     ranks     the rank of each step, by the index of its first change
@@ -28,7 +29,7 @@ class TransactionPart:
     __slots__ = (
         *("txid", "link", "since", "heard", "is_started", "is_released"),
         *("needs_commit", "time", "changes", "ranks", "size", "slots", "unknown", "serial"),
-        *("script", "script_since", "lease_ms", "is_killed"),
+        *("script", "script_since", "grace_ms", "is_killed"),
     )
 
     def __init__(self, txid: bytes, link: int, since: int) -> None:
@@ -36,12 +37,13 @@ class TransactionPart:
         self.link = link
         self.since = since
         self.heard = since
+        self.grace_ms = 0
         self.is_started = False  # whether a request has acquired its locks and begun to run
         self.is_released = False  # whether a RELEASE has arrived, even if it was refused
         self.needs_commit = False  # set by the driver; see NEEDS_COMMIT
         # What the last RUNNING step has reported, and whether SCRIPT KILL has chosen that script.
         self.script = b""
-        self.script_since = self.lease_ms = 0
+        self.script_since = 0
         self.is_killed = False
         self.time = 0
         self.changes: list[list[bytes]] = []

@@ -54,6 +54,9 @@ YIELD: Final = 4  # nothing is sent; the generator resumes after `delay_ns`, let
 # is meant for the client, and if it is long, the plan sees only a part of it.
 CLAIM: Final = 5
 
+# A request that has been slow once asks the shards for a grace period this many times as long.
+GRACE_FACTOR: Final = 3
+
 WRITING_KINDS: Final = frozenset((WRITE, EXPORT, STORE, ADOPT, STAGE, DEFER))
 KEYLESS_KINDS: Final = frozenset((CHECK, GIVE, ADMIT, PERMIT, RUNNING))
 
@@ -223,7 +226,7 @@ class ScriptState:
     loaded  the texts of the transaction's SCRIPT LOADs by digest. Nodes get them after the commit
     """
 
-    __slots__ = ("seed", "begun", "keys", "stop", "loaded", "is_local", "lease_ms")
+    __slots__ = ("seed", "begun", "keys", "stop", "loaded", "is_local")
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
@@ -231,7 +234,6 @@ class ScriptState:
         self.keys: list[bytes] = []
         self.stop = b""
         self.is_local = False  # the request is in a transaction only to keep its pipeline's order
-        self.lease_ms = 0  # for how long the scripts may keep the router from sending heartbeats
         self.loaded: dict[bytes, bytes] = {}
 
 
@@ -257,6 +259,7 @@ class Execution(ABC):
     staged_values  how many large values have been sent to their destinations
     adopted_bytes  the total size of the small values that are sent to their destinations
     is_abandoned   returns whether the client no longer wants a reply
+    grace_ms       how much longer than usual the shards wait if the router falls silent
     script_state   the script state of the current plan's request
     """
 
@@ -277,6 +280,7 @@ class Execution(ABC):
         self.staged_values = 0
         self.adopted_bytes = 0
         self.is_abandoned: Callable[[], bool] = bool
+        self.grace_ms = 0
         self.script_state = ScriptState(0)
         self.deferred: list[Step] = []  # the deferred steps that have not been sent yet
         self._afterwards: list[Step] = []

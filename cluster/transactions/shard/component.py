@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-import trio
-
 from sentrio.cluster.member.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.transactions.protocol.locks import (
     Locks,
@@ -64,9 +62,6 @@ if TYPE_CHECKING:
 # transaction's coordinator is timed out, because its requests may simply be unread.
 STALL_MS: Final = COORDINATOR_TIMEOUT_MS // 2
 MAX_QUESTIONS: Final = 1_000  # the most transactions in one CLUSTER TRANSACTION_STATUS
-# The timeout of CLUSTER TRANSACTION_STATUS. It is short, because the node may have failed, and the
-# query must then be sent to the slot's new owner.
-QUESTION_TIMEOUT_SECONDS: Final = COORDINATOR_TIMEOUT_MS / 1000
 
 
 class ShardTransactions(TaskComponent):
@@ -363,12 +358,11 @@ class ShardTransactions(TaskComponent):
     async def _ask(self, node: ClusterNode, questions: list[tuple[int, bytes]]) -> None:
         words = [word for slot, txid in questions for word in (b"%d" % slot, txid)]
         request = encode_request([b"CLUSTER", b"TRANSACTION_STATUS", *words])
-        states: object = []
-        with trio.move_on_after(QUESTION_TIMEOUT_SECONDS):
-            try:
-                states = await self._dialer.call(node, request, "other shard")
-            except Rejected as error:
-                states = error
+        # The node may be slow, or dead. A successor is asked without waiting for this call.
+        try:
+            states: object = await self._dialer.call(node, request, "other shard")
+        except Rejected as error:
+            states = error
         await wait_for_script(self.engine)
         self._asked.remove(node)
         if not isinstance(states, list):

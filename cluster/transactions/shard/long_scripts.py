@@ -28,7 +28,6 @@ class LongScripts:
             return Error(describe_kill(part.script == b"FUNCTION"))
         part.script = words[0]
         part.script_since = self._engine.ended_ns // 1_000_000 - int(words[1])
-        part.lease_ms = int(words[2])
         return OK
 
     def kill(self, is_function: bool) -> bool:

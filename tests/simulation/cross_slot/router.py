@@ -88,20 +88,20 @@ class Router(CoordinatorDriver):
         world = self._world
         known = KnownLocks()
         known.has_read_only_shard = world.draw.random() < 0.1
-        has_conflicted = False
+        has_conflicted = is_slow = False
         outcome = Outcome.REFUSED
         for number in range(MAX_ATTEMPTS):
             txid = b"%bx%d" % (transaction.token, number)
             attempt = Coordinator(CONTEXT, self, txid, known)
+            attempt.locks_first = is_slow
             try:
                 if has_conflicted:
                     yield from attempt.wait_for_locks()
-                if known.was_stale:
-                    yield from attempt.lock_and_choose_time()
                 yield from self._follow_plan(attempt, transaction, keys)
                 outcome = Outcome.ACKNOWLEDGED
             except AttemptFailed as failure:
                 has_conflicted |= failure.is_conflict
+                is_slow |= attempt.was_late
                 self._owners = list(world.owners)
                 world.counts["conflicts" if failure.is_conflict else "failed attempts"] += 1
             except OutcomeUnknown:
