@@ -43,6 +43,7 @@ def test_a_large_request_needs_no_retry_although_it_arrives_late() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.call(*MSET)
         retries = await count_retries(client)
+        scene.simulation.delay(scene.router.host, scene.master.host, 0.02)  # for each window
         async with trio.open_nursery() as nursery:
             nursery.start_soon(starve_each_attempt, scene, 2)
             assert await client.call("MSET", "a", LARGE, "b", LARGE) == b"OK"
@@ -136,7 +137,7 @@ def test_shards_settle_a_dead_routers_transaction_over_a_slow_link() -> None:
 
 def test_a_distant_router_stops_mistaking_its_delay_for_a_conflict() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        scene.simulation.delay(scene.router.host, scene.master.host, 0.3)
+        scene.simulation.delay(scene.router.host, scene.master.host, 0.45)
         for _ in range(12):
             await client.call(*MSET)
         retries = await count_retries(client)
