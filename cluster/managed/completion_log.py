@@ -258,9 +258,11 @@ class CompletionLog(Component):
         found = self.table.find(epoch, name)
         if found is None:
             return [UNKNOWN]
+        # A reply may say that a part is prepared, which counts only once the part is on disk.
+        is_safe = is_safe and (sync.can_sync or not self._participant.prepared)
         session.marks.next |= ACCESS_WRITE if is_safe and not is_inherited else ACCESS_READ
-        if self._participant.prepared or self._participant.outcomes:
-            sync.require_durability(session)  # a reply may say that a part is prepared
+        if sync.can_sync and (self._participant.prepared or self._participant.outcomes):
+            sync.require_durability(session)
         floor, replies = found
         for runaway in sync.stalls.runaways.values():
             # A request that hung its master has no recorded reply, since it had no effect. Report

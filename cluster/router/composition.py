@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.administration.clients import RouterClients
+from sentrio.cluster.router.administration.pause import RouterPause
 from sentrio.cluster.router.administration.rotation import RouterRotation
 from sentrio.cluster.router.directives import read_seeds, refuse_ignored
 from sentrio.cluster.router.router import Router
@@ -14,7 +15,7 @@ from sentrio.cluster.router.workers.main import MainProcess
 from sentrio.cluster.router.workers.siblings import Siblings
 from sentrio.node.composition import BUNDLED_MODULES, DATA_GROUPS
 from sentrio.node.engine.component import Component, find_component
-from sentrio.node.engine.guards import STAGE_ROUTE, STAGE_ROUTER_PAUSE
+from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.migration import migration
 from sentrio.node.module_api.component import Modules
 from sentrio.node.persistence import aof, snapshots
@@ -30,7 +31,6 @@ from sentrio.node.services.admin.introspection import Introspection
 from sentrio.node.services.admin.server_commands import ServerCommands
 from sentrio.node.services.clients.connection import Connections
 from sentrio.node.services.clients.limits import ClientLimits
-from sentrio.node.services.clients.pause import Pause
 from sentrio.node.services.diagnostics import debugging, hotkeys, latency, monitor, slowlog
 from sentrio.node.services.diagnostics.info import Information
 from sentrio.node.services.memory import commands as memory
@@ -96,7 +96,6 @@ def compose(
             tracking := Tracking(server),
             limits := ClientLimits(server),
             Transactions(server),
-            Pause(server, STAGE_ROUTER_PAUSE),
             CertificateRenewal(server),
             Introspection(server),
             ServerCommands(server),
@@ -112,7 +111,7 @@ def compose(
         for group in REMOTE:
             server.engine.table.install(group, router)
         server.loop.on_accept.append(router.receive)
-        return [*components, router, RouterRotation(server)]
+        return [*components, RouterPause(server, router.dispatcher), router, RouterRotation(server)]
 
     return Server(config, log, clock, network, build, files, seed)
 

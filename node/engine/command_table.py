@@ -6,7 +6,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from types import MethodType
 
-from sentrio.node.engine.command import MODULE, Command, CommandSpec, Group, unknown_command
+from sentrio.node.engine.command import (
+    MAY_REPLICATE,
+    MODULE,
+    WRITE,
+    Command,
+    CommandSpec,
+    Group,
+    unknown_command,
+)
+from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
 
@@ -55,6 +64,12 @@ class CommandTable:
         """Return the command flags of a well-formed request, which may depend on its arguments."""
         read = self.flag_readers.get(command.name)
         return command.flags if read is None else read(command, argv)
+
+    def may_write(self, command: Command, argv: list[bytes]) -> bool:
+        """Return whether a request may begin to change data. A `no-writes` script does not."""
+        if not command.access & ACCESS_WRITE:
+            return False
+        return self.find_flags(command, argv) & (WRITE | MAY_REPLICATE) != 0
 
     def find_traits(self, argv: Sequence[bytes]) -> int:
         """Return the traits of a request's command, or 0 if the request is empty or unknown."""

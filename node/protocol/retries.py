@@ -18,6 +18,8 @@ TRY_AGAIN: Final = b"-TRYAGAIN "
 # The prefix of the error for a request that must wait because a replica runs a different release of
 # a module than its master (see `cluster/managed/modules/releases.py`).
 MIXED_RELEASES: Final = TRY_AGAIN + b"The replica "
+# A master under CLIENT PAUSE WRITE returns a router's write, which then waits in the router.
+WRITES_PAUSED: Final = TRY_AGAIN + b"Writes are paused on this node. See CLIENT UNPAUSE.\r\n"
 CLUSTER_DOWN: Final = b"-CLUSTERDOWN "
 READ_ONLY: Final = b"-READONLY "
 BUSY: Final = b"-BUSY "  # the node is running a long script
@@ -51,7 +53,7 @@ DENIALS: Final = (b"-NOPERM ", b"-NOAUTH ", b"-WRONGPASS ")
 
 _NODE_TEXTS: Final = re.compile(
     rb"-(TRYAGAIN (Multiple keys request|Slot is being trimmed|An earlier request on"
-    rb"|The slot is locked by|The request needs a distributed"
+    rb"|The slot is locked by|The request needs a distributed|Writes are paused on this"
     rb"|The key's migration|The node's role has|The replica )|UNCONFIRMED The request was executed"
     rb"|CLUSTERDOWN (The cluster is down|Hash slot not served|This master cannot|The slot may have)"
     rb"|LOADING \w+ is loading the dataset|MASTERDOWN Link with|READONLY )"

@@ -20,7 +20,6 @@ from sentrio.node.engine.command import Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_LOSS_BOUND
 from sentrio.node.engine.information import Section
-from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.persistence.aof import ON
 from sentrio.node.persistence.aof_writer import SECOND_NS
 from sentrio.node.persistence.misconf import reject_writes
@@ -137,7 +136,9 @@ class LossBound(Component):
             return reject_writes(session, command, argv, STALLED)
         if is_inner:
             return None
-        reply = self.engine.blocking.postpone_if(session, command, argv, _may_write)
+        reply = self.engine.blocking.postpone_if(
+            session, command, argv, self.engine.table.may_write
+        )
         if session.blocked is not None:
             session.blocked.is_paused = True  # the request is dropped if the client gives up
             self._note_held(now)
@@ -176,7 +177,3 @@ class LossBound(Component):
 
     def reset_statistics(self) -> None:
         self._stalls = 0
-
-
-def _may_write(command: Command, argv: list[bytes]) -> bool:
-    return command.access == ACCESS_WRITE and not command.name.endswith(b"_ro")

@@ -58,7 +58,6 @@ from sentrio.node.replication.sync.master_side import SyncMasterSide
 from sentrio.node.replication.synchronizer import Synchronizer
 from sentrio.node.server.barriers import BARRIER_REPLICAS
 from sentrio.node.services.clients.description import describe
-from sentrio.node.services.clients.pause import BY_FAILOVER, BY_SHUTDOWN
 from sentrio.node.system.network import limit_retransmit_interval
 
 if TYPE_CHECKING:
@@ -617,10 +616,7 @@ class MasterSide(Component):
         config = self._config
         feed = self._feed
         self._seconds += 1
-        pause = self._pause
-        # The offset must not change while replicas catch up for a failover or a shutdown.
-        is_frozen = pause.holds(BY_FAILOVER) or pause.holds(BY_SHUTDOWN)
-        if feed.replicas and not self._role.is_replica and not is_frozen:
+        if feed.replicas and not self._role.is_replica and not self._pause.is_frozen:
             if self._seconds % config.integer("repl-ping-replica-period") == 0:
                 feed.append_control(PING)
         limit = config.integer("repl-timeout") * 1000

@@ -815,6 +815,7 @@ CLUSTER: Final[Declarations] = [
     _node_gauge(
         "cluster_transactions_busy", "", "Scripts across shards past busy-reply-threshold."
     ),
+    _node_gauge("cluster_transactions_writing", "", "Transactions with uncommitted changes."),
     _node_gauge("cluster_transactions_bytes", "", "Memory of transactions and their records."),
     # These three names have no `_total` suffix, to match redis_exporter.
     _node_gauge("cluster_transactions_committed", "", "Transactions committed since the start."),

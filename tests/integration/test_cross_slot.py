@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from functools import partial
 
 import pytest
 
 from sentrio.testing import Cluster, RouterProcess
 from tests.support.clients.wire import NULL_BULK, OK, Client, Error, Reply, call, encode
 from tests.support.deployments.clusters import (
-    count_blocked,
     make_managed_cluster,
+    pause_writes,
 )
 
 SELL = """
@@ -45,10 +44,10 @@ def client(cluster: Cluster) -> Iterator[Client]:
 @contextmanager
 def held_up(cluster: Cluster, client: Client, requests: str) -> Iterator[None]:
     """Send a pipeline whose first write waits at the second master until the block ends."""
-    call(cluster[1], "CLIENT", "PAUSE", 600_000, "WRITE")
+    is_held = pause_writes(cluster[1])
     try:
         client.send_raw(b"".join(encode(each.split()) for each in requests.split(";")))
-        cluster.wait_until(partial(count_blocked, cluster[1]), "the paused write")
+        cluster.wait_until(is_held, "the paused write")
         yield
     finally:
         call(cluster[1], "CLIENT", "UNPAUSE")

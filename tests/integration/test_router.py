@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
-from functools import partial
 
 import pytest
 
@@ -29,8 +28,8 @@ from tests.support.clients.wire import (
     info,
 )
 from tests.support.deployments.clusters import (
-    count_blocked,
     make_managed_cluster,
+    pause_writes,
 )
 
 
@@ -177,11 +176,11 @@ def test_requests_without_replies_keep_their_order(
 ) -> None:
     """After HELLO, a client's requests take another connection, which does not wait."""
     owner = cluster.owner_of(key_slot(b"b"))
-    call(owner, "CLIENT", "PAUSE", 600_000, "WRITE")
+    is_held = pause_writes(owner)
     try:
         requests = (f"CLIENT REPLY {mode}", "SET b 1", "CLIENT REPLY ON", "HELLO 3", "GET b")
         client.send_raw(b"".join(encode(each.split()) for each in requests))
-        cluster.wait_until(partial(count_blocked, owner), "the paused write")
+        cluster.wait_until(is_held, "the paused write")
         assert not client.has_input(0.1)
     finally:
         call(owner, "CLIENT", "UNPAUSE")

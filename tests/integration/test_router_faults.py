@@ -5,7 +5,6 @@ from __future__ import annotations
 import socket
 import time
 from collections.abc import Callable, Iterator
-from functools import partial
 
 import pytest
 
@@ -27,6 +26,7 @@ from tests.support.deployments.clusters import (
     NODE_TIMEOUT,
     count_blocked,
     make_managed_cluster,
+    pause_writes,
     run_tool,
 )
 
@@ -92,9 +92,9 @@ def test_requests_for_all_masters_follow_a_failover(
     replica = find_replica(cluster, master)
     with Client(router) as client:
         assert client("MSET", "a", 1, "b", 1, "c", 1) == OK
-        call(master, "CLIENT", "PAUSE", 600_000, "WRITE")
+        is_held = pause_writes(master)
         client.send_raw(encode(["FLUSHALL"]) + encode(["SET", "a", "2"]))
-        cluster.wait_until(partial(count_blocked, master), "the paused FLUSHALL")
+        cluster.wait_until(is_held, "the paused FLUSHALL")
         promote(cluster, replica)
         call(master, "CLIENT", "UNPAUSE")
         assert [client.read(), client.read(), client("KEYS", "*")] == [OK, OK, [b"a"]]

@@ -13,6 +13,7 @@ from tests.support.clients.wire import NULL_BULK, OK, QUEUED, Client, Error, Rep
 from tests.support.deployments.clusters import (
     count_blocked,
     make_managed_cluster,
+    pause_writes,
 )
 
 NAMES = {b"name %d" % number for number in range(1000)}
@@ -89,14 +90,14 @@ def test_an_outage_that_ends_within_a_pipeline_keeps_the_order() -> None:
 
 
 def test_a_read_is_not_repeated_after_a_later_write(cluster: Cluster, client: Client) -> None:
-    """The connection breaks with both on it. Had DEL been executed, LRANGE would find nothing."""
+    """The connection breaks while both wait. Had DEL been executed, LRANGE would find nothing."""
     assert client("RPUSH", "jobs", "mail") == 1
     master = cluster.owner_of(0)
-    call(master, "CLIENT", "PAUSE", 600_000, "WRITE")
+    is_held = pause_writes(master)
     try:
         requests = (["SET", "other", "1"], ["LRANGE", "jobs", "0", "-1"], ["DEL", "jobs"])
         client.send_raw(b"".join(map(encode, [*requests, ["GET", "unrelated"]])))
-        cluster.wait_until(partial(count_blocked, master), "the paused write")
+        cluster.wait_until(is_held, "the paused write")
         call(master, "CLIENT", "KILL", "TYPE", "normal")
     finally:
         call(master, "CLIENT", "UNPAUSE")

@@ -224,19 +224,17 @@ def test_disconnected_blocked_client_consumes_no_element(
     cluster: Cluster, router: int, client: Client, words: tuple[str, ...]
 ) -> None:
     """It leaves while its list is locked by the transaction that adds the element."""
-    with Client(router) as leaving, Client(router) as pusher:
+    head, slot = ("CLUSTER", "TRANSACTION", "push"), key_slot(b"b")
+    # The RUNNING step allows the coordinator to be silent.
+    steps = ("AS", 2, 0, 2, "WRITE", 3, "RPUSH", "b", "job", "RUNNING", 3, "", 0, 600_000)
+    with Client(router) as leaving, Client(cluster.owner_of(slot)) as pusher:
         number = client_id(leaving)
-        call(cluster[1], "CLIENT", "PAUSE", 600_000, "WRITE")
-        try:
-            pusher.send_raw(b"MULTI\r\nRPUSH b job\r\nSET a 1\r\nEXEC\r\n")
-            cluster.wait_until(partial(count_blocked, cluster[1]), "the paused write")
-            leaving.send(*words, 0)
-            wait_until(lambda: "cmd=b" in repr(client("CLIENT", "LIST", "ID", number)), "its wait")
-            leaving.socket.shutdown(socket.SHUT_WR)
-            assert leaving.read_rest() == b"*-1\r\n"
-        finally:
-            call(cluster[1], "CLIENT", "UNPAUSE")
-        assert [pusher.read() for _ in range(4)][-1] == [1, OK]
+        assert "DONE" in repr(pusher(*head, "TRY", "", slot, "KEEP", "", *steps))
+        leaving.send(*words, 0)
+        wait_until(lambda: "cmd=b" in repr(client("CLIENT", "LIST", "ID", number)), "its wait")
+        leaving.socket.shutdown(socket.SHUT_WR)
+        assert leaving.read_rest() == b"*-1\r\n"
+        assert "DONE" in repr(pusher(*head, "MORE", "", "", "COMMIT", ""))
     assert client("EVAL", "return 1", 2, "b", "c") == 1  # behind all that waited for the locks
     assert client("LRANGE", "b", 0, -1) == [b"job"]
     assert client("EXISTS", "c") == 0

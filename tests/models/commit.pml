@@ -25,6 +25,7 @@
  *   EARLY_FORGET         the router sends FORGET before all commits are fsynced
  *   ANY_STATUS_IS_ENOUGH the router trusts an fsync by a master that may have lost the commit
  *   FORGET_UNASKED       a shard forgets its commit while another one is still prepared
+ *   FORGET_UNSYNCED      a shard forgets its commit before that is fsynced
  *
  * cluster/transactions/protocol/invariants.py asserts such rules in the code.
  */
@@ -190,7 +191,12 @@ inline confirm(s) {
 
 inline query(s, other) {
 #ifndef EARLY_ANSWER
-    make_durable(other);
+    /* "Absent" needs no fsync. Nor does "committing", on which only a prepared shard acts. */
+    if
+    :: STATE(other) == prepared || (STATE(other) == committed && logged[s] == committed) ->
+        make_durable(other)
+    :: else -> replicate(other)
+    fi;
 #endif
     if
     :: !HAS_RECORD(other) && !IS_AWAY(other) ->
@@ -218,7 +224,11 @@ inline conclude(s) {
         make_durable(s);
 #endif
         enter(s, committed)
-    :: else -> enter(s, forgotten)
+    :: else ->
+#ifndef FORGET_UNSYNCED
+        make_durable(s);
+#endif
+        enter(s, forgotten)
     fi
 }
 

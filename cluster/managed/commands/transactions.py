@@ -36,6 +36,10 @@ SYNTAX: Final = (
 # and chooses which of its operations get ACL checks. A request that only takes shared locks, as a
 # backup does, needs only permission for the command.
 NEEDS_ALL_RIGHTS: Final = b"NOPERM Only a user with all rights may coordinate transactions"
+CANNOT_SYNC: Final = (
+    b"MISCONF The transaction reads from a shard that cannot write its append-only file. Free "
+    b"space on that shard's disks."
+)
 
 
 class TransactionCommands(ManagedFamily):
@@ -95,6 +99,8 @@ class TransactionCommands(ManagedFamily):
             if self._mode.state.migrating and self._open_slots is not None:
                 obstacle = self._open_slots.note_request(request.locks)
             if request.is_durable:
+                if not self._mode.sync.can_sync:
+                    raise ReplyError(CANNOT_SYNC)
                 self._mode.sync.require_durability(ctx)
             return Encoded(transactions.receive(ctx, request, obstacle))
         except (ValueError, IndexError) as error:
@@ -143,9 +149,8 @@ class TransactionCommands(ManagedFamily):
         if len(argv) % 2:
             raise arity_error(b"cluster|transaction_status")
         slots = [parse_slot(word) for word in argv[2::2]]
-        self._mode.sync.require_durability(ctx)
         return [
-            transactions.answer(slot, txid).encode()
+            transactions.answer(ctx, slot, txid).encode()
             for slot, txid in zip(slots, argv[3::2], strict=True)
         ]
 

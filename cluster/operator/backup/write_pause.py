@@ -3,7 +3,7 @@
 In a managed cluster, the tool takes a shared lock on each shard, as a transaction over several
 slots would. The lock is granted only when no writing transaction is open or prepared on that node.
 So once all masters are locked, each transaction is complete on all its shards or on none. CLIENT
-PAUSE could not ensure that, because it would also hold up the commit of a prepared transaction.
+PAUSE could not ensure that, because prepared transactions still commit during it.
 
 Under synchronous replication, the node's replies wait for its in-sync replicas. So the reply to the
 lock's release also proves that the node is still the master, and that a failover cannot roll back
@@ -19,8 +19,8 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Final, TypeVar
 
 import trio
@@ -94,29 +94,6 @@ class WritePause:
             self.seconds = max(0.0, min(released, trio.current_time()) - began)
 
 
-@asynccontextmanager
-async def lock_shards(
-    pool: NodePool, masters: Sequence[ShardMaster], first: Callable[[], Awaitable[T]]
-) -> AsyncIterator[T]:
-    """Lock managed masters, call ``first``, and yield its result.
-
-    The locks have certainly held during ``first``. They last for the block too, unless this process
-    stalls. Raises the errors of :meth:`WritePause.run`.
-    """
-    locks = [_ShardLock(pool.open(m.address, pool.timeout)) for m in sorted(masters, key=_rank)]
-    try:
-        result = await _hold(locks, first)
-        await gather(lambda lock: lock.confirm(KEEP), locks)
-        async with trio.open_nursery() as nursery:
-            for lock in locks:
-                nursery.start_soon(_send_heartbeats, lock.connection, trio.Event())
-            yield result
-            nursery.cancel_scope.cancel()
-    finally:
-        for lock in locks:
-            lock.connection.close()
-
-
 async def _hold(pauses: Sequence[_ShardLock | _ClientPause], work: Callable[[], Awaitable[T]]) -> T:
     done = trio.Event()
     async with trio.open_nursery() as nursery:
@@ -167,11 +144,7 @@ class _ShardLock:
             )
 
     async def end(self) -> None:
-        await self.confirm(RELEASE)
-
-    async def confirm(self, ending: bytes) -> None:
-        """Raise Unavailable unless the lock has held. ``ending`` is KEEP or RELEASE."""
-        request = make_request(self._txid, MORE, {}, ending, [], is_logged=False)
+        request = make_request(self._txid, MORE, {}, RELEASE, [], is_logged=False)
         if await self._send(request) != b"DONE":
             raise Unavailable(f"{self.connection.address} has ended its pause early")
 

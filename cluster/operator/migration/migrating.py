@@ -373,8 +373,7 @@ class _Migration:
         pause = self._pause = SourcePause(self._source, masters)
         self._paused_at = trio.current_time()
         with trio.move_on_after(seconds) as limit:
-            async with pause.begin(seconds) as sources:
-                await self._drain(mirror, comparison, sources)
+            await self._drain(mirror, comparison, await pause.begin(seconds))
             await mirror.retry(pause.hold)
             await mirror.retry(pause.check)
         if limit.cancelled_caught:

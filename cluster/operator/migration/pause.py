@@ -9,14 +9,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import suppress
 from typing import Final
 
 import trio
 
 from sentrio.cluster.operator.backup.attempts import gather
 from sentrio.cluster.operator.backup.servers import ShardMaster
-from sentrio.cluster.operator.backup.write_pause import lock_shards
 from sentrio.cluster.operator.deployment.errors import Failed
 from sentrio.cluster.operator.migration.source import Source
 from sentrio.node.client.address import Address
@@ -52,11 +51,10 @@ class SourcePause:
         self._ids: dict[Address, int] = {}
         self._replicas: list[Address] = []  # the replicas that `hold` has paused
 
-    def begin(self, seconds: float) -> AbstractAsyncContextManager[list[ShardMaster]]:
-        """Pause the writes of all masters for ``seconds``, and yield the masters' final state.
+    async def begin(self, seconds: float) -> list[ShardMaster]:
+        """Pause the writes of all masters for ``seconds``, and return the masters' final state.
 
         Each master is then sent a *canary*: a PUBLISH that stays blocked while the pause lasts.
-        The pause outlasts the block, but only within the block can all keys be read.
         """
 
         async def pause(master: ShardMaster) -> None:
@@ -74,14 +72,13 @@ class SourcePause:
                 f"that command and the channel {CANARY[1]}"
             )
 
-        async def pause_all() -> list[ShardMaster]:
-            await gather(pause, self.masters)
-            return await self._source.find_masters()
-
-        # CLIENT PAUSE alone would hold up the rest of a transaction that one shard has committed.
-        # It would also let a new transaction lock keys, which could then not be read.
-        locked = [master for master in self.masters if master.is_managed]
-        return lock_shards(self._pool, locked, pause_all)
+        await gather(pause, self.masters)
+        # The transactions across shards that have begun still commit or abort during the pause.
+        while True:
+            masters = await self._source.find_masters()
+            if not any(int(each.info.get("cluster_transactions_writing", 0)) for each in masters):
+                return masters
+            await trio.sleep(POLL_INTERVAL_SECONDS)
 
     async def hold(self) -> None:
         """Extend the pause to HOLD_SECONDS. Pause the replicas too, in case of a failover."""

@@ -26,7 +26,11 @@ from sentrio.cluster.router.execution.interleaving import Interleaving, RunningP
 from sentrio.cluster.router.execution.job import Job
 from sentrio.cluster.router.execution.key_patterns import KeyPatterns
 from sentrio.cluster.router.execution.masters import Masters
-from sentrio.cluster.router.upstream.dispatcher import RETRY_DELAY_NS
+from sentrio.cluster.router.upstream.dispatcher import (
+    PARKING_DELAY_NS,
+    PAUSED_WRITE_DELAY_NS,
+    RETRY_DELAY_NS,
+)
 from sentrio.cluster.router.upstream.errors import (
     DISCARDED,
     DROPPED,
@@ -42,6 +46,7 @@ from sentrio.cluster.transactions.protocol.coordinator import (
     Coordinator,
     KnownLocks,
     OutcomeUnknown,
+    WritesPaused,
 )
 from sentrio.cluster.transactions.protocol.locks import Locks
 from sentrio.cluster.transactions.protocol.messages import (
@@ -49,8 +54,11 @@ from sentrio.cluster.transactions.protocol.messages import (
     MAX_CLOCK_SKEW_MS,
     QUEUED,
     READY,
+    RELEASE,
+    TRY,
     WAIT,
     StepRefused,
+    make_request,
     split_response,
 )
 from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
@@ -74,7 +82,7 @@ from sentrio.cluster.transactions.protocol.steps import (
     pause,
 )
 from sentrio.node.engine.forwarded import ForwardedCall
-from sentrio.node.protocol import refusals
+from sentrio.node.protocol import refusals, retries
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.slots import key_slot
 
@@ -125,6 +133,7 @@ class BatchDriver:
         self.retries = 0  # attempts that have met a conflict or an outage
         # Attempts aborted because a script acted on a wrongly predicted reply.
         self.mispredictions = 0
+        self.paused = 0  # batches that wait for the end of a pause of writes
 
     def note_out_of_turn(self, jobs: list[Job]) -> None:
         """Record that interleaving these jobs could give a different result than a serial run."""
@@ -268,6 +277,9 @@ class TransactionBatch:
             elif isinstance(failure, StepRefused):
                 self._refuse(failure.wire)
                 return
+            elif isinstance(failure, WritesPaused):
+                if self.is_shared or not (yield from self._wait_for_writes(failure.node)):
+                    return
             elif isinstance(failure, AttemptFailed):
                 if not (yield from self._prepare_retry(failure, has_turn)):
                     return
@@ -278,6 +290,27 @@ class TransactionBatch:
 
     def _extend_grace(self, grace_ms: int) -> None:
         self._grace_ms = max(self._grace_ms, min(grace_ms, MAX_GRACE_MS))
+
+    def _wait_for_writes(self, node: object) -> Generator[Round, None, bool]:
+        """Wait, holding no locks, until a node is not paused. Return False if the client leaves."""
+        job, driver = self.jobs[0], self._driver
+        job.request.note_pause()
+        # An empty transaction finds that out without disturbing the other shards.
+        argv = make_request(self.masters.make_id(), TRY, {}, RELEASE, [], True)
+        while True:
+            driver.paused += 1
+            yield pause(PARKING_DELAY_NS + driver.paused * PAUSED_WRITE_DELAY_NS)
+            driver.paused -= 1
+            probe = Message(PINNED, node, 0, argv)
+            yield [probe]
+            connection = job.client.connection
+            if job.is_cancelled or connection.input_ended or connection.closed:
+                if not job.is_cancelled:
+                    job.client.drop_from(job.request)
+                self._replies = [DROPPED]
+                return False
+            if probe.reply != retries.WRITES_PAUSED:
+                return True
 
     def _drop_shortcut(self, shortcut: int) -> None:
         assert self._shortcuts & shortcut, "an attempt has taken a shortcut that had failed before"

@@ -11,7 +11,8 @@ requests for each key in order:
   requests for its slot are held back (a *hold*).
 
 **Slow reads** for which a node has no free child process are *parked*, along with their client's
-later requests for the slot. Unlike a hold, parking delays no other client.
+later requests for the slot. So are the writes for a paused node, for as long as the pause lasts.
+Unlike a hold, parking delays no other client.
 
 **Clients that disconnect** may send their requests again on a new connection. So a request is
 dropped if its client disconnects while it waits for a shard without a master. The client's later
@@ -21,6 +22,7 @@ requests are dropped, too.
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
+from bisect import insort
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
@@ -51,14 +53,15 @@ if TYPE_CHECKING:
 
 # How long a request waits before it is sent again to a cluster that could not execute it.
 RETRY_DELAY_NS: Final = 10_000_000
-# The retry delay for a slow read that is parked because its node has no free child process. It is
-# longer than RETRY_DELAY_NS, since each refused attempt makes a shared connection stop sending for
-# a round trip.
+# The retry delay for a parked request. It is longer than RETRY_DELAY_NS, since each refused attempt
+# makes a shared connection stop sending for a round trip.
 PARKING_DELAY_NS: Final = 5 * RETRY_DELAY_NS
 # For this long after a request has timed out, those pipelined behind it fail without a retry.
 SHARED_TIMEOUT_NS: Final = 5_000_000_000
 # The least time for retries after a node's silence has used up `router-timeout`.
 MIN_RETRY_NS: Final = 1_000_000_000
+# Each paused write lengthens that delay by this much, which limits the rate of their retries.
+PAUSED_WRITE_DELAY_NS: Final = 1_000_000
 # Time for a node that has lost its slots to answer the requests still in flight.
 DRAIN_TIMEOUT_NS: Final = 1_000_000_000
 
@@ -346,21 +349,25 @@ class Dispatcher(PoolDriver):
         for request in hold.requests:
             self._send_again(hold.pool, request)
 
-    def park(self, pool: Pool, request: Request, sender: Sender) -> Hold:
-        """Schedule the retry of a slow read for which the node had no free child process.
+    def park(self, pool: Pool, request: Request, is_paused: bool) -> Hold:
+        """Schedule the retry of a paused write, or of a slow read that found no free child process.
 
-        Return the :class:`Hold` that contains the read. The client's later requests for the same
+        Return the :class:`Hold` that contains it. The client's later requests for the same
         slot wait in that hold, too.
         """
         parked = Hold(pool, request.slot)
-        parked.due = request.failed_ns + PARKING_DELAY_NS
+        parked.due = self.engine.clock.monotonic_ns() + PARKING_DELAY_NS
+        if is_paused:
+            parked.due += len(self._parked) * PAUSED_WRITE_DELAY_NS
+        sender = request.sender
         parked.requests.append(request)
         hold = pool.holds.get(request.slot)
         if hold is not None:
             parked.requests += [each for each in hold.requests if each.sender is sender]
             hold.requests = [each for each in hold.requests if each.sender is not sender]
-        sender.fence()
-        self._parked.append(parked)
+        if sender is not None:
+            sender.fence()
+        insort(self._parked, parked, key=_get_due)
         self.retry_needed.set()
         return parked
 
@@ -398,6 +405,10 @@ class Dispatcher(PoolDriver):
                 elif upstream.sock is not None and now - upstream.last_read_ns > DRAIN_TIMEOUT_NS:
                     upstream.fail()
         self.flush()
+
+
+def _get_due(hold: Hold) -> int:
+    return hold.due
 
 
 def _get_serial(request: Request) -> int:

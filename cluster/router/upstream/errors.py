@@ -15,7 +15,7 @@ UNCERTAIN: Final = encode_error(refusals.CONNECTION_LOST)
 OVERTAKEN: Final = encode_error(refusals.OVERTAKEN)
 DROPPED: Final = (
     b"-CLUSTERDOWN The command was not executed, because the client closed the connection while "
-    b"a shard had no master\r\n"
+    b"a shard was paused or had no master\r\n"
 )
 RUNAWAY: Final = encode_error(refusals.RUNAWAY_SCRIPT)
 RUNAWAY_REQUEST: Final = encode_error(refusals.RUNAWAY_REQUEST)

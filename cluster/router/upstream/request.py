@@ -171,7 +171,7 @@ class Request:
     - ``sender``: the client that it is sent for; None for internal requests.
     - ``identity``: as whom it is executed: by default its ``sender``, or else the router.
     - ``call``: the client's command that it serves, or None.
-    - ``is_stalled``: it has waited for a shard without a master.
+    - ``is_stalled``: it has waited for a shard without a master, or for the end of a pause.
     - ``is_runaway``: it is a script that has made its node reply BUSY to other requests. Sentinels
       replace such a master, and the script is not resent to the successor.
     - ``is_cancelled``: it is dropped instead of being sent or retried (:meth:`cancel`).
@@ -277,6 +277,11 @@ class Request:
         """Stop retrying an unanswered request. Return True if it is certain to have no effect."""
         self.is_cancelled = True
         return self.connection is None
+
+    def note_pause(self) -> None:
+        """Note a wait for CLIENT PAUSE. As in Redis, it has no deadline, but needs its client."""
+        self.is_stalled = True
+        self.failed_ns = self.deadline = 0
 
     def may_fake_errors(self, table: CommandTable) -> bool:
         """Return whether the request's command can return any error, even a redirect."""

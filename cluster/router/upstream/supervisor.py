@@ -51,7 +51,13 @@ from sentrio.cluster.router.upstream.request import (
 from sentrio.cluster.router.upstream.sequence import must_wait
 from sentrio.cluster.router.upstream.slow_reads import Claims
 from sentrio.node.protocol import traits
-from sentrio.node.protocol.retries import MIXED_RELEASES, OUTAGES, REDIRECTS, TRY_AGAIN
+from sentrio.node.protocol.retries import (
+    MIXED_RELEASES,
+    OUTAGES,
+    REDIRECTS,
+    TRY_AGAIN,
+    WRITES_PAUSED,
+)
 
 ASKING: Final = [b"ASKING"]
 
@@ -128,7 +134,12 @@ class ConnectionSupervisor(ConnectionEvents):
                 if sender.connection.is_abandoned or self._dispatcher.record_failure(request):
                     request.answer(TOO_MANY_SLOW_READS)
                 else:
-                    parked[sender, request.slot] = self._dispatcher.park(pool, request, sender)
+                    parked[sender, request.slot] = self._dispatcher.park(pool, request, False)
+            elif wire == WRITES_PAUSED:
+                # A node that lacks a script cannot tell that it only reads, so the router runs it.
+                if self._dispatcher.engine.table.find_traits(request.argv) & traits.RUNS_DIGEST:
+                    request.is_distributed = True
+                parked[sender, request.slot] = self._dispatcher.park(pool, request, True)
             elif request.pinned and not wire:
                 if upstream.is_closed or (
                     request.slot in pool.holds and request.sender is not None
@@ -138,6 +149,13 @@ class ConnectionSupervisor(ConnectionEvents):
                     self._dispatcher.post(upstream, request)
             else:
                 self._repeat(upstream, request, wire)
+        # The requests behind a client's paused write have to wait just as long.
+        paused: set[Sender] = set()
+        for request, wire in waiting:
+            if wire == WRITES_PAUSED or request.sender in paused:
+                request.note_pause()
+                if request.sender is not None:
+                    paused.add(request.sender)
         for hold in holds:
             self._dispatcher.release(hold)
 

@@ -114,7 +114,7 @@ from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_error
 
 # Errors with which a node refuses every write before executing it.
-WRITES_REFUSED: Final = (b"-NOSYNCREPLICAS ", b"-NOREPLICAS ", b"-MISCONF ")
+WRITES_REFUSED: Final = (b"-NOSYNCREPLICAS ", b"-NOREPLICAS ", b"-MISCONF ", retries.WRITES_PAUSED)
 # Errors with which a node refuses a whole request, and that a retry would not avoid.
 REFUSALS: Final = (*WRITES_REFUSED, retries.BUSY, b"-" + refusals.REFUSED)
 FINAL_ERRORS: Final = (*REFUSALS, b"-ERR ", b"-" + refusals.NOREPLY)
@@ -138,6 +138,14 @@ class AttemptFailed(Exception):
         super().__init__(is_conflict)
         self.wire = wire
         self.is_conflict = is_conflict
+
+
+class WritesPaused(AttemptFailed):
+    """An attempt has failed, because CLIENT PAUSE has stopped the writes of ``node``."""
+
+    def __init__(self, node: object) -> None:
+        super().__init__(False)
+        self.node = node
 
 
 class OutcomeUnknown(Exception):
@@ -676,6 +684,8 @@ class Coordinator(Execution):
                 if not self._known.has_read_only_shard:
                     self._known.has_read_only_shard = True
                     raise AttemptFailed(True)
+            if wire == retries.WRITES_PAUSED:
+                raise WritesPaused(shard.node)
             raise StepRefused(wire)
         items = split_response(wire)
         status = items[0]

@@ -79,6 +79,9 @@ PERMIT: Final = b"PERMIT"
 # Checks only the memory and disk limits. The step is refused if they would refuse a write command.
 # The only word is the command's name, before any `rename-command`.
 ADMIT: Final = b"ADMIT"
+# The words are a request that runs a script. The reply is 0 if the node knows that script, and it
+# has the flag `no-writes`.
+MAY_WRITE: Final = b"MAY_WRITE"
 # The words are the name of a watch and its number of keys here. The reply is 0 if none has changed.
 WATCHED: Final = b"WATCHED"
 READ: Final = b"READ"  # a command that changes nothing
@@ -163,6 +166,8 @@ REFUSED: Final = b"+REFUSED\r\n"  # a step was refused; its error follows the ea
 # Answers to CLUSTER TRANSACTION_STATUS, with which shards ask each other about a transaction.
 IS_PREPARED: Final = "prepared"
 IS_COMMITTED: Final = "committed"
+# Committed, but not yet durably on enough copies, so the other shards must remember their outcomes.
+IS_COMMITTING: Final = "committing"
 IS_ABSENT: Final = "absent"  # the transaction is forgotten, or will never be prepared here
 IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
 
@@ -181,6 +186,7 @@ SUBSET: Final = b"<"
 
 
 # Positions in a request's arguments.
+MODE_INDEX: Final = 3
 ENDING_INDEX: Final = 6
 FIRST_STEP: Final = 8
 FIRST_REPLY: Final = 3  # the position of the first step's reply in a response

@@ -11,7 +11,8 @@ Invariants:
 
 - A shard that has answered "absent" never prepares the transaction afterwards. It aborts an open
   part, and changes its ``token``, so that it refuses a first request that is still on its way.
-- A shard remembers that it has committed until all other participants have fsynced their commits.
+- A shard remembers that it has committed until all participants, itself included, have fsynced
+  their commits on enough copies.
 - Shards are addressed by a slot, which does not move while it is locked or its outcome is needed.
   So if the slot's owner has neither, that participant is absent, even if the owner is another
   participant of the same transaction.
@@ -38,6 +39,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     DONE,
     IS_ABSENT,
     IS_COMMITTED,
+    IS_COMMITTING,
     IS_PREPARED,
     KEEP,
     LOCKED,
@@ -102,6 +104,9 @@ class ParticipantDriver(Protocol):
 
     def may_log(self) -> bool:
         """Return whether the node may write to its log now, outside of any client's request."""
+
+    def may_finish(self) -> bool:
+        """Return whether prepared parts may end now. They may even while new writes may not."""
 
     def execute(
         self, part: TransactionPart, steps: list[tuple[bytes, list[bytes]]], replies: list[bytes]
@@ -333,6 +338,7 @@ class Participant(ParticipantState):
         outcome = self.outcomes.get(txid)
         if outcome is not None:
             del outcome.slots[1:]
+            outcome.is_durable = True
 
     def note_release(self, txid: bytes) -> None:
         """Note a RELEASE, so that the next tick aborts the transaction unless it is prepared.
@@ -442,7 +448,8 @@ class Participant(ParticipantState):
         for txid, outcome in self.outcomes.items():
             if outcome.is_needed:
                 if now - outcome.since >= COORDINATOR_TIMEOUT_MS:
-                    questions += [(slot, txid) for slot in outcome.slots[1:]]
+                    unconfirmed = outcome.slots[1:] if outcome.is_durable else outcome.slots
+                    questions += [(slot, txid) for slot in unconfirmed]
             elif not outcome.replies or excess > 0 or now - outcome.since >= RETENTION_MS:
                 obsolete.append(txid)
                 excess -= outcome.size
@@ -458,7 +465,8 @@ class Participant(ParticipantState):
     def answer(self, slot: int, txid: bytes) -> str:
         """Return the state of the part that ``slot`` addresses. After IS_ABSENT, it cannot prepare.
 
-        The answer must not be sent before the log is replicated and fsynced.
+        No answer may be sent before the log is replicated. IS_PREPARED and IS_COMMITTED also need
+        an fsync.
         """
         if txid in self.outcomes:
             return IS_COMMITTED
@@ -475,19 +483,22 @@ class Participant(ParticipantState):
 
     def learn(self, slot: int, txid: bytes, state: str, now: int) -> None:
         """Process what the owner of a slot has answered about a transaction."""
-        if state not in (IS_COMMITTED, IS_ABSENT, IS_PREPARED):
+        if state not in (IS_COMMITTED, IS_COMMITTING, IS_ABSENT, IS_PREPARED):
             return
         part = self.parts.get(txid)
-        if part is not None and slot in part.unknown and self._driver.may_log():
+        if part is not None and slot in part.unknown and self._driver.may_finish():
             part.unknown.remove(slot)
             if state == IS_ABSENT:
                 self._abort(part)
-            elif state == IS_COMMITTED or not part.unknown:
+            elif state != IS_PREPARED or not part.unknown:
                 self._commit(part, True, now)
             self.resolved += txid not in self.parts
         outcome = self.outcomes.get(txid)
-        if outcome is not None and state != IS_PREPARED and slot in outcome.slots[1:]:
-            outcome.slots.remove(slot)
+        if outcome is not None and state in (IS_COMMITTED, IS_ABSENT):
+            if slot in outcome.slots[1:]:
+                outcome.slots.remove(slot)
+            elif slot in outcome.slots:
+                outcome.is_durable = True
 
     def is_using(self, slots: int) -> bool:
         """Return whether a lock or an outcome keeps any of these slots, as bits, from moving."""

@@ -62,18 +62,19 @@ class CommitOutcome:
     coordinator also keeps the ``replies`` of its deferred commands.
     """
 
-    __slots__ = ("slots", "replies", "size", "since")
+    __slots__ = ("slots", "replies", "size", "since", "is_durable")
 
     def __init__(self, slots: list[int], replies: list[bytes], since: int) -> None:
         self.slots = slots
         self.replies = replies
         self.size = OUTCOME_BYTES + sum([len(wire) for wire in replies])
         self.since = since
+        self.is_durable = False  # this shard's own commit is known to be on enough disks
 
     @property
     def is_needed(self) -> bool:
-        """Whether another shard may still ask for the outcome."""
-        return len(self.slots) > 1
+        """Whether a shard, or this master's successor, may still ask for the outcome."""
+        return len(self.slots) > 1 or not self.is_durable
 
 
 class ParticipantState:

@@ -12,10 +12,19 @@ from sentrio.cluster.transactions.protocol.locks import (
 )
 from sentrio.cluster.transactions.protocol.messages import (
     COMMIT,
+    ENDING_INDEX,
+    FIRST_STEP,
     GRANTED,
+    IS_COMMITTED,
+    IS_COMMITTING,
     IS_ELSEWHERE,
+    IS_PREPARED,
     KEEP,
+    MAY_WRITE,
+    MODE_INDEX,
+    MORE,
     QUEUED,
+    RELEASE,
     RUNNING,
     SCRIPT,
     SLOT_COUNT,
@@ -38,9 +47,12 @@ from sentrio.cluster.transactions.shard.ownership import owns_all
 from sentrio.cluster.transactions.shard.publications import list_publications
 from sentrio.cluster.transactions.shard.workspace import LOG_NAME, Workspace
 from sentrio.node.composition import DATA_GROUPS, NodeComponents
+from sentrio.node.engine.command import WRITE, Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
-from sentrio.node.engine.guards import STAGE_ROUTE
+from sentrio.node.engine.guards import STAGE_ROUTE, STAGE_SHUTDOWN
 from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.reply_marks import ACCESS_WRITE
+from sentrio.node.keyspace.database import LOADING_DATA
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import Reply, encode_error, encode_request
@@ -54,7 +66,6 @@ if TYPE_CHECKING:
     from sentrio.cluster.member.context import ClusterContext
     from sentrio.cluster.member.migration.component import SlotMigration
     from sentrio.cluster.protocol.state import ClusterNode
-    from sentrio.node.engine.command import Command
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
 
@@ -94,6 +105,8 @@ class ShardTransactions(TaskComponent):
         self._long_scripts = LongScripts(engine, self.participant)
         self.workspace.handlers[SCRIPT] = self._delegated.run
         self.workspace.handlers[RUNNING] = self._long_scripts.note_report
+        self.workspace.handlers[MAY_WRITE] = self._may_write
+        engine.table.flag_readers[b"cluster|transaction"] = self._read_flags
         runner.remote_kills.append(self._long_scripts.kill)
         self._guard = LockGuard(
             engine, cluster.redirector, self.participant, in_place, self._long_scripts
@@ -148,6 +161,17 @@ class ShardTransactions(TaskComponent):
 
     # Requests from the transactions' coordinators, and from their other shards.
 
+    def _read_flags(self, command: Command, argv: list[bytes]) -> int:
+        """Return a request's flags. One that only ends a decided transaction is not a new write.
+
+        It therefore passes the guards that stop writes, which would otherwise keep its keys locked.
+        """
+        if not self.participant.is_active or argv[MODE_INDEX] != MORE or len(argv) > FIRST_STEP:
+            return command.flags
+        part = self.participant.parts.get(argv[2])
+        is_decided = part is None or part.slots or argv[ENDING_INDEX] == RELEASE
+        return command.flags & ~WRITE if is_decided else command.flags
+
     def receive(self, link: Session, request: TransactionRequest, obstacle: bytes) -> bytes:
         """Return the encoded reply to a coordinator's request. Raises ValueError or IndexError.
 
@@ -193,8 +217,11 @@ class ShardTransactions(TaskComponent):
             return False
         return part.serial > 0 or not part.changes
 
-    def answer(self, slot: int, txid: bytes) -> str:
-        """Return a transaction's state to a node that believes this node owns ``slot``."""
+    def answer(self, session: Session, slot: int, txid: bytes) -> str:
+        """Return a transaction's state to a node that believes this node owns ``slot``.
+
+        The session's reply is held until the replicas and disks have confirmed what it says.
+        """
         machine = self._cluster.machine
         is_owner = machine.state.owners[slot] is machine.myself
         if (
@@ -203,7 +230,15 @@ class ShardTransactions(TaskComponent):
             or machine.slot_moves.withheld >> slot & 1
         ):
             return IS_ELSEWHERE
-        return self.participant.answer(slot, txid)
+        state, sync = self.participant.answer(slot, txid), self._cluster.sync
+        if not sync.can_sync:
+            return {IS_PREPARED: IS_ELSEWHERE, IS_COMMITTED: IS_COMMITTING}.get(state, state)
+        sync.require_durability(session)
+        if state == IS_COMMITTED and self.engine.marks_replies:
+            if sync.machine is not None and not sync.machine.is_writable:
+                return IS_COMMITTING
+            session.marks.next |= ACCESS_WRITE  # it fails if too few replicas are left meanwhile
+        return state
 
     def session_closed(self, session: Session) -> None:
         if self._is_guarding:
@@ -302,6 +337,13 @@ class ShardTransactions(TaskComponent):
         is_serving = self._cluster.sync.availability.state in (SyncState.OFF, SyncState.SERVING)
         return is_serving and self.engine.keyspace.expiring
 
+    def may_finish(self) -> bool:
+        if self._node.pause.is_frozen or self.engine.guards.has_stage(STAGE_SHUTDOWN):
+            return False
+        state = self._cluster.sync.availability.state
+        serves_reads = state in (SyncState.OFF, SyncState.SERVING, SyncState.READ_ONLY)
+        return serves_reads and not self.engine.keyspace.expiry_inhibitors & LOADING_DATA
+
     def execute(
         self, part: TransactionPart, steps: list[tuple[bytes, list[bytes]]], replies: list[bytes]
     ) -> bool:
@@ -398,6 +440,10 @@ class ShardTransactions(TaskComponent):
             source = self._node.scripts.find_source(argv[1], is_digest)
         return [source, self._node.scripts.runner.memory_limit]
 
+    def _may_write(self, part: TransactionPart, session: Session, argv: list[bytes]) -> Reply:
+        command = self.engine.table.find_logged(argv)
+        return int(type(command) is not Command or self.engine.table.may_write(command, argv))
+
     # The LoggedState interface. A master that reloads its data (DEBUG RELOAD) keeps its
     # transactions.
 
@@ -436,6 +482,7 @@ class ShardTransactions(TaskComponent):
         size += self.workspace.transfers.measure()
         return [
             ("cluster_transactions_open", sum(not part.slots for part in parts)),
+            ("cluster_transactions_writing", sum(bool(part.changes) for part in parts)),
             ("cluster_transactions_busy", len(self._long_scripts.list_busy())),
             ("cluster_transactions_prepared", len(participant.prepared)),
             ("cluster_transactions_outcomes", len(participant.outcomes)),

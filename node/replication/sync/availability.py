@@ -12,6 +12,7 @@ were opened before that resync, it refuses requests for data for good, even as a
 from __future__ import annotations
 
 from enum import Enum
+from itertools import starmap
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.command import READONLY, WRITE, Command
@@ -125,9 +126,10 @@ class Availability:
             return Error(b"BEHIND This server cannot act as the master: %b" % self.reason.encode())
         if not (command.access or command.flags & WRITE or command.name == b"exec"):
             return None
-        commands = [command]
+        requests = [(command, argv)]
         if command.name == b"exec" and session.transaction is not None:
-            commands = [queued.command for queued in session.transaction.queue]
+            requests = [(queued.command, queued.argv) for queued in session.transaction.queue]
+        commands = [each for each, _ in requests]
         writes = any(each.flags & WRITE for each in commands)
         if not writes and not any(each.access for each in commands):
             return None
@@ -137,7 +139,9 @@ class Availability:
         # be stopped halfway.
         is_in_script = session.caller is not None or session.running is not None
         if state == SyncState.READ_ONLY:
-            if self.is_postponing and not is_in_script and not _only_read(commands):
+            if not is_in_script and not any(starmap(self._engine.table.may_write, requests)):
+                return None
+            if self.is_postponing and not is_in_script:
                 return self._postpone(session, command, argv)
             return self._explain_read_only() if writes else None
         if is_in_script:

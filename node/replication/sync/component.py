@@ -328,6 +328,11 @@ class SyncReplication(Component):
             self.replies.is_importing = is_importing
             self.poke()
 
+    @property
+    def can_sync(self) -> bool:
+        """False while the append-only file fails, so that waiting for durability is futile."""
+        return not (self._aof.is_syncing and self._aof.writer.error)
+
     def require_durability(self, session: Session) -> None:
         """Hold the running command's reply until all in-sync members have synced its batch.
 

@@ -3,7 +3,11 @@
 A command that arrives during a pause is postponed after the checks that may reject it. When the
 pause ends, the command goes through all checks again, unless its client has closed the connection
 meanwhile.
-During a pause the data does not change: no key expires or is evicted.
+During a pause the data does not change: no key expires or is evicted. Only transactions across
+shards that are already prepared still end, unless the server itself has begun the pause.
+
+A router's connection also carries other clients' reads. So CLIENT PAUSE WRITE refuses a router's
+write instead of postponing it, and the router holds the write.
 
 CLIENT PAUSE starts a pause. The server itself pauses writes during a failover, and at shutdown
 until its replicas have caught up. Each purpose has its own pause, and the strictest applies.
@@ -24,7 +28,8 @@ from sentrio.node.engine.proxies import HELLO_CHANNEL
 from sentrio.node.engine.session import GATE_NO_KEYSPACE, Session
 from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.protocol.number import MAX_INTEGER, parse_integer
-from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
+from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
+from sentrio.node.protocol.retries import WRITES_PAUSED
 from sentrio.node.services.clients.commands import ADMIN_FLAGS
 
 if TYPE_CHECKING:
@@ -42,6 +47,7 @@ BY_SHUTDOWN: Final = 1
 BY_FAILOVER: Final = 2
 
 FOREVER: Final = MAX_INTEGER
+PAUSED: Final = Error(WRITES_PAUSED[1:-2])
 
 
 class Pause(Component):
@@ -94,6 +100,11 @@ class Pause(Component):
         """Return whether there is a pause for this purpose."""
         return purpose in self._pauses
 
+    @property
+    def is_frozen(self) -> bool:
+        """Whether a failover or a shutdown needs the replication offset to stay the same."""
+        return self.holds(BY_FAILOVER) or self.holds(BY_SHUTDOWN)
+
     def _combine(self) -> None:
         self.mode = max((mode for mode, _ in self._pauses.values()), default=PAUSE_NONE)
         self.until = min((until for _, until in self._pauses.values()), default=0)
@@ -102,12 +113,11 @@ class Pause(Component):
 
     def _apply_remaining(self) -> None:
         """Apply the remaining pauses after one has ended."""
-        mode = self.mode
         self._combine()
         if self.mode == PAUSE_NONE:
             self.engine.guards.remove(self.guard)
             self._update_expiry()
-        if self.mode < mode:
+        if self.mode != PAUSE_ALL:
             self.engine.blocking.resume_postponed()
 
     def _end_expired(self) -> None:
@@ -131,8 +141,11 @@ class Pause(Component):
                 return None
         if session.gate & GATE_NO_KEYSPACE or session.wake is None:
             return None
-        if self.mode == PAUSE_WRITE and not self._may_write(session, command, argv):
-            return None
+        if self.mode == PAUSE_WRITE:
+            if not self._may_write(session, command, argv):
+                return None
+            if session.is_proxy and not session.is_routed and not self.is_frozen:
+                return PAUSED
         self.engine.blocking.postpone(session, command, argv).is_paused = True
         return NO_REPLY
 
@@ -142,12 +155,15 @@ class Pause(Component):
             # would wait behind the hello, and the sentinel would start a failover. The pauses for a
             # failover or a shutdown do hold the hello, because they need a constant replication
             # offset.
-            return self.holds(BY_FAILOVER) or self.holds(BY_SHUTDOWN)
-        flags = self.engine.table.find_flags(command, argv)
+            return self.is_frozen
         if command.name == b"exec" and session.transaction is not None:
-            for queued in session.transaction.queue:
-                flags |= self.engine.table.find_flags(queued.command, queued.argv)
-        return flags & (WRITE | MAY_REPLICATE) != 0
+            return any(self._is_write(q.command, q.argv) for q in session.transaction.queue)
+        return self._is_write(command, argv)
+
+    def _is_write(self, command: Command, argv: list[bytes]) -> bool:
+        if command.flags & WRITE and self.is_frozen:
+            return True  # even the commit of a prepared transaction
+        return self.engine.table.find_flags(command, argv) & (WRITE | MAY_REPLICATE) != 0
 
     @GROUP.command(
         "client|pause",

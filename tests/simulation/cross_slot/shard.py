@@ -135,6 +135,9 @@ class Shard:
     def may_log(self) -> bool:
         return self._world.draw.random() < 0.9
 
+    def may_finish(self) -> bool:
+        return self.may_log()
+
     def execute(
         self, part: TransactionPart, steps: list[tuple[bytes, list[bytes]]], replies: list[bytes]
     ) -> bool:

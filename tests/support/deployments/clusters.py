@@ -114,6 +114,13 @@ def ask_owner(cluster: Cluster, key: str | bytes, *arguments: Argument) -> Reply
     return ask(cluster.owner_of(first.call("CLUSTER", "KEYSLOT", key)), *arguments)
 
 
+def pause_writes(node: ServerProcess) -> Callable[[], bool]:
+    """Pause a master. Return a function that tells whether a router's write has met the pause."""
+    before = node.info("errorstats").get("errorstat_TRYAGAIN")
+    node.call("CLIENT", "PAUSE", 600_000, "WRITE")
+    return lambda: node.info("errorstats").get("errorstat_TRYAGAIN") != before
+
+
 def count_blocked(node: ServerProcess) -> int:
     """Return how many clients wait in a blocking command, or for the end of a pause."""
     return int(node.info("clients")["blocked_clients"])

@@ -130,12 +130,16 @@ def test_only_a_prepared_part_survives(world: CrossSlotWorld, event: str) -> Non
     assert shard.lists[0] == (b"t",)
 
 
-def test_an_outcome_pins_its_slot_until_no_shard_is_prepared(world: CrossSlotWorld) -> None:
+@pytest.mark.parametrize("last", [0, 3], ids=["own", "other"])
+def test_an_outcome_pins_its_slot_until_all_commits_are_durable(
+    world: CrossSlotWorld, last: int
+) -> None:
     shard = world.owners[0]
     send(shard, m.TRY, m.PREPARE, [0, 1, 3])
     send(shard, m.MORE, m.COMMIT, [0])
     shard.fail_over()
-    for slot, state in ((1, m.IS_ABSENT), (3, m.IS_PREPARED), (3, m.IS_COMMITTED)):
+    answers = [(1, m.IS_ABSENT), (3, m.IS_PREPARED), (3 - last, m.IS_COMMITTED)]
+    for slot, state in (*answers, (last, m.IS_COMMITTING), (last, m.IS_COMMITTED)):
         assert shard.participant.answer(0, b"t") == m.IS_COMMITTED
         assert shard.participant.is_using(1)
         shard.participant.learn(slot, b"t", state, 0)
