@@ -142,7 +142,9 @@ async def _supervise(
     """Run the supervisor and its control socket. Return the exit code."""
 
     def log(event: str) -> None:
-        print(f"{dt.datetime.now().astimezone():%Y-%m-%d %H:%M:%S} {event}", flush=True)
+        line = f"{dt.datetime.now().astimezone():%Y-%m-%d %H:%M:%S} {event}\n"
+        with contextlib.suppress(OSError):  # a full disk must not stop the cluster
+            os.write(1, os.fsencode(line))
         control.log(event)
 
     # This variable makes the supervisor, the web console and the archiver read the current password
