@@ -16,6 +16,7 @@ from sentrio.cluster.managed.protocol.definitions import DIRECTIVE, USER, Key
 from sentrio.node.scrub.small_files import add_sealed_file
 from sentrio.node.system.checksums import COMMENT_SEAL
 from sentrio.node.system.files import explain
+from sentrio.node.system.log import once_per_text
 from sentrio.node.system.replacement import read_file, replace_file
 from sentrio.node.system.set_aside import set_aside
 
@@ -37,6 +38,7 @@ class Baseline:
     def __init__(self, server: Server, salt: str) -> None:
         self._server = server
         self._salt = salt
+        self._warn = once_per_text(server.log.warning)
         self._path = server.config.path("cluster-config-file") + SUFFIX
         # The values at startup, and the values last written to the configuration files. The command
         # line overrides a rewritten file, so the next start may see either.
@@ -108,7 +110,6 @@ class Baseline:
         """Write the versions and checksums to the file if they have changed."""
         if not self._is_dirty:
             return
-        self._is_dirty = False
         rows = [
             [key[0], key[1].decode("latin-1"), version, self._overridden.get(key) == version]
             + [self._checksum(values, key) for values in (self._started, self._saved)]
@@ -118,8 +119,9 @@ class Baseline:
             content = COMMENT_SEAL.add(json.dumps(rows).encode())
             replace_file(self._path, content, 0o600, self._server.files)
             self._has_file = True
+            self._is_dirty = False
         except OSError as error:
-            self._server.log.warning(f"Cannot write {self._path}: {explain(error)}")
+            self._warn(f"Cannot write {self._path}: {explain(error)}. It is tried again.")
 
     def _read_values(self, kind: str) -> dict[Key, object]:
         if kind == USER:
