@@ -191,7 +191,8 @@ LINKS: Final[list[Directive]] = [
     Bool(
         "replica-ignore-disk-write-errors",
         False,
-        "Continue to replicate when the replica cannot write to its disk, instead of exiting.",
+        "Continue to replicate when the replica cannot write to its disk, instead of exiting. "
+        "With `sync-replication`, a replica never exits for this reason.",
     ),
     Enum(
         "propagation-error-behavior",

@@ -79,6 +79,8 @@ SCRIPT_SUSPENDED: Final = 1 << 4
 UNCONFIRMED_MASTER: Final = 1 << 5  # with sync-replication, another node may be the real master
 # This process is the forked child of a slow read, so its deletions would be lost.
 READ_OFFLOADED: Final = 1 << 6
+# With sync-replication, reads would have to wait for deletions that the disk has no space for.
+DISK_FAILING: Final = 1 << 7
 # While one of these reasons applies, commands can still see expired keys.
 EXPIRED_KEYS_VISIBLE: Final = LOADING_DATA | APPLYING_MASTER_STREAM
 

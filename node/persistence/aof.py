@@ -39,7 +39,7 @@ from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.proxies import serves_router
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import REPLICA_ROLE
+from sentrio.node.keyspace.database import DISK_FAILING, REPLICA_ROLE
 from sentrio.node.persistence.aof_directory import AofDirectory
 from sentrio.node.persistence.aof_loader import AofLoader
 from sentrio.node.persistence.aof_manifest import (
@@ -55,7 +55,14 @@ from sentrio.node.persistence.aof_position import (
 )
 from sentrio.node.persistence.aof_rewriter import write_base
 from sentrio.node.persistence.aof_stream import AofStream
-from sentrio.node.persistence.aof_writer import ALWAYS, NEVER, POLICIES, SECOND_NS, AofWriter
+from sentrio.node.persistence.aof_writer import (
+    ALWAYS,
+    NEVER,
+    POLICIES,
+    RESERVE_BYTES,
+    SECOND_NS,
+    AofWriter,
+)
 from sentrio.node.persistence.child import KIND_REWRITE, ChildExit, ForkChild
 from sentrio.node.persistence.damage import DamagedFile
 from sentrio.node.persistence.lineage import Position
@@ -83,6 +90,8 @@ WAIT_REWRITE: Final = 2  # the AOF is enabled, but its first base has not been w
 # Consecutive failures after which automatic rewrites are delayed.
 REWRITE_LIMIT_FAILURES: Final = 3
 MAX_REWRITE_DELAY_MINUTES: Final = 60
+URGENT_REWRITE_DELAY_NS: Final = 5 * SECOND_NS
+"""The delay if synchronous replication cannot use the log until it has been rewritten."""
 
 MIN_LOG_BYTES: Final = 1 << 30
 """How much of the stream ``repl-log-size 0`` keeps, besides half the size of the base file."""
@@ -192,6 +201,7 @@ class AppendOnlyFile(Component):
         self._flush_sleep_seconds = 0.0  # seconds to sleep before each write, for tests
         self._nursery: trio.Nursery | None = None  # set while `run` runs
         self._wants_group_commit = False
+        self._has_skipped_messages = False  # the log lacks the end of the master's stream
         self._guarding = False  # whether the pre-command check `guard` is installed in the engine
         self._config.on_change(("appendfsync", "no-appendfsync-on-rewrite"), self.configure)
         self._config.on_change(TIMESTAMP_DIRECTIVES, self.configure)
@@ -205,6 +215,7 @@ class AppendOnlyFile(Component):
         self.writer.policy = POLICIES[config.text("appendfsync")]
         self.writer.skip_sync_during_child = config.boolean("no-appendfsync-on-rewrite")
         self.writer.writes_timestamps = any(map(config.boolean, TIMESTAMP_DIRECTIVES))
+        self.writer.is_synchronous = config.boolean("sync-replication")
         if self.state != OFF:
             self._update_group_commit()
 
@@ -266,15 +277,19 @@ class AppendOnlyFile(Component):
 
     def holds(self, offset: int) -> bool:
         """Return whether the files have the stream from ``offset`` on, up to the write buffer."""
-        return 0 <= self.stream_start <= offset and not self.writer.error
+        return 0 <= self.stream_start <= offset and not self.writer.refusal
 
     def append_stream(self, wire: bytes, has_changes: bool) -> None:
         """On a replica, log executed bytes of the stream. Call this before the offset advances."""
         writer = self.writer
         if not writer.is_open:
             return
-        if writer.has_changes:
-            writer.annotate()  # clients of this replica may have selected another database
+        if self._guarding and not has_changes:
+            self._has_skipped_messages = True  # as on a master, they must not pile up
+            return
+        if writer.has_changes or self._has_skipped_messages:
+            self._has_skipped_messages = False
+            writer.annotate()  # the log may have selected another database than the stream
         if has_changes:
             writer.buffer.append(wire)
         else:
@@ -540,13 +555,18 @@ class AppendOnlyFile(Component):
             manifest = self.directory.manifest.copy()
             name = manifest.add_incremental().name
             self.directory.remove(self.directory.path_of(name + INDEX_SUFFIX))
+        descriptor = -1
         try:
             # Open the file in append mode. Otherwise, after a short write has been truncated, the
             # next write would leave a hole.
             files.close(files.create(self.directory.path_of(name)))
             descriptor = files.append(self.directory.path_of(name))
+            if self.writer.is_synchronous:
+                files.reserve(descriptor, 0, RESERVE_BYTES)  # before the old file gives up its own
         except OSError as error:
             log.warning(f"Can't open the append-only file {name}: {explain(error)}")
+            if descriptor >= 0:
+                files.close(descriptor)
             return False
         log.notice(f"Creating AOF incr file {name} on background rewrite")
         if manifest is not None:
@@ -845,7 +865,9 @@ class AppendOnlyFile(Component):
 
     def tick(self, now_ns: int) -> None:
         """Flush changes that were logged outside client batches, and start a rewrite if due."""
-        if not self.writer.error:
+        if self.writer.space_error:
+            self.writer.check_space()
+        if not self.writer.refusal:
             self.writer.annotate()
         self.keep_alive(now_ns)
         if self.writer.measure_sync_ms() >= 1000:
@@ -893,6 +915,11 @@ class AppendOnlyFile(Component):
                 return True
             self._next_try_ns = 0
             return False
+        if self.writer.is_synchronous and (
+            self.state == WAIT_REWRITE or not self.writer.is_reliable
+        ):
+            self._next_try_ns = now_ns + URGENT_REWRITE_DELAY_NS
+            return True
         self._delay_minutes = min(max(1, self._delay_minutes * 2), MAX_REWRITE_DELAY_MINUTES)
         self._next_try_ns = now_ns + self._delay_minutes * 60 * SECOND_NS
         self._log.warning(
@@ -904,7 +931,8 @@ class AppendOnlyFile(Component):
     # Writes are refused while the log cannot be written.
 
     def _guard_writes(self) -> None:
-        wanted = bool(self.writer.error)
+        wanted = bool(self.writer.refusal)
+        self.engine.keyspace.inhibit_expiry(DISK_FAILING, wanted and self.writer.is_synchronous)
         if wanted and not self._guarding:
             self.engine.guards.add(STAGE_DISK, self.guard)
         elif self._guarding and not wanted:
@@ -917,7 +945,7 @@ class AppendOnlyFile(Component):
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse writes with MISCONF. Refuse PING too, so that monitoring notices."""
-        text = b"MISCONF Errors writing to the AOF file: %b" % self.writer.error.encode()
+        text = b"MISCONF Errors writing to the AOF file: %b" % self.writer.refusal.encode()
         return reject_writes(session, command, argv, text)
 
     # Shutdown.
@@ -948,7 +976,7 @@ class AppendOnlyFile(Component):
         return (
             *(self.state, self.scheduled, self.rewrites, self.last_ok, self.failures),
             self._is_postponed,
-            *(self._child.kind, writer.size, writer.error, self.directory.manifest),
+            *(self._child.kind, writer.size, writer.refusal, self.directory.manifest),
         )
 
     def _collect(self) -> Fields:
@@ -963,7 +991,7 @@ class AppendOnlyFile(Component):
             ("aof_last_bgrewrite_status", "ok" if self.last_ok else "err"),
             ("aof_rewrites", self.rewrites),
             ("aof_rewrites_consecutive_failures", self.failures),
-            ("aof_last_write_status", "err" if writer.error else "ok"),
+            ("aof_last_write_status", "err" if writer.refusal else "ok"),
             ("aof_last_cow_size", self.last_cow),
         ]
         if self.state != OFF:

@@ -17,6 +17,11 @@ After a failed write, the file is cut back to its last complete batch, and the w
 every second. Until it succeeds, the server refuses writes. Rules and texts follow
 ``flushAppendOnlyFile`` (aof.c) and the background jobs (bio.c) of Redis.
 
+With synchronous replication, replies wait until their data are durable, so a failed write need not
+end the process. But a change that cannot be written would hold up all later reads. So the writer
+keeps disk space reserved beyond the end of the file. Once it cannot renew that reserve, the server
+refuses writes, and the changes that it has already made still fit.
+
 To know which changes are durable, the writer counts bytes written since the server started,
 across all files of the log. After a failed sync this count stops until a rewrite has put all data
 into a new base, since the kernel may have dropped the pages that it could not write and does not
@@ -26,6 +31,7 @@ report that again.
 # Compiled by mypyc.
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 from collections.abc import Callable
@@ -50,6 +56,11 @@ MAX_POSTPONE_NS: Final = 2 * SECOND_NS
 """For how long writes may be postponed while a sync is in progress."""
 ERROR_LOG_INTERVAL_NS: Final = 30 * SECOND_NS
 """Shortest time between two log messages about failed writes."""
+RESERVE_BYTES: Final = 1 << 20
+"""The disk space that is reserved for the changes that are under way when the disk fills up."""
+# The reserve is renewed by the first write after this many bytes, or after this time.
+RESERVE_STEP_BYTES: Final = RESERVE_BYTES // 8
+RESERVE_INTERVAL_NS: Final = SECOND_NS // 10
 
 
 class LogPosition:
@@ -73,7 +84,7 @@ class AofWriter:
     exit_process   exits immediately with the given code; a test double may return
     position       the current replication ID and offset
     on_checkpoint  (replication offset, file offset): called for a checkpoint to index
-    on_change      called when `error` may have changed
+    on_change      called when `refusal` may have changed
     on_recovery    called when a sync succeeds after a failed one. A rewrite is then needed
     """
 
@@ -89,6 +100,10 @@ class AofWriter:
         "changed_ns",
         "write_error",
         "sync_error",
+        "space_error",
+        "is_synchronous",
+        "_reserved_to",
+        "_reserved_ns",
         "_on_checkpoint",
         "_on_change",
         "_on_recovery",
@@ -163,6 +178,10 @@ class AofWriter:
         self.changed_ns = 0
         self.write_error = ""  # why the last write failed; empty after a success
         self.sync_error = ""  # why the last sync failed; empty after a success
+        self.space_error = ""  # why the reserve could not be renewed; empty after a success
+        self.is_synchronous = False  # the directive `sync-replication`
+        self._reserved_to = 0  # the offset in the open file at which its reserve ends
+        self._reserved_ns = 0  # the monotonic time of the last attempt to renew the reserve
         # Called when `durable` has grown, and when the log is disabled.
         self.on_progress: list[Callable[[], None]] = []
         self.annotations = annotations
@@ -268,8 +287,13 @@ class AofWriter:
 
     @property
     def error(self) -> str:
-        """Why the server must refuse writes; empty if it need not."""
+        """Why changes cannot be made durable; empty if they can."""
         return self.write_error or self.sync_error
+
+    @property
+    def refusal(self) -> str:
+        """Why the server must refuse writes; empty if it need not."""
+        return self.error or self.space_error
 
     def open(self, descriptor: int, offset: int) -> None:
         """Switch to another file, which already has ``offset`` bytes.
@@ -338,6 +362,7 @@ class AofWriter:
         if self.write_error:
             self._log.warning("AOF reopen, just ignore the last error.")
             self.write_error = ""
+        self.space_error = ""
         self._on_change()
 
     def _retire(self) -> None:
@@ -346,6 +371,10 @@ class AofWriter:
         self.descriptor = -1
         if descriptor < 0:
             return
+        if self._reserved_to:
+            self._reserved_to = 0
+            with contextlib.suppress(OSError):
+                self._files.truncate(descriptor, self._files.size_of(descriptor))
         position = self.mark()
         if self._worker_running or self._syncing_fd == descriptor:
             self._retired.append((descriptor, position))
@@ -454,11 +483,38 @@ class AofWriter:
         self.size += size
         self._written += self._partial + size
         self._sealed = self._partial = 0
+        if self.is_synchronous and not self.space_error:
+            end = self.offset + RESERVE_BYTES
+            used = end - self._reserved_to
+            if used >= RESERVE_STEP_BYTES or ended - self._reserved_ns >= RESERVE_INTERVAL_NS:
+                self._reserve(end)
         if self.write_error:
             self._log.warning("AOF write error looks solved, Redis can write again.")
             self.write_error = ""
             self._on_change()
         self._sync(ended)
+
+    def check_space(self) -> None:
+        """Find out whether the disk has space beyond the reserve, and update ``space_error``."""
+        if self.is_open:
+            self._reserve(max(self._reserved_to, self.offset + RESERVE_BYTES) + RESERVE_STEP_BYTES)
+
+    def _reserve(self, end: int) -> None:
+        self._reserved_ns = self._clock.monotonic_ns()
+        text = ""
+        try:
+            self._files.reserve(self.descriptor, self.offset, end - self.offset)
+            self._reserved_to = max(self._reserved_to, end)
+        except OSError as error:
+            text = _describe(error)
+        if text != self.space_error:
+            self.space_error = text
+            self._log.warning(
+                f"Can't reserve space for the AOF file: {text}. Free some disk space."
+                if text
+                else "The disk has space for the AOF file again."
+            )
+            self._on_change()
 
     def _seal(self) -> None:
         """Join the newly buffered changes into one batch, with annotations and a checksum."""
@@ -506,7 +562,7 @@ class AofWriter:
                 )
             try:
                 self._files.truncate(self.descriptor, self.offset)
-                written = 0
+                written = self._reserved_to = 0
             except OSError as error:
                 if should_log:
                     self._log.warning(
@@ -515,7 +571,7 @@ class AofWriter:
                         f"ftruncate: {_describe(error)}"
                     )
             text = os.strerror(errno.ENOSPC) if reason.errno is None else text
-        if self.policy == ALWAYS:
+        if self.policy == ALWAYS and not self.is_synchronous:
             self._log.warning(
                 "Can't recover from AOF write error when the AOF fsync policy is 'always'. "
                 "Exiting..."

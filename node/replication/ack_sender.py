@@ -16,7 +16,7 @@ from sentrio.node.persistence.aof import OFF
 from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.stream import KEEPALIVE
-from sentrio.node.replication.sync.frames import DISK_FAULT, FSYNC, LEASE, NO_LEASE
+from sentrio.node.replication.sync.frames import DISK_FAULT, FSYNC, LEASE, NO_LEASE, UNWRITTEN
 from sentrio.node.replication.sync.protocol.timing import HEARTBEAT_MS, TICK_MS
 
 if TYPE_CHECKING:
@@ -79,6 +79,8 @@ class AckSender:
             aof.writer.flush()
             logged = aof.durable_offset
             if logged >= 0:
+                if aof.writer.write_error and aof.writer.policy == ALWAYS:
+                    argv[2] = b"%d" % logged  # the master takes this offset for durable
                 argv += [b"FACK", b"%d" % logged]
         if self._history.failures:
             argv += [b"FAILED", b"%d" % self._history.failures]  # Redis and Valkey ignore it
@@ -87,7 +89,7 @@ class AckSender:
             if aof.is_syncing:
                 argv += [FSYNC, b"%d" % aof.writer.durable_offset]
             if self._membership.has_disk_fault:
-                argv += [DISK_FAULT, b"1"]
+                argv += [DISK_FAULT, UNWRITTEN if aof.writer.write_error else b"1"]
             argv += [LEASE, b"%d" % lease]
         return encode_request(argv)
 

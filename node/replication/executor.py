@@ -208,9 +208,12 @@ class StreamExecutor:
         """Handle a write from the master that this replica cannot persist.
 
         Exit the process, or only log a warning if ``replica-ignore-disk-write-errors`` is set.
+        With synchronous replication, the replica always stays: its master needs its leases to
+        serve reads, and knows from its acknowledgements what is durable.
         """
         engine = self._engine
-        if not engine.config.boolean("replica-ignore-disk-write-errors"):
+        is_ignored = engine.config.boolean("replica-ignore-disk-write-errors")
+        if not is_ignored and not engine.config.boolean("sync-replication"):
             engine.log.warning("Replica was unable to write command to disk.")
             self._end(1)
         if engine.ended_ns >= self._next_warning_ns:

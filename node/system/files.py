@@ -7,6 +7,7 @@ faults. All methods raise OSError. To replace a small file, use :mod:`.replaceme
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import errno
 import fcntl
 import os
@@ -24,6 +25,10 @@ WRITE_SIZE: Final = 1 << 20
 # A busy server reads a pipe only once per turn of its event loop, so the default pipe size of 64 kB
 # would limit the throughput to 32 MB/s.
 PIPE_SIZE: Final = 1 << 18
+
+# The standard library has only posix_fallocate, which changes the length of the file.
+_LIBC: Final = ctypes.CDLL(None, use_errno=True) if sys.platform == "linux" else None
+_FALLOC_FL_KEEP_SIZE: Final = 1
 
 
 def _flush(descriptor: int) -> None:
@@ -212,6 +217,18 @@ class Files:
             return Path(path).stat().st_size
         except FileNotFoundError:
             return None
+
+    def reserve(self, descriptor: int, offset: int, size: int) -> None:
+        """Allocate disk space for ``size`` bytes from ``offset`` on, but keep the file's length.
+
+        Only a lack of space raises OSError. Where the system cannot reserve any, nothing happens.
+        Truncating the file releases the space beyond its end.
+        """
+        span = ctypes.c_long(offset), ctypes.c_long(size)
+        if _LIBC is not None and _LIBC.fallocate(descriptor, _FALLOC_FL_KEEP_SIZE, *span):
+            number = ctypes.get_errno()
+            if number in (errno.ENOSPC, errno.EDQUOT):
+                raise OSError(number, os.strerror(number))
 
     def free_space(self, path: str) -> int:
         """Return how many more bytes can be written to the file system that has ``path``."""

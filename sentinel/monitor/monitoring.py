@@ -188,6 +188,9 @@ class Monitoring:
     def _process_ping_reply(self, link: InstanceLink, reply: Reply) -> None:
         """Process the reply to PING. PONG, LOADING and MASTERDOWN are valid replies.
 
+        So is MISCONF with synchronous replication: such a node still serves reads, and hands its
+        role over by itself if a replica has a better disk.
+
         Even these replies do not count if a different server now answers at the address.
         """
         now = self._machine.now
@@ -198,7 +201,9 @@ class Monitoring:
         link.is_busy = text.startswith(b"BUSY")
         if link.reaches_other_node:
             self._machine.links.mark_ping_pending(link)
-        elif text.startswith((b"PONG", b"LOADING", b"MASTERDOWN")):
+        elif text.startswith((b"PONG", b"LOADING", b"MASTERDOWN")) or (
+            text.startswith(b"MISCONF") and any(user.sync is not None for user in link.users)
+        ):
             link.last_available = now
             link.ping_sent = 0
             if text.startswith(b"PONG"):

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.testing import ServerProcess, faults, wait_until
 from sentrio.testing.faults import NotPossible, fill_disk, free_disk, prepare_clock, shift_clock
 from tests.conftest import require_newest, require_oracle, require_valkey
@@ -125,3 +126,14 @@ def test_libfaketime_is_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.delenv(faults.LIBRARY_VARIABLE, raising=False)
     with pytest.raises(NotPossible, match="Install it"):
         prepare_clock(tmp_path, ours=False)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reserves space")
+def test_reserved_space_can_be_written_on_a_full_disk(small_disk: Path) -> None:
+    with (small_disk / "log").open("ab", buffering=0) as log:
+        SYSTEM_FILES.reserve(log.fileno(), 0, 8192)
+        with pytest.raises(OSError, match="No space"):
+            (small_disk / "filler").write_bytes(bytes(SYSTEM_FILES.free_space(str(small_disk)) + 1))
+        with pytest.raises(OSError, match="No space"):
+            SYSTEM_FILES.reserve(log.fileno(), 0, 1 << 20)
+        assert log.write(bytes(8192)) == SYSTEM_FILES.size_of(log.fileno()) == 8192

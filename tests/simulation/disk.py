@@ -39,15 +39,17 @@ class _File:
     flush.
     """
 
-    __slots__ = ("content", "flushed", "_stages")
+    __slots__ = ("content", "flushed", "reserved_to", "_stages")
 
     def __init__(self) -> None:
         self.content = bytearray()
         self.flushed = b""
+        self.reserved_to = 0  # the length up to which the file can grow on a full disk
         self._stages: list[tuple[bytes, bytes]] = []
 
     def resize(self, size: int) -> None:
         """Truncate the file to this length, or extend it with zeros."""
+        self.reserved_to = 0
         self._stages.append((self.flushed, bytes(self.content)))
         self.flushed = self.flushed[:size].ljust(size, b"\0")
         self.content = self.content[:size].ljust(size, b"\0")
@@ -83,6 +85,7 @@ class Disk:
         self.names: dict[str, _File] = {}
         self.folders: dict[str, None] = {}
         self.mounts: set[str] = set()
+        self.can_reserve = True  # whether space that a file has reserved is really kept for it
         self.room = sys.maxsize  # how many more bytes can be written
         self.stalled_until = 0.0  # work in threads ends no earlier
         self.sync_seconds = (0.0, 0.002)  # the range of a sync that clients wait for
@@ -357,10 +360,13 @@ class DiskFiles(Files):
             return len(taken)
         if self._steps is None and len(taken) > 1 and self._draw.random() < 0.05:
             taken = taken[: self._draw.randrange(1, len(taken))]
-        if taken and not self.disk.room:
+        reserved = 0
+        if opened is not None and self.disk.can_reserve:
+            reserved = max(0, opened.file.reserved_to - len(opened.file.content))
+        if taken and not reserved + self.disk.room:
             raise _failure(errno.ENOSPC)
-        taken = taken[: self.disk.room]
-        self.disk.room -= len(taken)
+        taken = taken[: reserved + self.disk.room]
+        self.disk.room -= max(0, len(taken) - reserved)
 
         def write() -> None:
             file = self._opened(descriptor)
@@ -393,6 +399,15 @@ class DiskFiles(Files):
             file.content[place : place + len(data)] = data
 
         self._do(overwrite)
+
+    def reserve(self, descriptor: int, offset: int, size: int) -> None:
+        file = self._opened(descriptor).file
+        needed = offset + size - max(file.reserved_to, len(file.content))
+        if needed > 0 and self.disk.can_reserve:
+            if needed > self.disk.room:
+                raise _failure(errno.ENOSPC)
+            self.disk.room -= needed
+            file.reserved_to = offset + size
 
     def truncate(self, descriptor: int, size: int) -> None:
         def truncate() -> None:

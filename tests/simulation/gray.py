@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import random
 from collections.abc import AsyncIterator
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 from itertools import pairwise
 from typing import ClassVar, Final, TextIO
@@ -203,13 +203,6 @@ async def _fill_disk(round: Round, *, of_master: bool) -> None:
         node.fill_disk(True)
         await trio.sleep(4)
     node.fill_disk(False)
-    if not node.is_running:  # with `appendfsync always`
-        round.stopped_at[node] = trio.current_time()
-        node.start()
-    elif round.deployment.persistence == "everysec":
-        # As in Redis, a node waits for a minute after three rewrites have failed.
-        with suppress(NotYet):
-            await round.deployment.call(node, "BGREWRITEAOF")
 
 
 async def _stall_disk(round: Round, *, of_master: bool) -> None:

@@ -68,6 +68,8 @@ LONG_WRITE_MS: Final = 5 * TICK_MS // 2
 """The time spent in commands between two ticks that indicates a long write. Short requests alone
 cannot add up to this much.
 """
+MAX_UNWRITTEN_BYTES: Final = 32 << 20
+"""How much a replica buffers for a log that it cannot write, before it stops replicating."""
 STALLED: Final = (
     "a replica in its in-sync set is silent, and no majority of sync-sentinels records its "
     "removal, or the append-only file cannot be synced."
@@ -378,7 +380,12 @@ class SyncReplication(Component):
         machine = self.active_machine
         if machine is None:
             return self.is_enabled
-        return self._has_stopped or machine.is_fenced or machine.in_sync is not None
+        is_leading = machine.is_fenced or machine.in_sync is not None
+        return is_leading or self._has_stopped or self._is_log_buffer_full()
+
+    def _is_log_buffer_full(self) -> bool:
+        writer = self._aof.writer
+        return bool(writer.write_error) and writer.buffered > MAX_UNWRITTEN_BYTES
 
     def find_unready_reason(self) -> str:
         """Return why this replica has not been able to take over since its start, or "".
@@ -678,6 +685,9 @@ class SyncReplication(Component):
         self.poke()
         if self.file.is_stale:
             self.save()
+        if self.is_enabled and self._control.is_connected and self._is_log_buffer_full():
+            self._server.log.warning("Replication stops until the AOF file can be written.")
+            self._control.drop_master()
 
     def keep_alive(self, now_ns: int) -> None:
         self.tick(now_ns)

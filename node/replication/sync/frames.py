@@ -16,7 +16,7 @@ granted, or 0. It leaves LEASE out while it is not fit to be in the in-sync set,
 while it should not take over (:mod:`.handover`). FSYNC is the offset that is on its disk. If that
 is left out, as with ``appendfsync no`` and by earlier versions, nothing waits for that disk::
 
-    REPLCONF ACK <offset> [FSYNC <offset>] [DISK-FAULT 1] LEASE <number>
+    REPLCONF ACK <offset> [FSYNC <offset>] [DISK-FAULT 1|UNWRITTEN] LEASE <number>
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ FSYNC: Final = b"FSYNC"
 TAKEOVER: Final = b"TAKEOVER"
 SCRUB: Final = b"SCRUB"
 DISK_FAULT: Final = b"DISK-FAULT"
+UNWRITTEN: Final = b"UNWRITTEN"  # the replica has changes that it cannot write to its log
 NO_LEASE: Final = -1  # the lease number to use if REPLCONF ACK has no LEASE option
 
 

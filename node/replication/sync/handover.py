@@ -112,7 +112,8 @@ class Handover:
         if not self.is_active:
             return
         has_left = self.successor is not None and not in_sync.is_listed(self._successor_run)
-        if age >= HANDOVER_TIMEOUT_MS or has_left:
+        are_all_faulty = all(each.has_disk_fault for each in in_sync.replicas.values())
+        if age >= HANDOVER_TIMEOUT_MS or has_left or are_all_faulty:
             self.is_active = False
             self.successor = None
             self._engine.log.warning("No replica has taken over. This node stays the master.")

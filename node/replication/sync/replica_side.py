@@ -141,7 +141,13 @@ class SyncReplicaSide:
                 raise StreamError(f"malformed record: {error}") from None
             with self.sync.event():
                 machine.learn(record, self.sync.now())
-        elif frame[1] == TAKEOVER and not self.sync.handover.has_recent_fault(self.sync.now()):
+        elif frame[1] == TAKEOVER:
+            self._take_over()
+
+    def _take_over(self) -> None:
+        self._aof.writer.check_space()  # the master's full disk may be this node's too
+        self._update()
+        if not self.has_disk_fault:
             self.sync.log("notice", "This replica takes over, as its master has asked.")
             self.sync.request_promotion()
 
@@ -162,8 +168,9 @@ class SyncReplicaSide:
         config = self._config
         if machine is None or not machine.is_linked or self._history.failures:
             return False
-        # After a diskless load, do not join the in-sync set until the append-only file has been
-        # rewritten, because the file still has the old data.
-        if config.boolean("appendonly") and self._aof.state != ON and not machine.is_member:
+        # Do not join the in-sync set while the append-only file lacks data. After a diskless load,
+        # it has the old data until it has been rewritten.
+        is_unwritten = self._aof.state != ON or self._aof.writer.write_error
+        if config.boolean("appendonly") and is_unwritten and not machine.is_member:
             return False
         return self.sync.is_eligible

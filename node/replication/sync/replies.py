@@ -35,7 +35,7 @@ from sentrio.node.protocol.resp import Error, encode_error
 from sentrio.node.replication.feed import Feed
 from sentrio.node.replication.replica import ONLINE, Replica
 from sentrio.node.replication.sync.commit_delay import CommitDelay
-from sentrio.node.replication.sync.frames import DISK_FAULT, FSYNC, LEASE, encode_frame
+from sentrio.node.replication.sync.frames import DISK_FAULT, FSYNC, LEASE, UNWRITTEN, encode_frame
 from sentrio.node.replication.sync.protocol.commit import UNLIMITED, CommitPoint
 from sentrio.node.replication.sync.refusals import UNCONFIRMED, refuse
 from sentrio.node.server.barriers import BARRIER_COMMIT_DELAY
@@ -293,6 +293,10 @@ class ReplyQueue(Confirmer):
         synced = parse_integer(argv[at + 1]) if argv[at] == FSYNC else None
         progress.note_synced(UNLIMITED if synced is None else synced)
         commit.acknowledge(progress, offset, lease)
+        if progress.has_disk_fault and argv[-3] == UNWRITTEN:
+            # The replica cannot be promoted. If this master's disk does better, the replica misses
+            # this sync, and leaves the in-sync set. Otherwise it stays, as the second copy.
+            self.request_sync()
         self._request_replica_sync(commit, replica)
         self._request_lease(commit, replica)
         self.release()
