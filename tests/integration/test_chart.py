@@ -101,6 +101,13 @@ def test_the_chart_has_the_version_of_the_program() -> None:
     run_program("helm", "lint", "--strict", CHART)
 
 
+def test_the_values_can_make_a_cache() -> None:
+    objects = render(nodes={"config": {"appendonly": False, "save": ""}})
+    config = read_config(objects["StatefulSet/shop-sentrio-shard-0"])
+    assert "appendonly" in config.loaded
+    assert (config.boolean("appendonly"), config.save_points()) == (False, [])
+
+
 def test_directives_reach_the_servers() -> None:
     directives = {"maxclients": 2_000_000, "lazyfree-lazy-expire": True, "save": "900 1"}
     objects = render(nodes={"config": directives}, routers={"config": {"timeout": 60}})

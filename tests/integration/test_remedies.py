@@ -7,10 +7,12 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 import trio
 
@@ -335,3 +337,15 @@ def test_findings_of_check(shell: Shell) -> None:
     shell.expect("ROUTERS FORGET", *check)
     shell.run("cluster", "call", shell.nodes[0], "CLUSTER", "ROUTERS", "FORGET", router["address"])
     shell.run(*check)
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux limits a running process")
+def test_a_cache_whose_supervisor_cannot_write_its_log(shell: Shell) -> None:
+    shell.start(1, "--appendonly", "no", "--save", "")
+    shell.expect("This is a cache")
+    router = psutil.Process(shell.control("processes")["router"]["process_id"])
+    psutil.Process(router.ppid()).rlimit(psutil.RLIMIT_FSIZE, (0, 0))
+    shell.kill(shell.nodes[0])
+    shell.expect_service()
+    shell.expect("This is a cache")

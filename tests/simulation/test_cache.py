@@ -1,4 +1,4 @@
-"""A cluster whose nodes have `appendonly no` and `appendfsync no`, in virtual time."""
+"""A cluster whose nodes start with `appendonly no` and `save ""`, in virtual time."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ import pytest
 
 from sentrio.cluster.operator.deployment.guarantees import (
     LOSS,
+    NO_LOG,
+    NO_SPARE,
     find_sync_problems,
     read_sync_report,
 )
@@ -16,7 +18,7 @@ from tests.plugins.suites import long
 from tests.simulation.two_shards import TwoShards, get_record, run_scenario
 from tests.workload.deployment import NotYet
 
-CACHE: Final = ("appendonly no", "appendfsync no")
+CACHE: Final = ("appendonly no", 'save ""')
 
 
 async def lose_replica(cluster: TwoShards) -> None:
@@ -47,13 +49,45 @@ def test_a_cache_comes_back_empty_with_its_slots(is_alone: bool) -> None:
     run_scenario(scenario, *CACHE)
 
 
-def test_a_cluster_without_a_log_is_no_cache_until_it_is_told() -> None:
+async def list_problems(cluster: TwoShards) -> list[str]:
+    master, replica = [
+        read_sync_report(parse_info(await cluster.call(node, "INFO", "replication")))
+        for node in cluster.list_roles(cluster.first)
+    ]
+    return [problem.kind for problem in find_sync_problems({"a": master}, {"b": replica})]
+
+
+@pytest.mark.parametrize("lines", [CACHE, long(("appendonly no", "save 60 1", "appendfsync no"))])
+def test_a_cache_accepts_writes_after_each_failover(lines: tuple[str, ...]) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        assert await list_problems(cluster) == []
+        for count in (1, 2):
+            master, replica = cluster.list_roles(cluster.first)
+            await cluster.call(master, "CONFIG", "REWRITE")
+            master.crash(power=False)
+            assert await cluster.order(replica, "INCR", "{b}x") == count
+            cluster.repair()
+            await cluster.settle()
+
+    run_scenario(scenario, *lines)
+
+
+@pytest.mark.parametrize(
+    ("lines", "kind"),
+    [
+        ((), NO_LOG),
+        long(("appendonly no", "save 60 1"), NO_LOG),
+        ((*CACHE, "min-sync-replicas 1"), NO_SPARE),
+    ],
+)
+def test_settings_that_will_stop_writes_are_reported(lines: tuple[str, ...], kind: str) -> None:
     async def scenario(cluster: TwoShards) -> None:
         master = cluster.first[0]
+        settings = ("appendonly", "no", "save", "", "appendfsync", "no")
+        await cluster.call(master, "CONFIG", "SET", *settings)  # which makes no cache
+        assert await list_problems(cluster) == [kind]
         await lose_replica(cluster)
-        with pytest.raises(NotYet, match=r"NOSYNCREPLICAS .* appendfsync no"):
+        with pytest.raises(NotYet, match="NOSYNCREPLICAS"):
             await cluster.call(master, "SET", "{b}x", 1)
-        await cluster.call(master, "CONFIG", "SET", "appendfsync", "no")
-        assert await cluster.call(master, "INCR", "{b}x") == 1
 
-    run_scenario(scenario, "appendonly no")
+    run_scenario(scenario, *lines)

@@ -147,7 +147,7 @@ def test_an_empty_master_without_a_file_waits_for_its_replica() -> None:
         await cluster.verify()
         assert cluster.find_home() is cluster.second
 
-    run_scenario(scenario, "appendonly no", split=SLOTS)
+    run_scenario(scenario, "appendonly no", "save 3600 1", split=SLOTS)
 
 
 # Grants that stay undecided.

@@ -32,12 +32,15 @@ NO_GOOD_COPY: Final = "no-good-copy"
 LOST_VOTERS: Final = "lost-voters"
 DAMAGED: Final = "damaged-files"
 SOLE_MEMBER: Final = "sole-member"
+NO_LOG: Final = "no-log"
+NO_SPARE: Final = "no-spare-replica"
 VOTERS: Final = "sync-voters"
 LOSS: Final = "sync-loss"
 MIXED: Final = "asynchronous"
 
 STOPS: Final = (NO_GOOD_COPY, LOST_VOTERS)
 """The kinds of outage that only an operator can end."""
+CACHE_ADVICE: Final = 'If the data may be lost, start all nodes with `appendonly no` and `save ""`.'
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +66,8 @@ class SyncReport:
     lacks_good_copy: bool = False
     offset: int = 0
     is_cache: bool = False
+    lacks_log: bool = False
+    min_replicas: int = 0
 
     @property
     def takes_part(self) -> bool:
@@ -77,7 +82,8 @@ class SyncReport:
     def describe(self) -> str:
         """Describe in words how safe a master's acknowledged writes are."""
         if self.guarantee == REPLICAS:
-            return f"synchronous: acknowledged writes are on {len(self.members)} nodes"
+            kind = "a cache" if self.is_cache else "synchronous"
+            return f"{kind}: acknowledged writes are on {len(self.members)} nodes"
         if self.guarantee == DISK:
             return "synchronous: acknowledged writes are on the master's disk only"
         if self.guarantee == MEMORY:
@@ -129,6 +135,8 @@ def read_sync_report(info: Mapping[str, str]) -> SyncReport:
         damage=info.get("sync_damage", ""),
         lacks_good_copy=info.get("sync_lacks_good_copy") == "1",
         is_cache=info.get("sync_cache") == "1",
+        lacks_log=info.get("sync_lacks_log") == "1",
+        min_replicas=int(info.get("sync_min_replicas", 0)),
         offset=int(info.get("master_repl_offset", 0)),
     )
 
@@ -181,7 +189,37 @@ def find_sync_problems(
     for name, report in masters.items():
         found = {} if report.shard in stopped else _examine(name, report)
         problems += [SyncProblem(kind, name, text) for kind, text in found.items()]
+    return problems + _predict_refusals(masters, reports)
+
+
+def _predict_refusals(
+    masters: Mapping[str, SyncReport], reports: Mapping[str, SyncReport]
+) -> list[SyncProblem]:
+    """Report the nodes that would refuse writes as masters, once their shard has lost a member."""
+    sizes = {each.shard: len(each.members) for each in masters.values() if each.state == "serving"}
+    replicas_left = {
+        name: sizes[report.shard] - 2
+        for name, report in sorted(reports.items())
+        if report.is_member and sizes.get(report.shard, 0) > 1
+    }
+    problems = []
+    if names := [n for n, left in replicas_left.items() if reports[n].lacks_log and not left]:
+        text = (
+            f"After a failover, {_name_first(names)} would refuse writes, with neither a replica "
+            f"nor an append-only file. Set `appendonly yes`, or add replicas. {CACHE_ADVICE}"
+        )
+        problems.append(SyncProblem(NO_LOG, names[0], text))
+    if names := [n for n, left in replicas_left.items() if left < reports[n].min_replicas]:
+        text = (
+            f"After a failover, {_name_first(names)} would refuse writes, with fewer replicas than "
+            "`min-sync-replicas` or `min-replicas-to-write`. Add replicas, or lower the setting."
+        )
+        problems.append(SyncProblem(NO_SPARE, names[0], text))
     return problems
+
+
+def _name_first(names: list[str]) -> str:
+    return names[0] if len(names) == 1 else f"{names[0]} and {len(names) - 1} more"
 
 
 def _explain_damage(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem:
@@ -361,7 +399,6 @@ def _explain_refusal(report: SyncReport) -> str:
     if report.state == "read-only":
         return (
             "refuses writes, which would have too few copies. Start a replica, lower "
-            "min-sync-replicas, or set `appendonly yes`. If this is a cluster that may lose its "
-            "data, set `appendfsync no`."
+            f"min-sync-replicas, or set `appendonly yes`. {CACHE_ADVICE}"
         )
     return ""

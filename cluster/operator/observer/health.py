@@ -108,8 +108,12 @@ def assess(survey: Survey) -> Health:
     ]
     slots = survey.uncovered
     masters = [master for master in survey.masters if master.slots or not survey.is_cluster]
-    is_stopped = bool(survey.outages) or any(master.level is Severity.BAD for master in masters)
-    if slots or not masters or is_stopped:
+    bad_states = {master.state for master in masters if master.level is Severity.BAD}
+    if bad_states == {"saving fails"} and not (slots or survey.outages):
+        return Health(
+            DOWN, Severity.BAD, "All keys can be read, but a master cannot save writes.", problems
+        )
+    if slots or not masters or survey.outages or bad_states:
         summary = f"{slots:,} slots have no master." if slots else "A master does not serve."
         return Health(DOWN, Severity.BAD, f"{summary} Some keys are unavailable.", problems)
     is_starting = any(master.state in (LOADING, "starting") for master in masters)

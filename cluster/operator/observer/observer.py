@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.guarantees import STOPS, WAITING
+from sentrio.cluster.operator.deployment.guarantees import NO_SPARE, STOPS, WAITING
 from sentrio.cluster.operator.deployment.node_pool import NodePool
 from sentrio.cluster.operator.deployment.remedies import is_deployed
 from sentrio.cluster.operator.deployment.routers import RouterReport, fetch_routers
@@ -33,6 +33,7 @@ from sentrio.cluster.operator.observer.reading import (
     arrange,
     is_joining,
     list_clock_problems,
+    list_notes,
     list_sync_problems,
     read_node,
     read_router,
@@ -425,7 +426,8 @@ class DeploymentObserver:
             is_cluster=bool(lines),
             is_deployed=any(is_deployed(each.server) for each in self._nodes.probes.values()),
             outages=tuple(each.text for each in problems if each.kind in (*STOPS, WAITING)),
-            warnings=tuple(problem.text for problem in problems) + skews,
+            warnings=tuple(each.text for each in problems if each.kind != NO_SPARE) + skews,
+            notes=tuple(list_notes(nodes, self._nodes.probes, problems)),
             skews=skews,
         )
         found = probes if probes or self._has_no_sentinel else None

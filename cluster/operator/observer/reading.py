@@ -12,6 +12,7 @@ from sentrio.cluster.operator.deployment.clocks import (
     sample_clock,
 )
 from sentrio.cluster.operator.deployment.guarantees import (
+    NO_SPARE,
     SyncProblem,
     find_sync_problems,
     read_sync_report,
@@ -119,6 +120,19 @@ def list_sync_problems(
             if node.state == "deposed" and not node.guarantee
         }
     return find_sync_problems(masters, reports)
+
+
+def list_notes(
+    nodes: Sequence[NodeStatus],
+    probes: Mapping[Address, NodeProbe],
+    problems: Iterable[SyncProblem],
+) -> list[str]:
+    """Return what follows from deliberate settings, and so does not count against health."""
+    notes = [problem.text for problem in problems if problem.kind == NO_SPARE]
+    reports = [read_sync_report(probes[node.address].info) for node in nodes if node.guarantee]
+    if reports and all(report.is_cache for report in reports):
+        notes.insert(0, "This is a cache: a shard may lose its data if all its nodes stop.")
+    return notes
 
 
 def list_clock_problems(

@@ -171,6 +171,7 @@ def describe_survey(survey: Survey) -> dict[str, Any]:
         **assess(survey).as_json(),
         "nodes": [_describe(node) for node in survey.all()],
         "warnings": list(survey.warnings),
+        "notes": list(survey.notes),
         "archive_age": survey.archive_age,
         "failovers": [_describe_failover(failover) for failover in survey.failovers],
     }

@@ -48,6 +48,8 @@ def format_summary(survey: Survey, width: int, folder_option: str = "") -> list[
         "archive": _draw_archive(survey.archive_age),
     }
     lines += [Text.assemble((f"{name:<11}", "dim"), text) for name, text in facts.items() if text]
+    for note in survey.notes:
+        lines += [Text(), *map(Text, textwrap.wrap(note, width))]
     if problems:
         lines += [Text(), *map(Text, textwrap.wrap(health.summary, width))]
     for problem in problems[:MAX_PROBLEMS]:

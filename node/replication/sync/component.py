@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.node.client.address import Address
-from sentrio.node.config import ConfigError
+from sentrio.node.config import Config, ConfigError
 from sentrio.node.config.replication import NO_SENTINELS
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_DISK
@@ -89,6 +89,12 @@ DIRECTIVES: Final = (
 )
 
 
+def _describes_cache(config: Config) -> bool:
+    """Return whether the operator has explicitly given up durability. Defaults do not count."""
+    is_log_off = "appendonly" in config.loaded and not config.boolean("appendonly")
+    return is_log_off and (not config.save_points() or config.text("appendfsync") == "no")
+
+
 class SyncReplication(Component):
     """Connects the :class:`~.protocol.machine.SyncMachine` with the server.
 
@@ -129,6 +135,7 @@ class SyncReplication(Component):
         self.on_event: list[Callable[[], None]] = []  # called after each state machine event
         self._server = server
         self._config = server.config
+        self._was_started_as_cache = _describes_cache(server.config)
         self._role = role
         self._history = history
         self._feed = feed
@@ -253,8 +260,6 @@ class SyncReplication(Component):
         config = self._config
         has_aof = self._aof.state == ON
         writer = self._aof.writer
-        # `appendonly no` is the default, so by itself it does not show that data may be lost.
-        is_volatile = not config.boolean("appendonly") and config.text("appendfsync") == "no"
         return SyncSettings(
             self._shard if self._role.clustered else config.text("sync-master-name"),
             self._name or self._find_address(),
@@ -266,7 +271,7 @@ class SyncReplication(Component):
             has_aof,
             has_aof and writer.policy == ALWAYS and not writer.skip_sync_during_child,
             self.replies.is_importing,
-            is_cache=self._role.clustered and is_volatile,
+            is_cache=self._was_started_as_cache and not config.boolean("appendonly"),
         )
 
     def _find_address(self) -> str:
@@ -763,6 +768,11 @@ class SyncReplication(Component):
         machine = self.active_machine
         if machine is not None:
             fields += describe(machine, state, self.now())
+        config = self._config
+        if not config.boolean("appendonly") and not self._was_started_as_cache:
+            fields.append(("sync_lacks_log", 1))
+        if minimum := max(map(config.integer, ("min-sync-replicas", "min-replicas-to-write"))):
+            fields.append(("sync_min_replicas", minimum))
         fed = self._feed.replicas.values()
         replicas = [each for each in fed if not each.snapshot_only and not each.is_archiver]
         return [

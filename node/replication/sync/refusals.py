@@ -19,7 +19,7 @@ TOO_FEW_REPLICAS: Final = Error(
 )
 NO_SECOND_COPY: Final = Error(
     b"NOSYNCREPLICAS No replica is in sync, and there is no append-only file. Start a replica, or "
-    b"set appendonly yes. If this is a cluster that may lose its data, set appendfsync no."
+    b'set appendonly yes. If this is a cache, start its nodes with appendonly no and save "".'
 )
 
 

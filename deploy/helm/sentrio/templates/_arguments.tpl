@@ -53,7 +53,7 @@ directives have a dot, and are left to the job `check`.
 {{- $section := index . 1 -}}
 {{- $modules := (first .).Values.modules -}}
 {{- $known := (first .).Files.Lines "directives.txt" -}}
-{{- $own := "^(aclfile|bind|port|unixsocket.*|daemonize|logfile|dir|dbfilename|append(dir|file)name|requirepass|masterauth|protected-(control|mode)|appendonly|replicaof|slaveof|shutdown-timeout|metrics-.*|tls-(port|cluster|replication|(ca-)?cert-file|key-file)|sync-(replication|sentinels|sentinel-pass|state-file)|cluster(-enabled|-config-file|-port|-secret|-previous-secret|-allow-replica-migration|-announce-(ip|hostname))?)$" -}}
+{{- $own := "^(aclfile|bind|port|unixsocket.*|daemonize|logfile|dir|dbfilename|append(dir|file)name|requirepass|masterauth|protected-(control|mode)|replicaof|slaveof|shutdown-timeout|metrics-.*|tls-(port|cluster|replication|(ca-)?cert-file|key-file)|sync-(replication|sentinels|sentinel-pass|state-file)|cluster(-enabled|-config-file|-port|-secret|-previous-secret|-allow-replica-migration|-announce-(ip|hostname))?)$" -}}
 {{- range $name, $value := last . }}
 {{- if or (regexMatch $own $name) (and (eq $section "nodes") (eq $name "shutdown-on-sigterm")) }}
 {{- fail (printf "The chart sets the directive %s itself. Remove it from %s.config." $name $section) }}

@@ -55,7 +55,9 @@ spec:
             - name: OPTIONS
               value: >-
                 --protected-mode no
+                {{- if not (hasKey $.Values.nodes.config "appendonly") }}
                 --appendonly yes
+                {{- end }}
                 --shutdown-on-sigterm failover
                 --shutdown-timeout {{ div (mul 3 $.Values.nodes.terminationGracePeriodSeconds) 4 }}
                 --cluster-enabled yes

@@ -24,6 +24,11 @@ def test_a_replica_that_is_not_in_sync_yet_is_a_problem() -> None:
     assert assess(change(survey, 7003, is_in_sync=True)).word == HEALTHY
 
 
+def test_keys_on_a_full_disk_are_not_called_unavailable() -> None:
+    survey = change(make_cluster(), 7000, state="saving fails", level=Severity.BAD)
+    assert assess(survey).summary.startswith("All keys can be read")
+
+
 def test_a_zone_with_all_nodes_is_named() -> None:
     survey = make_cluster()
     for node in survey.nodes:
