@@ -76,6 +76,7 @@ class ManagedCluster(ClusterMode):
             ("cluster_catalog_definition_bytes", catalog.definitions.size),
             ("cluster_catalog_sharing", self.sharing.scope),
             ("cluster_catalog_pending", int(self.sharing.is_pending)),
+            *self.transactions.describe_in_doubt(),
         ]
 
     def tick(self, now_ns: int) -> None:

@@ -17,6 +17,8 @@ import pytest
 import trio
 
 from sentrio.cluster.operator.deployment.local.control import ask
+from sentrio.cluster.transactions.protocol.locks import key_lock
+from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import SENTRIO, free_port, free_port_range, scale_timeout, wait_until
 from tests.support.clients.wire import Client
 
@@ -118,6 +120,31 @@ def test_lost_shard(shell: Shell) -> None:
     shell.follow("del-node")
     (shard,) = re.findall(r"sync_shard:(\w+)", info)
     shell.run("cli", "-p", shell.sentinels[0], "SENTINEL", "SYNC-FORGET", shard)
+    shell.expect("Healthy")
+
+
+@pytest.mark.long
+def test_shard_that_is_lost_during_a_transaction(shell: Shell) -> None:
+    shell.start(2, *PROTECTED)
+    lost, master, _, replica = shell.nodes
+    shell.run("cluster", "backup", master, "before")
+    shell.kill(*shell.nodes[::2])
+    # This prepares the surviving part of `MSET a 2 b 2`, as a router would.
+    request = ("cli", "-p", master, "CLUSTER", "TRANSACTION", "t1", "TRY", "", key_lock(b"a"))
+    token = shell.run(*request, "RELEASE", "").split()[1]
+    steps = ("TOKEN", 1, token, "AS", 2, 0, 2, "WRITE", 3, "SET", "a", 2)
+    assert "DONE" in shell.run(*request, "PREPARE", f"{key_slot(b'a')} {key_slot(b'b')}", *steps)
+    shell.expect(f"in doubt (1 on 127.0.0.1:{master}) wait for the shard of 127.0.0.1:{lost}")
+    shell.run("cli", "-p", master, "BGSAVE")
+    shell.run("cluster", "failover", replica, replica, "--yes")
+    shell.expect(f"in doubt (1 on 127.0.0.1:{replica})", "cluster", "check")
+    fix = ("cluster", "fix", replica, "--fix-with-unreachable-masters", "--yes")
+    assert "In doubt: the transaction t1" in shell.run(*fix, "--dry-run", code=1)
+    assert "Committed the transaction t1" in shell.run(*fix)
+    assert shell.run("cli", "GET", "a") == "2\n"
+    shell.run("cluster", "restore", replica, "before", "--replace", "--yes")
+    assert shell.run("cli", "MGET", "a", "b") == "1\n1\n"
+    shell.run("up", "--start", "all", "--wait")
     shell.expect("Healthy")
 
 

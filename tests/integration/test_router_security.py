@@ -67,6 +67,7 @@ def test_internal_commands_need_permission_and_are_denied_to_scripts(
         ("CLUSTER", "TRANSACTION_RO", "id", "TRY", "", "0", "RELEASE", ""),
         ("CLUSTER", "TRANSACTION_FORGET", "id"),
         ("CLUSTER", "TRANSACTION_STATUS", 0, "id"),
+        ("CLUSTER", "TRANSACTION_LIST"),
         ("CLUSTER", "COMPLETIONS", "OPEN"),
     )
     assert admin("ACL", "SETUSER", "limited", "on", ">pass", "+@all", "~own:*") == OK

@@ -32,9 +32,10 @@ from tests.simulation.two_shards import (
     get_machine,
     is_recorded,
     run_scenario,
+    wipe_sentinel,
 )
-from tests.workload.deployment import NotYet, extend_config
-from tests.workload.platform import CONFIG_FILE, Process
+from tests.workload.deployment import NotYet
+from tests.workload.platform import Process
 from tests.workload.resharding import recover_quorum
 
 
@@ -191,16 +192,6 @@ def test_a_catalog_that_has_its_majority_is_not_rewritten() -> None:
         await cluster.verify()
 
     run_scenario(scenario)
-
-
-def wipe_sentinel(cluster: TwoShards) -> None:
-    sentinel = cluster.sentinel
-    sentinel.crash(power=False)
-    files, folder = sentinel.open_disk()
-    files.remove(f"{folder}/{CONFIG_FILE}")
-    entry = f"{cluster.first[0].host} {cluster.platform.port}"
-    extend_config(sentinel, [f"sentinel monitor-cluster shop {entry} 1"])
-    sentinel.start()
 
 
 @pytest.mark.long_except("current", "lost")

@@ -31,8 +31,8 @@ from tests.simulation.clockwork import run
 from tests.simulation.everything import Node, Simulation
 from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
-from tests.workload.deployment import SERVICE, Cluster, NotYet, Shard
-from tests.workload.platform import Broken, Process
+from tests.workload.deployment import SERVICE, Cluster, NotYet, Shard, extend_config
+from tests.workload.platform import CONFIG_FILE, Broken, Process
 from tests.workload.resharding import move_slot
 
 SLOT: Final = key_slot(b"{b}")
@@ -293,6 +293,17 @@ class TwoShards(Cluster):
 
         running = [n for n in self.nodes if isinstance(n, Node) and n.ready]
         return max([node for node in running if not node.processor.is_stalled], key=rank)
+
+
+def wipe_sentinel(cluster: TwoShards) -> None:
+    """Restart the sentinel without its state."""
+    sentinel = cluster.sentinel
+    sentinel.crash(power=False)
+    files, folder = sentinel.open_disk()
+    files.remove(f"{folder}/{CONFIG_FILE}")
+    entry = f"{cluster.first[0].host} {cluster.platform.port}"
+    extend_config(sentinel, [f"sentinel monitor-cluster shop {entry} 1"])
+    sentinel.start()
 
 
 def run_scenario(

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.managed.catalog_changes import NOT_RECORDED
 from sentrio.cluster.managed.commands.family import ManagedFamily
 from sentrio.cluster.member.commands.family import parse_slot
 from sentrio.cluster.transactions.protocol.messages import (
@@ -36,6 +37,7 @@ SYNTAX: Final = (
 # and chooses which of its operations get ACL checks. A request that only takes shared locks, as a
 # backup does, needs only permission for the command.
 NEEDS_ALL_RIGHTS: Final = b"NOPERM Only a user with all rights may coordinate transactions"
+MAX_LISTED_WRITES: Final = 10  # for each transaction
 CANNOT_SYNC: Final = (
     b"MISCONF The transaction reads from a shard that cannot write its append-only file. Free "
     b"space on that shard's disks."
@@ -152,6 +154,36 @@ class TransactionCommands(ManagedFamily):
         return [
             transactions.answer(ctx, slot, txid).encode()
             for slot, txid in zip(slots, argv[3::2], strict=True)
+        ]
+
+    @GROUP.command(
+        "cluster|transaction_list",
+        2,
+        f"readonly {FLAGS}",
+        traits="ignores_locks",
+        since="8.8.0",
+        complexity="O(N) for N transactions.",
+        summary="Lists the transactions that a master has prepared.",
+        categories="-read",
+        doc_flags=("syscmd",),
+    )
+    def list_prepared(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return each one's ID, a slot of each participant (this one first), and its first writes.
+
+        Only a user with all rights sees the writes. The reply waits until the log is durable, so
+        no failover brings back a transaction that has ended.
+        """
+        transactions = self._mode.transactions
+        if not transactions.participant.is_active:
+            raise ReplyError(NOT_RECORDED)
+        if not self._mode.sync.can_sync:
+            raise ReplyError(CANNOT_SYNC)
+        self._mode.sync.require_durability(ctx)
+        limit = MAX_LISTED_WRITES if ctx.user.unlimited else 0
+        return [
+            [part.txid, [*part.slots], [*transactions.summarize_writes(part, limit)]]
+            for part in transactions.participant.parts.values()
+            if part.slots
         ]
 
 

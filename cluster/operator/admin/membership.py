@@ -402,7 +402,10 @@ async def add_node(
     ``master`` names the master to replicate. With ``replica`` and no master, the one with the
     fewest replicas is chosen. Raises Declined, Failed, Refused, Unreachable.
     """
-    topology = await survey_healthy(pool)
+    topology = await pool.survey()
+    # A managed shard may need a replica in order to accept writes, even while another one is down.
+    if not (topology.is_managed and (replica or master)):
+        topology = await survey_healthy(pool)
     address = Address(await resolve_host(address.host), address.port)
     new = await pool.inspect(address)
     address = new.address

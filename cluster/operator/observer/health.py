@@ -90,6 +90,7 @@ def assess(survey: Survey) -> Health:
         *(Problem(Severity.BAD, text) for text in survey.outages),
         *_explain_ownerless_slots(survey),
         *(_explain(each, survey) for each in faulty if each.address in stuck),
+        *_explain_in_doubt(survey),
         *(Problem(Severity.BAD, text) for text in survey.obstacles),
         *(_explain(each, survey) for each in faulty if each.address not in stuck),
     ]
@@ -118,6 +119,8 @@ def assess(survey: Survey) -> Health:
         return Health(DOWN, Severity.BAD, f"{summary} Some keys are unavailable.", problems)
     is_starting = any(master.state in (LOADING, "starting") for master in masters)
     service = "A master does not serve yet, and" if is_starting else "All keys are served, but"
+    if any(master.in_doubt for master in masters):
+        service = "Some keys are locked, and"
     if survey.obstacles:
         summary = f"{service} a failover could not succeed right now."
         return Health(NO_FAILOVER, Severity.BAD, summary, problems)
@@ -143,6 +146,29 @@ def _explain_ownerless_slots(survey: Survey) -> list[Problem]:
         return []
     text = f"{count:,} slots belong to no node with a known address"
     return [Problem(Severity.BAD, text, explain_lost_shard(entries[0]))]
+
+
+def _explain_in_doubt(survey: Survey) -> list[Problem]:
+    """Report the transactions in doubt, and the shards that they wait for."""
+    counts = [f"{node.in_doubt:,} on {node.address}" for node in survey.nodes if node.in_doubt]
+    if not counts:
+        return []
+    owners = [
+        next((node for node in survey.nodes if node.slots >> slot & 1), None)
+        for slot in {slot for node in survey.nodes for slot in node.awaited_slots}
+    ]
+    # While its router is still waiting, a master has not asked even the shards that are well.
+    faulty = [node for node in owners if node is None or node.level is not Severity.GOOD]
+    names = {
+        f"the shard of {node.address}" if node else "a lost shard" for node in faulty or owners
+    }
+    text = f"Transactions in doubt ({', '.join(counts)}) wait for {' and '.join(sorted(names))}"
+    remedy = (
+        "Their keys stay locked until that shard serves again, or you accept its loss."
+        if faulty
+        else "If this lasts, check that the masters reach each other, and their masterauth."
+    )
+    return [Problem(Severity.BAD, text, remedy)]
 
 
 def _explain(server: NodeStatus, survey: Survey) -> Problem:

@@ -63,6 +63,8 @@ def read_node(
     # A cluster's master without slots has no writes to guarantee.
     has_data = role is ServerRole.REPLICA or line is None or bool(line.slots)
     is_current = silence is None and probe.has_answered and has_data
+    cluster = probe.cluster if is_current else {}
+    awaited = cluster.get("cluster_in_doubt_awaited_slots", "")
     return NodeStatus(
         address,
         role,
@@ -88,6 +90,8 @@ def read_node(
         round_trip_ms=round(1000 * probe.round_trip, 3),
         zone=info.get("availability_zone", ""),
         archive_age=int(info["archive_age_seconds"]) if "archive_age_seconds" in info else None,
+        in_doubt=get_integer(cluster, "cluster_in_doubt_transactions"),
+        awaited_slots=tuple(int(slot) for slot in awaited.split(",") if slot),
     )
 
 

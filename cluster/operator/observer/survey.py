@@ -56,6 +56,8 @@ class NodeStatus:
     - ``archive_age`` is the node's `archive_age_seconds`, or None if no archiver has reported to
       it.
     - ``zone`` is the node's `availability-zone`, if it has one.
+    - ``in_doubt`` counts a master's transactions in doubt, and ``awaited_slots`` has a slot of each
+      shard that they wait for.
 
     The field names are the keys of `sentrio top --json`.
     """
@@ -85,6 +87,8 @@ class NodeStatus:
     round_trip_ms: float = 0.0
     archive_age: int | None = None
     zone: str = ""
+    in_doubt: int = 0
+    awaited_slots: tuple[int, ...] = ()
 
     @property
     def is_reachable(self) -> bool:

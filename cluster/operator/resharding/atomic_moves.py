@@ -307,11 +307,16 @@ class AtomicMover:
 
 
 async def await_jobs(
-    pool: NodePool, members: Sequence[Member], display: Display, source: str = ""
+    pool: NodePool,
+    members: Sequence[Member],
+    display: Display,
+    source: str = "",
+    slots: set[int] | None = None,
 ) -> bool:
     """Wait until these nodes have no active migration jobs. Return whether there were any.
 
-    With ``source``, only jobs from the node with that ID count.
+    With ``source``, only jobs from the node with that ID count. With ``slots``, only jobs that move
+    one of them count.
     """
     announced: set[str] = set()
     while True:
@@ -319,6 +324,8 @@ async def await_jobs(
         for member in members:
             for job in await pool.list_jobs(member):
                 if not job.is_active or source not in ("", job.source):
+                    continue
+                if slots and slots.isdisjoint(job.slots):
                     continue
                 if job.id not in announced:
                     announced.add(job.id)

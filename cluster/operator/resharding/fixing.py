@@ -31,6 +31,7 @@ from sentrio.cluster.operator.resharding.data_types import check_moves
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.mover import Mover, execute_moves
 from sentrio.cluster.operator.resharding.repair import Repair, plan_repairs, slots_to_examine
+from sentrio.cluster.operator.resharding.resolution import find_in_doubt, resolve_in_doubt
 from sentrio.cluster.placement.balancing import Move
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Request, Word
@@ -48,11 +49,10 @@ async def fix(
     """Repair the cluster. Return the result for `--json`, and whether no error remains.
 
     Raises Refused if masters with slots are unreachable, unless ``ignore_unreachable`` is set and
-    no running node has their keys.
+    no running node has their keys. It must also be set to end the transactions that wait for slots
+    without a master.
     """
-    topology = await settle(pool)
-    if not display.dry_run and await await_jobs(pool, topology.masters(), display):
-        topology = await settle(pool)
+    topology = await (settle(pool) if display.dry_run else _settle_moves(pool, display))
     strays = await pool.find_strays(topology)
     found = diagnose(topology, strays) + blocking(diagnose_guarantees(topology))
     show_findings(found, display)
@@ -71,11 +71,20 @@ async def fix(
                 "--fix-with-unreachable-masters."
             )
         display.warn(f"Other masters will get the slots of {names}. Their keys will be lost.")
+    in_doubt = await find_in_doubt(pool, topology)
+    for transaction in in_doubt:
+        display.warn(f"In doubt: the {transaction}")
+    if in_doubt and not ignore_unreachable:
+        raise Refused(
+            "Transactions wait for a shard that has no master. Start its nodes. To end them "
+            "without that shard and lose its part of them, use --fix-with-unreachable-masters."
+        )
     epochs = [finding for finding in found if finding.kind == EPOCHS]
     disputes = disputed(topology)
     document: dict[str, Any] = {
         "found": [finding.as_json() for finding in found],
         "repairs": describe_repairs(repairs),
+        "transactions": [transaction.as_json() for transaction in in_doubt],
         "changed": False,
     }
     if not repairs and not disputes and not epochs:
@@ -83,6 +92,8 @@ async def fix(
             display.good("Nothing to fix")
         return document, not blocking(found)
     show_repairs(repairs, topology, display)
+    if in_doubt:
+        display.say("Each transaction in doubt will be committed, unless a survivor lacks it")
     if disputes:
         display.say(f"All masters will be told the owners of {len(disputes)} disputed slots")
     if epochs:
@@ -90,10 +101,12 @@ async def fix(
     if display.dry_run:
         return document, not blocking(found)
     display.confirm("Apply these repairs?")
+    if ignore_unreachable:
+        document["transactions"] = await resolve_in_doubt(pool, topology, display)
     await apply_repairs(pool, topology, repairs, options, display)
     await _settle_disputes(pool)
     await _settle_epochs(pool)
-    topology = await settle(pool)
+    topology = await _settle_moves(pool, display)
     # Assigning slots that had neither a master nor keys cannot have left strays.
     left = diagnose(
         topology, await pool.find_strays(topology) if strays or disputes or owned else None
@@ -109,13 +122,25 @@ async def fix(
     return document, not blocking(left)
 
 
+async def _settle_moves(pool: NodePool, display: Display) -> Topology:
+    """Wait for the atomic moves that can end without a repair, and return the topology."""
+    topology = await settle(pool)
+    # A move waits for the transactions of its slots, and those may wait for a lost shard.
+    lost = topology.uncovered() if topology.is_managed else None
+    if await await_jobs(pool, topology.masters(), display, slots=lost):
+        return await settle(pool)
+    return topology
+
+
 def _check_no_copy_survives(topology: Topology) -> None:
     """Raise Refused if a running node has the keys of an unreachable master, or is loading them."""
     for master in topology.absent_masters():
         copies = [
             node_id
             for node_id in topology.find_survivors(master)
-            if node_id in topology.loading or topology.members[node_id].keys
+            if node_id in topology.loading
+            or topology.members[node_id].keys
+            or topology.members[node_id].sync.is_member  # its only keys may be in a transaction
         ]
         if copies:
             raise Refused(

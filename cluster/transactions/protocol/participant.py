@@ -76,6 +76,8 @@ from sentrio.node.protocol.retries import MIXED_RELEASES
 COORDINATOR_TIMEOUT_MS: Final = 1_000
 # An open part is aborted after this long without a request, in case a bug has leaked its locks.
 MAX_OPEN_MS: Final = 10 * COORDINATOR_TIMEOUT_MS
+# A part that stays prepared for this long is *in doubt*: asking the other shards has not ended it.
+IN_DOUBT_MS: Final = 2 * COORDINATOR_TIMEOUT_MS
 RETENTION_MS: Final = 120_000  # how long replies are kept for the coordinator to fetch
 MAX_RETAINED_BYTES: Final = 64 * 1024 * 1024  # the limit for outcomes and their replies
 
@@ -154,6 +156,7 @@ class Participant(ParticipantState):
         super().__init__(token)
         self.committed = self.aborted = self.resolved = 0  # counters of parts
         self._driver = driver
+        self._asked_again_at = 0
 
     # Becoming and ceasing to be the master.
 
@@ -329,6 +332,11 @@ class Participant(ParticipantState):
                 return part
         return None
 
+    def list_in_doubt(self, now: int) -> list[TransactionPart]:
+        """Return the parts that have been prepared for at least IN_DOUBT_MS."""
+        parts = self.parts.values()
+        return [part for part in parts if part.slots and now - part.since >= IN_DOUBT_MS]
+
     def grant(self) -> list[TransactionPart]:
         """Return the waiting parts whose turn has come. The caller notifies their coordinators."""
         return [self.parts[txid] for txid in self.locks.grant()]
@@ -459,6 +467,13 @@ class Participant(ParticipantState):
             self._driver.append(encode_request([FORGET_RECORD, *obsolete]))
         if obligations is not None:
             invariants.check_obligations(self, obligations)
+        # A shard that has answered "prepared" may since have learned the outcome, which this one
+        # then need not hear from a shard that is down.
+        if questions and now - self._asked_again_at >= COORDINATOR_TIMEOUT_MS:
+            self._asked_again_at = now
+            for part in self.list_in_doubt(now):
+                answered = [slot for slot in part.slots[1:] if slot not in part.unknown]
+                questions += [(slot, part.txid) for slot in answered]
         if questions:
             self._driver.ask(questions)
 
@@ -486,8 +501,9 @@ class Participant(ParticipantState):
         if state not in (IS_COMMITTED, IS_COMMITTING, IS_ABSENT, IS_PREPARED):
             return
         part = self.parts.get(txid)
-        if part is not None and slot in part.unknown and self._driver.may_finish():
-            part.unknown.remove(slot)
+        if part is not None and slot in part.slots and self._driver.may_finish():
+            if slot in part.unknown:
+                part.unknown.remove(slot)
             if state == IS_ABSENT:
                 self._abort(part)
             elif state != IS_PREPARED or not part.unknown:

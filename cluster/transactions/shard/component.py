@@ -42,6 +42,7 @@ from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.delegated_scripts import DelegatedScripts
 from sentrio.cluster.transactions.shard.expirations import Expirations
 from sentrio.cluster.transactions.shard.guard import LockGuard
+from sentrio.cluster.transactions.shard.in_place import DEFERRED, EFFECT
 from sentrio.cluster.transactions.shard.long_scripts import LongScripts
 from sentrio.cluster.transactions.shard.ownership import owns_all
 from sentrio.cluster.transactions.shard.publications import list_publications
@@ -239,6 +240,18 @@ class ShardTransactions(TaskComponent):
                 return IS_COMMITTING
             session.marks.next |= ACCESS_WRITE  # it fails if too few replicas are left meanwhile
         return state
+
+    def summarize_writes(self, part: TransactionPart, limit: int) -> list[bytes]:
+        """Return a part's first ``limit`` writes, each as a command's name and one key, if any."""
+        writes: list[bytes] = []
+        for argv in (change[3:] for change in part.changes if change[0] in (EFFECT, DEFERRED)):
+            command = self.engine.table.find_logged(argv)
+            if isinstance(command, Command):
+                name, keys = command.name.upper(), self._cluster.redirector.list_keys(command, argv)
+                writes += [b"%b %b" % (name, key) for key in keys[:limit]] or [name]
+            if len(writes) >= limit:
+                break
+        return writes[:limit]
 
     def session_closed(self, session: Session) -> None:
         if self._is_guarding:
@@ -470,6 +483,15 @@ class ShardTransactions(TaskComponent):
             self._server.log.warning(f"A logged transaction is malformed, and is ignored: {error}")
 
     # INFO.
+
+    def describe_in_doubt(self) -> list[tuple[str, object]]:
+        """Return the fields of CLUSTER INFO about transactions in doubt."""
+        parts = self.participant.list_in_doubt(self._now())
+        slots = sorted({slot for part in parts for slot in part.unknown})
+        return [
+            ("cluster_in_doubt_transactions", len(parts)),
+            ("cluster_in_doubt_awaited_slots", ",".join(map(str, slots))),
+        ]
 
     def sections(self) -> Sequence[Section]:
         return (Section("Cluster", self._collect),)

@@ -36,7 +36,7 @@ LONG_WAIT_NS: Final = 50_000_000
 MAX_WAIT_NS: Final = 3_000_000_000  # shorter than the timeout after which redis-py resends
 IS_LOCKED: Final = Error(
     b"TRYAGAIN The slot is locked by a transaction over several slots. If this lasts, a shard of "
-    b"that transaction has no master."
+    b"that transaction has no master, and `sentrio status` names it."
 )
 # What a request may wait for, other than a lock.
 NOTHING: Final = -1
@@ -155,7 +155,8 @@ class LockGuard:
                 return WHOLE_SHARD
             sees_data = command.flags & READONLY != 0 or command.traits & traits.INSPECTS != 0
             if (sees_data or command.traits & traits.SYNCS) and self._find_unapplied(session):
-                return COMMITS
+                if command.flags & READONLY or not self._awaits_only_in_doubt(session):
+                    return COMMITS
             # A router's INFO follows CLUSTER COVERAGE, and counts only the committed keys.
             if (sees_data or command.traits & traits.PRECEDES_COUNT) and session.wake is not None:
                 if not self._in_place.may_undo():
@@ -170,6 +171,18 @@ class LockGuard:
         if session.wake is None and not self._engine.tentative.is_open:
             return None  # a script or a module is calling, and cannot wait
         return self._participant.find_unapplied(self._find_arrival(session))
+
+    def _awaits_only_in_doubt(self, session: Session) -> bool:
+        """Return whether all parts that a request would wait for are in doubt.
+
+        Only reads go on waiting then. An operator needs the other commands to end the outage, and
+        snapshots and replicas get the prepared parts anyway.
+        """
+        participant = self._participant
+        newest = 0
+        for part in participant.list_in_doubt(self._engine.ended_ns // 1_000_000):
+            newest = max(newest, part.serial)
+        return participant.find_unapplied(self._find_arrival(session), newest) is None
 
     def _find_arrival(self, session: Session) -> int:
         """Return the participant's serial at a time when a client's request had already arrived.
