@@ -363,7 +363,10 @@ def test_findings_of_check(shell: Shell) -> None:
     shell.kill(router["port"])
     shell.expect("ROUTERS FORGET", *check)
     shell.run("cluster", "call", shell.nodes[0], "CLUSTER", "ROUTERS", "FORGET", router["address"])
-    shell.run(*check)
+    # The nodes have forgotten the router, but it is still a part of the deployment.
+    assert "ROUTERS FORGET" not in shell.expect(f"up --start {router['port']}", *check)
+    shell.run("up", "--start", router["port"])
+    shell.expect("Healthy", *check)
 
 
 @pytest.mark.long

@@ -88,7 +88,7 @@ def never_ask(shard: Shard, questions: list[tuple[int, bytes]]) -> None:
 # With the first seed that has shown each bug. If the world changes, later ones are tried.
 BUGS: Final = [
     (Shard, "answer", keep_token, "not atomic|is lost", 164),
-    (Shard, "receive", trust_readers, "not strictly serializable", 15),
+    (Shard, "receive", trust_readers, "not strictly serializable", 61),
     (Shard, "ask", abort_alone, TORN, 1),
     (Shard, "may_give_away", move_with_outcome, TORN, 19),
     (Shard, "hold", reply_at_once, "not atomic|is lost", 2),
