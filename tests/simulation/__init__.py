@@ -5,9 +5,10 @@ produces the same run, to the last byte (:mod:`.worlds`). Invariants are checked
 run that violates one ends with :class:`tests.workload.platform.Broken`.
 
 The worlds of :mod:`.everything` have whole nodes, routers and sentinels under the workload of
-:mod:`tests.workload`, and :mod:`.gray` adds a check of liveness. :mod:`.replication` has whole
-nodes, checked after each step. The others have the state machines of the cluster and the sentinels,
-in larger numbers and for longer, and :mod:`.in_sync` those of synchronous replication.
+:mod:`tests.workload`, and :mod:`.gray` and :mod:`.progress` add checks of liveness.
+:mod:`.replication` has whole nodes, checked after each step. The others have the state machines of
+the cluster and the sentinels, in larger numbers and for longer, and :mod:`.in_sync` those of
+synchronous replication.
 
 - :mod:`.machine_world`: what the worlds of state machines share. :mod:`.bus_world` adds the nodes
   of a cluster, :mod:`.monitoring_world` sentinels;

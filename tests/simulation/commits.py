@@ -58,51 +58,34 @@ class CommitClient(ShopClient):
 
     async def _change_prices(self, link: Link, tag: bytes) -> None:
         order = self._begin_order(link, "MGET and MSET")
-        _check_prices(await self._request(link, tag, order, [("MGET", *PRICES)]) or [])
+        check_prices(await self._request(link, tag, order, [("MGET", *PRICES)]) or [])
         pairs = [word for key in PRICES for word in (key, order.token)]
         await self._request(link, tag, order, [("MSET", *pairs)])
 
 
-def _check_prices(prices: list[Reply]) -> None:
+def check_prices(prices: list[Reply]) -> None:
+    """Raise Broken unless these values of ``PRICES`` are those of one MSET."""
     if len(set(prices)) > 1:
         raise Broken(f"an MSET is not atomic: its keys have {prices}")
 
 
-class CommitsWorld(TwoShards):
-    """One run, from one seed."""
+class ShopCluster(TwoShards):
+    """Two shards with two routers and a shop, and the checks of safety after a fault."""
 
     def __init__(self, simulation: Simulation, seed: int) -> None:
         super().__init__(simulation, seed)
         simulation.max_skew_seconds = SHOP_SKEWS_SECONDS[seed % len(SHOP_SKEWS_SECONDS)]
         self.persistence = self.draw.choice(["everysec", "everysec", "everysec", "always"])
-        self._simulation = simulation
-        self._fault = FAULTS[seed % len(FAULTS)]
         self._shop = Shop(1)
-        self._has_struck = False
         self._struck_at = 0.0
         self._victims: list[Process] = []
 
-    async def run(self) -> dict[str, int]:
-        """Return how often each kind of event has happened. Raises Broken."""
-        await self._build()
-        common = (self, Ledger(), Requests(random.Random(0)), self._shop)
-        async with trio.open_nursery() as nursery:
-            for at, router in enumerate([*self.routers * 3, None]):
-                client = CommitClient(f"c{at}", *common, router=router, timeout=TIMEOUT_SECONDS)
-                nursery.start_soon(self._work, client)
-            await self._cause_fault()
-        await self.settle()
-        await self.insist(self._check_at_rest)
-        losses = await self._check_shop()
-        orders = Counter(f"orders {order.outcome.value}" for order in self._shop.history)
-        return {self._fault: 1, "losses reported": losses, **orders}
-
-    async def _build(self) -> None:
+    async def _build(self, *lines: str) -> None:
         draw = self.draw
         chunks = draw.choice([[], ["cluster-transaction-chunk-size 128"]])
         # Idle time is expensive, and the masters of a new cluster have nothing to catch up on.
         with patch("sentrio.cluster.protocol.health.WRITABLE_DELAY_MS", 0):
-            await self.start([f"appendfsync {self.persistence}", *chunks], SLOTS // 2)
+            await self.start([f"appendfsync {self.persistence}", *chunks, *lines], SLOTS // 2)
         self.homes = {b"{a}": self.second, b"{b}": self.first, b"{c}": self.first}
         for node in self.nodes:
             assert isinstance(node, Node)
@@ -110,55 +93,11 @@ class CommitsWorld(TwoShards):
         for router in [self.start_router("router"), self.start_router("router2")]:
             await self.order(router, "MGET", *PRICES)
 
-    async def _work(self, client: CommitClient) -> None:
-        left = LATE_ACTIONS
-        while left:
-            left -= self._has_struck
-            await client.act()
-            await trio.sleep(self.draw.expovariate(1 / THINK_SECONDS))
-        await client.close()
-
-    # Faults.
-
-    async def _cause_fault(self) -> None:
-        draw = self.draw
-        node = draw.choice(self.nodes)
-        with trio.fail_after(TIMEOUT_SECONDS):
-            for _ in range(draw.randrange(MAX_STEPS)):
-                await self._at_next_step(node, lambda: None)
-            await self._at_next_step(node, self._strike)
-        if self._fault == "move slot":
-            await self.move(self.second, key_by_key=draw.random() < 0.5)
-        self._has_struck = True
-        for process in draw.sample(self._victims, len(self._victims)):
-            await trio.sleep(draw.choice([0.01, 0.1, 2.0]) / len(self._victims))
-            process.start()
-            self._simulation.reset(CLIENTS_HOST, process.host)  # as keepalive would, later
-
     async def _at_next_step(self, node: Process, act: Callable[[], None]) -> None:
         """Act as soon as a node has prepared or ended a transaction."""
         participant = get_participant(node)
         before = list(participant.prepared)
         await self.when(node, lambda: list(participant.prepared) != before, act).wait()
-
-    def _strike(self) -> None:
-        draw, fault = self.draw, self._fault
-        self.platform.note("fault", f"{fault}, with appendfsync {self.persistence}")
-        self._struck_at = trio.current_time()
-        shard, router = draw.choice(self.shards), draw.choice(self.routers)
-        master, replica = self.list_roles(shard)
-        if fault == "reset connections":
-            for peer in draw.sample([*self.routers, replica], 2):
-                self._simulation.reset(master.host, peer.host)
-        self._victims = {
-            "cut shard power": shard,
-            "cut all power": [*self.nodes, *self.routers, self.sentinel],
-            "kill master": [master],
-            "kill router": [router],
-            "kill master and router": [master, router],
-        }.get(fault, [])
-        for process in self._victims:
-            process.crash(power="power" in fault or draw.random() < 0.3)
 
     # Checks.
 
@@ -179,7 +118,7 @@ class CommitsWorld(TwoShards):
         prices, counters, *journals = await self.insist(
             partial(self.ask, self.routers[0], *reads, *ranges)
         )
-        _check_prices(prices)
+        check_prices(prices)
         losses = 0
         for shard in self.shards:
             info = parse_info(await self.order(self.list_roles(shard)[0], "INFO", "replication"))
@@ -190,9 +129,77 @@ class CommitsWorld(TwoShards):
                 losses += 1
         balances = {key: int(n or 0) for key, n in zip(shop.accounts, counters, strict=True)}
         shop.check(dict(zip(shop.lists, journals, strict=True)), balances)
-        if shop.failures and not losses and set(self.routers).isdisjoint(self._victims):
-            raise Broken(f"{shop.failures[0]} has failed, although its router was alive")
         return losses
+
+
+class CommitsWorld(ShopCluster):
+    """One run, from one seed."""
+
+    def __init__(self, simulation: Simulation, seed: int) -> None:
+        super().__init__(simulation, seed)
+        self._simulation = simulation
+        self._fault = FAULTS[seed % len(FAULTS)]
+        self._has_struck = False
+
+    async def run(self) -> dict[str, int]:
+        """Return how often each kind of event has happened. Raises Broken."""
+        await self._build()
+        common = (self, Ledger(), Requests(random.Random(0)), self._shop)
+        async with trio.open_nursery() as nursery:
+            for at, router in enumerate([*self.routers * 3, None]):
+                client = CommitClient(f"c{at}", *common, router=router, timeout=TIMEOUT_SECONDS)
+                nursery.start_soon(self._work, client)
+            await self._cause_fault()
+        await self.settle()
+        await self.insist(self._check_at_rest)
+        losses = await self._check_shop()
+        failures = self._shop.failures
+        if failures and not losses and set(self.routers).isdisjoint(self._victims):
+            raise Broken(f"{failures[0]} has failed, although its router was alive")
+        orders = Counter(f"orders {order.outcome.value}" for order in self._shop.history)
+        return {self._fault: 1, "losses reported": losses, **orders}
+
+    async def _work(self, client: CommitClient) -> None:
+        left = LATE_ACTIONS
+        while left:
+            left -= self._has_struck
+            await client.act()
+            await trio.sleep(self.draw.expovariate(1 / THINK_SECONDS))
+        await client.close()
+
+    async def _cause_fault(self) -> None:
+        draw = self.draw
+        node = draw.choice(self.nodes)
+        with trio.fail_after(TIMEOUT_SECONDS):
+            for _ in range(draw.randrange(MAX_STEPS)):
+                await self._at_next_step(node, lambda: None)
+            await self._at_next_step(node, self._strike)
+        if self._fault == "move slot":
+            await self.move(self.second, key_by_key=draw.random() < 0.5)
+        self._has_struck = True
+        for process in draw.sample(self._victims, len(self._victims)):
+            await trio.sleep(draw.choice([0.01, 0.1, 2.0]) / len(self._victims))
+            process.start()
+            self._simulation.reset(CLIENTS_HOST, process.host)  # as keepalive would, later
+
+    def _strike(self) -> None:
+        draw, fault = self.draw, self._fault
+        self.platform.note("fault", f"{fault}, with appendfsync {self.persistence}")
+        self._struck_at = trio.current_time()
+        shard, router = draw.choice(self.shards), draw.choice(self.routers)
+        master, replica = self.list_roles(shard)
+        if fault == "reset connections":
+            for peer in draw.sample([*self.routers, replica], 2):
+                self._simulation.reset(master.host, peer.host)
+        self._victims = {
+            "cut shard power": shard,
+            "cut all power": [*self.nodes, *self.routers, self.sentinel],
+            "kill master": [master],
+            "kill router": [router],
+            "kill master and router": [master, router],
+        }.get(fault, [])
+        for process in self._victims:
+            process.crash(power="power" in fault or draw.random() < 0.3)
 
 
 def run_commits(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:

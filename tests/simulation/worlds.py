@@ -29,6 +29,7 @@ from tests.simulation.everything import (
 from tests.simulation.gray import run_gray
 from tests.simulation.in_sync.world import SyncWorld
 from tests.simulation.moves import MovesWorld
+from tests.simulation.progress import run_progress
 from tests.simulation.replication import run_replication
 from tests.simulation.sentinel import SentinelWorld
 from tests.simulation.trace import Trace
@@ -48,6 +49,7 @@ WORLDS: Final[dict[str, World]] = {
     "kills": run_kills,
     "moves": MovesWorld.run_seed,
     "power-cuts": run_power_cuts,
+    "progress": run_progress,
     "rejoins": run_rejoins,
     "replication": run_replication,
     "search": run_search,

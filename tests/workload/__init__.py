@@ -12,6 +12,7 @@ processes (`tests/chaos/test_everything.py`).
 - :mod:`.clients`: what clients do;
 - :mod:`.ledger`: what they have sent and were told, and what that promises;
 - :mod:`.faults`: what the operator does, in part with the tool (:mod:`.resharding`);
+- :mod:`.probes`: requests that must end in time, even while a fault lasts;
 - :mod:`.rounds`: a run, and the checks after each round of faults.
 
 Synchronous replication promises more. Its deployments, clients, faults and rounds extend these, in

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 
 from rich.console import Console
 
+from sentrio.cluster.operator.admin.membership import del_node
 from sentrio.cluster.operator.admin.recovery import recover
 from sentrio.cluster.operator.cli.display import PLAIN_WIDTH, Display
 from sentrio.cluster.operator.deployment.errors import EXPECTED_ERRORS, find_failure
@@ -25,7 +26,7 @@ from sentrio.cluster.operator.resharding.reshaping import (
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply
 from tests.workload.deployment import Cluster, NotYet, Shard
-from tests.workload.platform import Platform
+from tests.workload.platform import Broken, Platform
 
 
 class _Lines(io.StringIO):
@@ -93,6 +94,24 @@ async def move_slot(cluster: Cluster, slot: int, target: Shard, *, key_by_key: b
             raise NotYet(f"reshard: {problem}")
 
     await cluster.insist(attempt)
+
+
+async def give_up_shard(cluster: Cluster, node_ids: Sequence[str]) -> None:
+    """Reassign the slots of a lost shard, and remove its nodes. Raises Broken if a step fails."""
+    platform = cluster.platform
+    display = _make_display(platform)
+    entry = Address(cluster.voter.host, platform.port)
+
+    async def repair(pool: NodePool) -> None:
+        _, is_repaired = await fix(pool, MoveOptions(), True, display)
+        if not is_repaired:
+            raise Broken("`cluster fix` has left problems")
+        for node_id in node_ids:
+            await del_node(pool, node_id, False, MoveOptions(), display)
+
+    with closing(NodePool(platform.connector, entry, cluster.credentials, 5)) as pool:
+        if problem := await _try(repair(pool), display):
+            raise Broken(f"the remedy for a lost shard has failed: {problem}")
 
 
 async def rebalance_once(cluster: Cluster, request: RebalanceRequest) -> str:

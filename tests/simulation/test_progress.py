@@ -1,0 +1,18 @@
+"""Each fault that stays, with several seeds. pytest shows the trace after a failure."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from tests.plugins.suites import long
+from tests.simulation.progress import FAULTS, run_progress
+
+
+@pytest.mark.parametrize("turn", [0, *map(long, range(1, 4))])
+@pytest.mark.parametrize("fault", FAULTS)
+def test_requests_end_during_a_lasting_fault_and_succeed_after_its_remedy(
+    fault: str, turn: int
+) -> None:
+    run_progress(turn * len(FAULTS) + list(FAULTS).index(fault), sys.stdout)
