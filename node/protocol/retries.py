@@ -15,6 +15,7 @@ from sentrio.node.protocol.refusals import UNCONFIRMED as UNCONFIRMED_WORD
 
 MOVED: Final = b"-MOVED "
 TRY_AGAIN: Final = b"-TRYAGAIN "
+LOCKED: Final = TRY_AGAIN + b"The slot is locked by"  # a transaction across shards
 # The prefix of the error for a request that must wait because a replica runs a different release of
 # a module than its master (see `cluster/managed/modules/releases.py`).
 MIXED_RELEASES: Final = TRY_AGAIN + b"The replica "

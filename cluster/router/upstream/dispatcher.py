@@ -349,15 +349,15 @@ class Dispatcher(PoolDriver):
         for request in hold.requests:
             self._send_again(hold.pool, request)
 
-    def park(self, pool: Pool, request: Request, is_paused: bool) -> Hold:
-        """Schedule the retry of a paused write, or of a slow read that found no free child process.
+    def park(self, pool: Pool, request: Request, may_last: bool) -> Hold:
+        """Schedule the retry of a request that waits for a pause, a lock or a free child process.
 
         Return the :class:`Hold` that contains it. The client's later requests for the same
-        slot wait in that hold, too.
+        slot wait in that hold, too. If the wait ``may_last``, the rate of retries is limited.
         """
         parked = Hold(pool, request.slot)
         parked.due = self.engine.clock.monotonic_ns() + PARKING_DELAY_NS
-        if is_paused:
+        if may_last:
             parked.due += len(self._parked) * PAUSED_WRITE_DELAY_NS
         sender = request.sender
         parked.requests.append(request)

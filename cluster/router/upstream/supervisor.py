@@ -52,6 +52,7 @@ from sentrio.cluster.router.upstream.sequence import must_wait
 from sentrio.cluster.router.upstream.slow_reads import Claims
 from sentrio.node.protocol import traits
 from sentrio.node.protocol.retries import (
+    LOCKED,
     MIXED_RELEASES,
     OUTAGES,
     REDIRECTS,
@@ -60,6 +61,8 @@ from sentrio.node.protocol.retries import (
 )
 
 ASKING: Final = [b"ASKING"]
+# A request that meets a lock holds up its whole slot for this long, and then waits alone.
+MAX_SLOT_HOLD_NS: Final = 250_000_000
 
 
 class ConnectionSupervisor(ConnectionEvents):
@@ -140,6 +143,8 @@ class ConnectionSupervisor(ConnectionEvents):
                 if self._dispatcher.engine.table.find_traits(request.argv) & traits.RUNS_DIGEST:
                     request.is_distributed = True
                 parked[sender, request.slot] = self._dispatcher.park(pool, request, True)
+            elif wire.startswith(LOCKED) and self._should_wait_alone(request):
+                parked[sender, request.slot] = self._dispatcher.park(pool, request, True)
             elif request.pinned and not wire:
                 if upstream.is_closed or (
                     request.slot in pool.holds and request.sender is not None
@@ -158,6 +163,13 @@ class ConnectionSupervisor(ConnectionEvents):
                     paused.add(request.sender)
         for hold in holds:
             self._dispatcher.release(hold)
+
+    def _should_wait_alone(self, request: Request) -> bool:
+        """Record a failure at a lock. Return whether the wait is long, but within its deadline."""
+        dispatcher = self._dispatcher
+        if request.pinned or request.sender is None or dispatcher.record_failure(request):
+            return False
+        return request.deadline - request.failed_ns < dispatcher.timeout_ns - MAX_SLOT_HOLD_NS
 
     def _repeat(self, upstream: Upstream, request: Request, wire: bytes) -> None:
         """Resend a request that was refused with the error ``wire``, or never sent (b"")."""
