@@ -62,8 +62,8 @@ SLOW_THINK: Final = 1.0  # the mean time between two actions of a client during 
 TIME_SLICE: Final = 0.002  # of a starved process
 ROUTER_TIMEOUT: Final = 5.0  # short, because waiting for errors is most of a run's cost
 SLOW_ROUTER_TIMEOUT: Final = 30.0  # the default, for slow servers
-# An error may be so much later than that timeout. A request queues behind other batches before its
-# first failure sets the deadline, and the deadline does not interrupt its last attempt.
+# An error may be so much later than the short timeout, and take twice the long one. Only the end of
+# the first attempt sets the deadline, and the deadline does not interrupt the last attempt.
 MAX_OVERRUN: Final = 15.0
 
 PAUSE_MS: Final = 3_600_000
@@ -91,7 +91,7 @@ class ProgressWorld(ShopCluster):
         self._name = list(FAULTS)[seed % len(FAULTS)]
         self._fault = FAULTS[self._name]
         timeout = SLOW_ROUTER_TIMEOUT if self._fault.is_slow else ROUTER_TIMEOUT
-        self._error_seconds = timeout + MAX_OVERRUN
+        self._error_seconds = timeout + max(timeout, MAX_OVERRUN)
         self.prober = Prober(self, self._error_seconds)
         self.router_lines.append(f"router-timeout {timeout * 1000:.0f}")
         self._outage: Outage | None = None
@@ -337,7 +337,7 @@ async def _stall_router(world: ProgressWorld) -> AsyncIterator[Outage]:
     router = world.routers[0]
     await world.await_commit()
     async with _keep_starving(router, COORDINATOR_TIMEOUT_MS / 1000):
-        yield replace(SLOWNESS, errors=OUTAGE_ERRORS, stalled=router)
+        yield replace(SLOWNESS, errors=(*OUTAGE_ERRORS, "BUSY"), stalled=router)
 
 
 @asynccontextmanager

@@ -81,6 +81,26 @@ def test_a_router_that_is_starved_during_every_attempt_commits(seconds: float) -
     play(scenario)
 
 
+def test_a_router_does_not_blame_the_nodes_for_its_own_stalls() -> None:
+    async def starve(router: Simulated) -> None:
+        while True:
+            router.starve(1.3)
+            await trio.sleep(1.302)
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        assert isinstance(scene.router, Simulated)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(starve, scene.router)
+            scene.simulation.delay(scene.router.host, scene.master.host, 0.01)
+            await trio.sleep(10)
+            assert await client.call(*MSET) == b"OK"
+            assert await client.call("INCR", "a") == 2
+            assert await client.call("MGET", "a", "b") == [b"2", b"1"]
+            nursery.cancel_scope.cancel()
+
+    play(scenario)
+
+
 def test_slow_retries_do_not_renew_the_deadline() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         async with trio.open_nursery() as nursery:

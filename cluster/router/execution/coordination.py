@@ -112,6 +112,9 @@ class Coordination(BatchDriver):
         for batch in self.batches:
             batch.tick(now_ns)
             if not self._may_hold_back(batch):
+                for job in batch.held_back:
+                    # The job has waited for locks in vain, and other batches may hold it again.
+                    self.dispatcher.record_failure(job.request)
                 self._release(batch)
         self.masters.tick(now_ns)
         self.dispatcher.flush()

@@ -43,13 +43,12 @@ class PoolConnector:
     async def open(self, upstream: Upstream) -> None:
         """Connect to a node, verify its identity, and register the socket with the event loop."""
         target = upstream.target
+        timeout = self._find_timeout(upstream)
         try:
             # Requests are waiting, so limit the time for the connection and its TLS handshake more
             # tightly than usual.
-            with trio.fail_after(2 * CONNECT_TIMEOUT_SECONDS):
-                stream = await self._network.connect(
-                    target.host, target.port, "", CONNECT_TIMEOUT_SECONDS
-                )
+            with trio.fail_after(2 * timeout):
+                stream = await self._network.connect(target.host, target.port, "", timeout)
         except (OSError, trio.TooSlowError):
             upstream.fail()
             return
@@ -78,13 +77,16 @@ class PoolConnector:
         upstream.release = close
         upstream.begin(sock, self._open_wire(sock))
 
+    def _find_timeout(self, upstream: Upstream) -> float:
+        return CONNECT_TIMEOUT_SECONDS + self._discovery.find_probe(upstream.target).grace_seconds
+
     async def _set_up(self, stream: trio.abc.Stream, upstream: Upstream) -> bytes:
         """Identify the node and log in. Return the error for the queued requests, or b""."""
         try:
             upstream.process = await self._discovery.identify(upstream.target)
         except LoginDenied:
             return NO_ACCESS
-        with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
+        with trio.fail_after(self._find_timeout(upstream)):
             refusal = await _handshake(self._make_login(), stream, upstream)
             if not refusal and upstream.process is UNKNOWN:
                 await _serve_urgent(stream, upstream)

@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 
 # How long a node may take to answer before it counts as silent.
 REPLY_TIMEOUT_SECONDS: Final = 1.0
+# If a timeout is noticed this late, the router itself was not running, and the reply may be unread.
+MIN_STALL_SECONDS: Final = 0.1
+STALL_GRACE_SECONDS: Final = 10.0  # how much longer such a router waits, until it is quick again
 GREETING: Final = ("HELLO", "2", "SETNAME", ROUTER_NAME.decode())
 
 
@@ -64,6 +67,7 @@ class UpstreamProbe:
         self._lock = trio.Lock()
         self.is_script_busy = False  # the node's last reply was BUSY
         self.is_open = False
+        self.grace_seconds = 0.0  # what the router's own stalls add to the timeouts for this node
         self._process = UNKNOWN  # the identified server behind the open connection
         self._checks = 0  # identity checks started so far
         self._outcome: ServerInstance | Unreachable = UNKNOWN  # the last check's result
@@ -187,10 +191,15 @@ class UpstreamProbe:
             began = trio.current_time()
             try:
                 greeting = [] if was_open else [GREETING]
-                replies = await self._connection.pipeline([*greeting, *requests])
+                replies = await self._connection.pipeline(
+                    [*greeting, *requests], self.grace_seconds
+                )
             except Unreachable as error:
                 self.close()
-                is_silent = trio.current_time() >= began + REPLY_TIMEOUT_SECONDS
+                overdue = trio.current_time() - (began + REPLY_TIMEOUT_SECONDS)
+                has_stalled = overdue - self.grace_seconds > MIN_STALL_SECONDS
+                self.grace_seconds = STALL_GRACE_SECONDS if has_stalled else 0.0
+                is_silent = overdue >= 0
                 self.target.silent_since_ns = (
                     (self.target.silent_since_ns or began_ns) if is_silent else 0
                 )
@@ -202,6 +211,8 @@ class UpstreamProbe:
                 if not may_reconnect:
                     return []
             else:
+                if trio.current_time() < began + REPLY_TIMEOUT_SECONDS:
+                    self.grace_seconds = 0.0
                 self.is_open = True
                 self.target.has_missed_probe = False
                 self.target.silent_since_ns = 0
