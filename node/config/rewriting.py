@@ -120,6 +120,7 @@ def describe_directives(config: Config, everything: bool = False) -> list[Line]:
         # A cluster node keeps its master in nodes.conf, and refuses to start with `replicaof`.
         if directive.name != "replicaof" or not config.boolean("cluster-enabled")
         for line, force in directive.lines(config.value(directive.name))
+        if force or directive.name not in config.implicit
     ]
 
 

@@ -109,6 +109,7 @@ class Config:
       it is read. A check may raise ConfigError to reject the statement.
     - ``file``: the absolute path of the file that CONFIG REWRITE writes, or empty.
     - ``loaded``: the names of the directives that were set explicitly.
+    - ``implicit``: the names of the directives whose default CONFIG REWRITE must not spell out.
 
     Example:
     >>> from sentrio.node.config import make_config
@@ -125,6 +126,7 @@ class Config:
         self._log_warning: Callable[[str], None] | None = None
         self.statement_checks: list[Callable[[Statement], None]] = []
         self.loaded: set[str] = set()
+        self.implicit: set[str] = set()
         self._directory = directory or str(Path.cwd())
         self._directives: dict[str, Directive] = {}
         self._primary: dict[str, Directive] = {}

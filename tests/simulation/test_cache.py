@@ -91,3 +91,16 @@ def test_settings_that_will_stop_writes_are_reported(lines: tuple[str, ...], kin
             await cluster.call(master, "SET", "{b}x", 1)
 
     run_scenario(scenario, *lines)
+
+
+def test_config_rewrite_and_a_restart_make_no_cache() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        replica = cluster.first[1]
+        await cluster.call(replica, "CONFIG", "SET", "appendonly", "no", "save", "")
+        await cluster.call(replica, "CONFIG", "REWRITE")  # as sentinels and tools do unasked
+        replica.crash(power=False)
+        cluster.repair()
+        await cluster.settle()
+        assert await list_problems(cluster) == [NO_LOG]
+
+    run_scenario(scenario)

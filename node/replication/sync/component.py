@@ -221,6 +221,10 @@ class SyncReplication(Component):
         state = self.file.load()
         if state is None and not self.is_enabled:
             return
+        if not self._was_started_as_cache:
+            # Sentinels and tools send CONFIG REWRITE unasked. If it wrote `appendonly no`, a
+            # passing CONFIG SET could make this node a cache at its next start.
+            self._config.implicit.add("appendonly")
         history = self._history
         loaded = ("", 0)
         if self._is_loaded:
