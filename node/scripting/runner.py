@@ -31,6 +31,7 @@ from sentrio.node.engine.proxies import (
     adapt_cluster_error,
     serves_router,
 )
+from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
 from sentrio.node.engine.session import GATE_READS, GATE_RESTRICTED, GATE_SUBSCRIBED, Session
 from sentrio.node.lua.conversion import (
     Failure,
@@ -244,6 +245,9 @@ class Runner:
         run.key_count = key_count
         if not caller.in_exec:
             caller.asking = False
+            # A router takes a `no-writes` script for a write, and relies on its recorded reply.
+            if read_only and caller.stream is None and caller.marks.next == ACCESS_WRITE:
+                caller.marks.next = ACCESS_READ
         return self.engine.suspension.run(caller, argv, self._handler)
 
     def _execute(self) -> Reply:

@@ -186,3 +186,14 @@ def test_the_freeze_of_a_handover_holds_a_commit() -> None:
         assert not get_participant(scene.master).prepared
 
     play(scenario)
+
+
+def test_a_direct_script_in_flight_survives_the_loss_of_the_last_required_replica() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        with scene.connect(scene.master) as writer, scene.connect(scene.master) as reader:
+            await writer.call("SET", "b", 1)
+            scene.replica.crash(power=True)
+            await writer.send("INCR", "c")
+            assert await reader.call("EVAL", SCRIPT, 1, "b") == [b"1"]
+
+    play(scenario, "min-sync-replicas 1")
