@@ -11,6 +11,7 @@ import ctypes
 import errno
 import fcntl
 import os
+import resource
 import stat
 import sys
 from collections.abc import Callable, Mapping
@@ -221,9 +222,12 @@ class Files:
     def reserve(self, descriptor: int, offset: int, size: int) -> None:
         """Allocate disk space for ``size`` bytes from ``offset`` on, but keep the file's length.
 
-        Only a lack of space raises OSError. Where the system cannot reserve any, nothing happens.
-        Truncating the file releases the space beyond its end.
+        Only a lack of space raises OSError, also under `ulimit -f`. Where the system cannot reserve
+        any, nothing happens. Truncating the file releases the space beyond its end.
         """
+        limit = resource.getrlimit(resource.RLIMIT_FSIZE)[0]
+        if limit != resource.RLIM_INFINITY and offset + size > limit:
+            raise OSError(errno.EFBIG, os.strerror(errno.EFBIG))
         span = ctypes.c_long(offset), ctypes.c_long(size)
         if _LIBC is not None and _LIBC.fallocate(descriptor, _FALLOC_FL_KEEP_SIZE, *span):
             number = ctypes.get_errno()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 import subprocess
 import sys
 import time
@@ -137,3 +138,15 @@ def test_reserved_space_can_be_written_on_a_full_disk(small_disk: Path) -> None:
         with pytest.raises(OSError, match="No space"):
             SYSTEM_FILES.reserve(log.fileno(), 0, 1 << 20)
         assert log.write(bytes(8192)) == SYSTEM_FILES.size_of(log.fileno()) == 8192
+
+
+def test_no_space_is_reserved_beyond_the_file_size_limit(tmp_path: Path) -> None:
+    before, limit = resource.getrlimit(resource.RLIMIT_FSIZE), 1 << 30
+    resource.setrlimit(resource.RLIMIT_FSIZE, (limit, before[1]))
+    try:
+        with (tmp_path / "log").open("ab") as log:
+            SYSTEM_FILES.reserve(log.fileno(), limit - 8192, 8192)
+            with pytest.raises(OSError, match="too large"):
+                SYSTEM_FILES.reserve(log.fileno(), limit - 8192, 8193)
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, before)
