@@ -156,4 +156,5 @@ NO_DIRECTIVES = {
     *("redis-cli", "redis-server", "redis-check-rdb", "redis-check-aof", "docker-compose"),
     *("sentrio-container", "add-node", "redis-sentinel", "sentrio-cluster"),
     "read-only",  # a value of sync_state
+    "no-writes",  # a flag of scripts
 }
