@@ -44,6 +44,8 @@ SURVEY_TIMEOUT_SECONDS: Final = 2.0
 class SlotReturns(TaskComponent):
     """Watches this master's memory while it has slots whose home is another shard."""
 
+    follows_load = True
+
     def __init__(self, server: Server, cluster: ManagedCluster) -> None:
         super().__init__(server.engine)
         self._server = server

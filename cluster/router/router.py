@@ -62,6 +62,8 @@ if TYPE_CHECKING:
 class Router(Component):
     """Serves the clients of a router."""
 
+    follows_load = True
+
     def __init__(
         self,
         server: Server,

@@ -11,7 +11,7 @@ the configuration is read before the components are created.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, ClassVar, Final, TypeVar
 
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Group
@@ -65,6 +65,9 @@ class Component:
                 return self._count
     """
 
+    follows_load: ClassVar[bool] = False
+    """Whether ordinary requests cause periodic work, so that a busy server skips no tick."""
+
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
 
@@ -96,10 +99,9 @@ class Component:
     def idle_time(self) -> float:
         """Return for how many seconds :meth:`tick` may be skipped if no request arrives.
 
-        0 means that it must be called ``hz`` times a second. Wake-ups account for most of an idle
-        server's CPU time, so the server sleeps for the minimum over all components that have a
-        :meth:`tick`. An idle server calls this method after each tick, and after each batch of
-        requests other than heartbeats.
+        0 means that it must be called ``hz`` times a second. The server asks before each tick, and
+        ticks the components without urgent work only once a second. If none has any, the server
+        sleeps, and asks again after each batch of requests other than heartbeats.
         """
         return 0.0
 

@@ -130,6 +130,8 @@ class AppendOnlyFile(Component):
     process with an exit code, when a write or sync fails under ``appendfsync always``.
     """
 
+    follows_load = True
+
     def __init__(
         self,
         server: Server,

@@ -57,6 +57,8 @@ class _Span:
 class LossBound(Component):
     """Tracks the age of changes that are not durable, and delays writes if they are too old."""
 
+    follows_load = True
+
     def __init__(self, role: Role, feed: Feed, aof: AppendOnlyFile, sync: SyncReplication) -> None:
         super().__init__(sync.engine)
         self._role = role

@@ -91,6 +91,8 @@ NEEDS_MARK: Final = b"ERR Filtered replica requires EOF capability"
 class MasterSide(Component):
     """Serves the replicas of this server, whether it is a master or a replica itself."""
 
+    follows_load = True
+
     def __init__(
         self,
         server: Server,

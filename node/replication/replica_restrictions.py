@@ -51,6 +51,8 @@ def redirect_to(host: str, port: int) -> Error:
 class ReplicaRestrictions(Component):
     """Restricts the server while it is a replica."""
 
+    follows_load = True
+
     def __init__(self, server: Server, role: Role, link: MasterLink, failover: Failover) -> None:
         super().__init__(server.engine)
         self._role = role

@@ -371,7 +371,8 @@ class EventLoop:
         if self._paused_ns and engine.clock.monotonic_ns() - self._paused_ns > BUSY_PAUSE_NS:
             timeout_ms = min(timeout_ms, SHORT_POLL_TIMEOUT_MS)
         started = engine.clock.monotonic_ns()
-        if self.idling or started - engine.ended_ns > IDLE_GAP_NS:
+        is_isolated = started - engine.ended_ns > IDLE_GAP_NS
+        if is_isolated or self.idling:
             timeout_ms = 0  # the next request is unlikely to arrive soon
         self._begin_turn()
         # If the other tasks were idle, run a second turn before yielding, unless the first turn
@@ -412,6 +413,16 @@ class EventLoop:
                     self._paused_ns = engine.clock.monotonic_ns()
                     return False
                 self._begin_turn()
+            elif is_isolated and not self._has_work():
+                # trio is about to poll anyway, and reports the poller if more input has arrived.
+                self._paused_ns = 0
+                return True
+
+    def _has_work(self) -> bool:
+        """Return whether another batch is due, even if no socket is ready."""
+        if self._ready or self.pending or self.runnable or self.read_handlers.delayed:
+            return True
+        return self.is_lingering
 
     def _begin_turn(self) -> None:
         if self._ready:

@@ -202,7 +202,6 @@ class Server:
         self._counts = (0, 0)  # heartbeats and other commands at the last `reconsider_idling`
         self.is_undisturbed = False  # idle since the last tick, with no requests but heartbeats
         self._active_components: tuple[Component, ...] = ()  # those that need every tick
-        self.quiet = False  # there were few requests between the last two ticks
 
         # Callbacks for DEBUG CRASH-AND-RECOVER, called with a delay in seconds. A callback
         # re-executes the process, and returns only if that fails.
@@ -525,32 +524,53 @@ class Server:
         return tuple(filter(has_periodic_work, self.engine.components))
 
     async def _run_ticks(self) -> None:
-        """Do the periodic work of all components ``hz`` times a second, or less often if idle."""
+        """Tick the components with work ``hz`` times a second, and the others once a second."""
         loop = self.loop
-        wait = 0.0
-        slow_tick_at = 0.0
+        wait = full_tick_at = slow_tick_at = 0.0
         while True:
-            with trio.move_on_after(wait or 1.0 / self.config.integer("hz")) as self._tick_scope:
+            period = 1.0 / self.config.integer("hz")
+            with trio.move_on_after(wait or period) as self._tick_scope:
                 await trio.sleep_forever()
             self.stall_watch.note_progress()
-            loop.idling = False
-            wait = 0.0
+            has_slept, wait, loop.idling = wait > 0, 0.0, False
             if self.engine.cron_paused:
                 continue
+            now, cycles = trio.current_time(), loop.statistics.cycles
+            is_quiet = cycles - self._ticked_cycles <= MAX_IDLE_BATCHES
+            self._ticked_cycles = cycles
+            if not has_slept and now < full_tick_at and (due := self._list_due(period, is_quiet)):
+                self._tick(due)
+                continue
+            full_tick_at = now + MAX_IDLE_SECONDS
             # Timers and other tasks execute commands too.
             self.is_undisturbed &= self.engine.statistics.executed == sum(self._counts)
             components = self._active_components
-            if not self.is_undisturbed or trio.current_time() >= slow_tick_at:
+            if not self.is_undisturbed or now >= slow_tick_at:
                 components = self._periodic_components
-                slow_tick_at = trio.current_time() + SLOW_TICK_SECONDS - MAX_IDLE_SECONDS / 2
+                slow_tick_at = now + SLOW_TICK_SECONDS - MAX_IDLE_SECONDS / 2
             self._tick(components)
-            if self.quiet:
+            if is_quiet:
                 idle = self._ask_idle_time(components)
-                loop.idling = idle > 1.0 / self.config.integer("hz")
+                loop.idling = idle > period
                 # Wake on a whole second, so that all idle servers on the host wake together.
                 # Running on a CPU that is already awake is much cheaper.
                 wait = min(idle, until_whole_second(self.clock.wall())) if loop.idling else 0.0
             self.is_undisturbed = loop.idling
+
+    def _list_due(self, period: float, is_quiet: bool) -> tuple[Component, ...]:
+        """Return the components whose work cannot wait for another ``period`` seconds."""
+        if self._is_in_transition() or self.engine.suspension.is_active:
+            return self._periodic_components
+        return tuple(
+            [
+                each
+                for each in self._periodic_components
+                if (each.follows_load and not is_quiet) or each.idle_time() <= period
+            ]
+        )
+
+    def _is_in_transition(self) -> bool:
+        return self.loading or self.async_loading or self.shutdown_postponed
 
     def reconsider_idling(self) -> None:
         """Leave idle mode if there were many requests, or a component now has periodic work."""
@@ -575,9 +595,7 @@ class Server:
         return self._ask_idle_time(self._periodic_components)
 
     def _ask_idle_time(self, components: tuple[Component, ...]) -> float:
-        if self.loading or self.async_loading or self.shutdown_postponed:
-            return 0.0
-        if self._handshakes.count:
+        if self._is_in_transition() or self._handshakes.count:
             return 0.0
         times = {each: each.idle_time() for each in components}
         self._active_components = tuple([each for each in times if times[each] < SLOW_TICK_SECONDS])
@@ -592,9 +610,6 @@ class Server:
 
     def _tick(self, components: tuple[Component, ...]) -> None:
         engine = self.engine
-        cycles = self.loop.statistics.cycles
-        self.quiet = cycles - self._ticked_cycles <= MAX_IDLE_BATCHES
-        self._ticked_cycles = cycles
         engine.refresh()
         now = engine.ended_ns
         self._handshakes.tick(now)

@@ -105,6 +105,8 @@ class SyncReplication(Component):
     Cluster mode calls :meth:`join_shard`, and listens to ``on_promotion``.
     """
 
+    follows_load = True
+
     def __init__(
         self,
         server: Server,
@@ -705,7 +707,8 @@ class SyncReplication(Component):
         is_busy = (
             self.replies.count_waiting() or self._stalled_at or self.availability.is_postponing
         )
-        return 0.0 if is_busy else MAX_IDLE_SECONDS
+        has_deadline = self.machine is not None and self.machine.deadline
+        return 0.0 if is_busy or has_deadline else MAX_IDLE_SECONDS
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:

@@ -39,6 +39,8 @@ MIN_CLIENTS_PER_TICK: Final = 5
 class ClientLimits(Component):
     """Enforces the limits on clients' idle time and memory."""
 
+    follows_load = True
+
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         self._loop = server.loop

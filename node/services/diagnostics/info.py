@@ -49,6 +49,8 @@ class CachedInfo:
 class Information(Component):
     """The INFO command, and its general sections (:class:`CoreStats`)."""
 
+    follows_load = True
+
     def __init__(
         self,
         server: Server,

@@ -16,10 +16,11 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, SLOW_TICK_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.database import Database
 from sentrio.node.server.waiting import wait_for_script
+from sentrio.node.services.keys.expiry_scan import ExpiryScan
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -30,13 +31,6 @@ SLICE_NS: Final = 700_000
 FAST_INTERVAL_SECONDS: Final = 0.0014
 # Up to this share of expired keys, `expired_stale_perc` in INFO rounds to 0.
 NEGLIGIBLE_STALE_RATIO: Final = 0.00005
-# Keys examined between two readings of the clock.
-KEYS_PER_CLOCK_READ: Final = 8
-# `average_ttl` is a moving average, in which a slice that samples n keys has the weight n /
-# TTL_AVERAGE_SAMPLES. Redis similarly gives 20 samples the weight 1/50.
-TTL_AVERAGE_SAMPLES: Final = 1000
-# A slice examines at least this many keys before it stops because few of them are expired.
-MIN_SAMPLES: Final = 400
 
 
 class Expiration(Component):
@@ -52,9 +46,7 @@ class Expiration(Component):
         # average over the cycles (`stale`).
         self.acceptable = 0.1
         self.stale = 0.0
-        # Random keys examined in this cycle, and how many of them had expired.
-        self._sampled = 0
-        self._expired = 0
+        self.scan = ExpiryScan(server.engine)
         self._due = trio.Event()
         server.config.on_change(
             ("hz", "active-expire-effort", "lazyfree-lazy-expire"), self.configure
@@ -86,10 +78,10 @@ class Expiration(Component):
             self._due.set()
 
     def idle_time(self) -> float:
-        # The node is not idle while any key has an expiry time, even if the node is a replica.
-        databases = self.engine.keyspace.databases
-        busy = any(map(_may_expire, databases))
-        return 0.0 if busy else SLOW_TICK_SECONDS
+        keyspace = self.engine.keyspace
+        if not keyspace.expiring:
+            return MAX_IDLE_SECONDS  # a replica may be promoted, and a pause may end
+        return 0.0 if any(map(_may_expire, keyspace.databases)) else SLOW_TICK_SECONDS
 
     def _is_wanted(self) -> bool:
         """Return whether any data can expire, or an expiry statistic has yet to decay to 0."""
@@ -117,7 +109,7 @@ class Expiration(Component):
         keyspace = self.engine.keyspace
         databases = keyspace.databases
         clock = self.engine.clock
-        self._sampled = self._expired = 0
+        self.scan.sampled = self.scan.expired = 0
         spent = 0
         unfinished: Database | None = None
         for _ in databases:
@@ -131,13 +123,14 @@ class Expiration(Component):
                 start = clock.monotonic_ns()
                 more = self._work(db)
                 spent += clock.monotonic_ns() - start
-                await trio.lowlevel.checkpoint()
+                if more or spent > SLICE_NS // 2:
+                    await trio.lowlevel.checkpoint()
             if more:
                 keyspace.statistics.expired_time_cap_reached += 1
                 unfinished = db
                 break
         keyspace.statistics.expire_cycle_cpu_ns += spent
-        self.stale = self.stale * 0.95 + self._expired / max(1, self._sampled) * 0.05
+        self.stale = self.stale * 0.95 + self.scan.expired / max(1, self.scan.sampled) * 0.05
         return unfinished
 
     async def _run_fast(self, db: Database) -> None:
@@ -165,7 +158,7 @@ class Expiration(Component):
         engine = self.engine
         engine.refresh()
         start = engine.ended_ns
-        more = self.expire_slice(db, start + SLICE_NS, self.acceptable)
+        more = self.scan.expire_slice(db, start + SLICE_NS, self.acceptable)
         if db.value_indexes:
             more = self.expire_elements(db, start + SLICE_NS) or more
         if engine.keyspace.pending:
@@ -184,62 +177,6 @@ class Expiration(Component):
         for index in list(db.value_indexes.values()):
             more = index.expire(db, lambda: clock.monotonic_ns() > until) or more
         return more
-
-    def expire_slice(self, db: Database, until: int, acceptable: float) -> bool:
-        """Delete some expired keys of ``db``. Return whether it is worth continuing at once.
-
-        ``until`` is the time to stop, in monotonic nanoseconds. ``acceptable`` is the share of
-        expired keys, among those examined, that may remain.
-        """
-        clock = self.engine.clock
-        now = db.keyspace.now
-        table = db.table
-        random = db.keyspace.random.random
-        # Alternate between a sequential scan, which misses no key, and random sampling, which
-        # estimates the share of expired keys regardless of their order.
-        is_random = False
-        sampled = expired = 0
-        total_ttl_ms = 0  # total TTL in milliseconds of the random keys that are not expired
-        cursor = db.expire_cursor
-        for examined in range(1, 2 * table.volatile + 1):
-            volatile = table.volatile
-            if not volatile:
-                break
-            if is_random:
-                position = int(random() * volatile)
-                sampled += 1
-            else:
-                # Walk downwards, since the last entry takes the place of a deleted one.
-                if not 0 < cursor <= volatile:
-                    cursor = volatile
-                cursor -= 1
-                position = cursor
-            key, deadline, _ = table.expiring_key(position)
-            assert deadline is not None
-            if deadline <= now:
-                if db.is_protected(key):
-                    sampled -= is_random
-                else:
-                    db.expire(key)
-                    expired += is_random
-            elif is_random:
-                total_ttl_ms += deadline - now
-            is_random = not is_random
-            # Read the clock often: freeing a large collection takes long, and so does returning an
-            # arena of memory to the operating system.
-            if examined % KEYS_PER_CLOCK_READ == 0:
-                if examined >= MIN_SAMPLES and expired <= sampled * acceptable:
-                    break
-                if clock.monotonic_ns() > until:
-                    break
-        db.expire_cursor = cursor
-        if sampled > expired:
-            ttl = total_ttl_ms // (sampled - expired)
-            weight = min(1.0, sampled / TTL_AVERAGE_SAMPLES)
-            db.average_ttl += int((ttl - db.average_ttl) * weight) if db.average_ttl else ttl
-        self._sampled += sampled
-        self._expired += expired
-        return db.volatile > 0 and expired > sampled * acceptable
 
 
 def _may_expire(db: Database) -> bool:

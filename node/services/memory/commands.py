@@ -61,6 +61,8 @@ HELP: Final = (
 class MemoryCommands(Component):
     """The MEMORY command and INFO's section Memory."""
 
+    follows_load = True
+
     def __init__(
         self,
         server: Server,

@@ -66,6 +66,8 @@ class Eviction(Component):
     total duration of earlier periods above the limit.
     """
 
+    follows_load = True
+
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         # Faster in compiled code than the inherited `self.engine`, which is looked up by name.

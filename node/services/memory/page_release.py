@@ -33,6 +33,8 @@ RETAINED_SHARE: Final = 1 / 64
 class PageRelease(Component):
     """The task that returns the allocator's dirty pages to the system."""
 
+    follows_load = True
+
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         self._last = measure_heap()  # the heap usage at the last tick

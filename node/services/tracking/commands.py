@@ -124,6 +124,8 @@ class TrackingOptions:
 class Tracking(Component):
     """The tracking clients, and the CLIENT subcommands that configure tracking."""
 
+    follows_load = True
+
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
         self._loop = server.loop

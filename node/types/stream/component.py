@@ -25,6 +25,8 @@ class ProducerCleanup(Component):
     The removal is not propagated, so replicas run this component too.
     """
 
+    follows_load = True
+
     def tick(self, now_ns: int) -> None:
         engine = self.engine
         keyspace = engine.keyspace

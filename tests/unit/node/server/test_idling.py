@@ -88,15 +88,32 @@ async def test_idle_server_ticks_slowly_and_wakes_immediately(
             node.reconsider_idling()
             assert node.loop.idling
             before = counter.ticks
-            server.connect()("SET", "key", "value", "EX", 1000)
+            counter.has_work = True
+            server.connect()("SET", "key", "value")
             node.reconsider_idling()
             await trio.sleep(0.11)
             assert counter.ticks == before + 1
             await trio.sleep(2.05)
             assert counter.ticks >= before + 20
-            server.connect()("DEL", "key")
+            counter.has_work = False
             await trio.sleep(0.15)
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("batches", "load_ticks"), [(0, 10), (20, 100)])
+async def test_a_component_without_work_ticks_only_once_a_second(
+    server: LocalServer, autojump_clock: trio.testing.MockClock, batches: int, load_ticks: int
+) -> None:
+    counters = [Counter(server.engine), Counter(server.engine), LoadCounter(server.engine)]
+    counters[0].has_work = True
+    server.engine.components += counters
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(server.server._run_ticks)
+        for _ in range(200):
+            server.server.loop.statistics.cycles += batches
+            await trio.sleep(0.05)
+        nursery.cancel_scope.cancel()
+    assert [each.ticks for each in counters] == pytest.approx([100, 10, load_ticks], abs=1)
 
 
 def test_heartbeats_do_not_hide_a_request_that_leaves_work(server: LocalServer) -> None:
@@ -116,9 +133,14 @@ class Counter(Component):
     """Counts the turns of the periodic work."""
 
     ticks = 0
+    has_work = False
 
     def tick(self, now_ns: int) -> None:
         self.ticks += 1
 
     def idle_time(self) -> float:
-        return MAX_IDLE_SECONDS
+        return 0.0 if self.has_work else MAX_IDLE_SECONDS
+
+
+class LoadCounter(Counter):
+    follows_load = True

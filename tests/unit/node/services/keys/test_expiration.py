@@ -48,7 +48,7 @@ def run_slices(server: LocalServer, db: Database, most: int) -> int:
     """Run slices until one reports that little is left to do. Return their number."""
     expiration = expiration_of(server)
     for number in range(1, most + 1):
-        if not expiration.expire_slice(db, FAR, expiration.acceptable):
+        if not expiration.scan.expire_slice(db, FAR, expiration.acceptable):
             return number
     raise AssertionError("no end")
 
@@ -74,7 +74,7 @@ def test_a_slice_ends_when_its_time_is_up(server: LocalServer) -> None:
     clock = TickingClock(server.clock, 100_000)
     server.engine.clock = clock
     until = clock.monotonic_ns() + SLICE_NS
-    assert expiration_of(server).expire_slice(db, until, 0.1)
+    assert expiration_of(server).scan.expire_slice(db, until, 0.1)
     gone = 20_000 - db.count
     # The clock is read only every few keys.
     assert 0 < gone < 7 * 200
@@ -151,7 +151,7 @@ def test_small_database_is_sampled_once_per_slice(server: LocalServer) -> None:
     clock = TickingClock(server.clock, 1000)
     server.engine.clock = clock
     before = clock.clock.ns
-    assert not expiration_of(server).expire_slice(db, FAR, 0.1)
+    assert not expiration_of(server).scan.expire_slice(db, FAR, 0.1)
     assert clock.clock.ns - before <= 2000
 
 
