@@ -66,7 +66,9 @@ class Consumers:
     is_subscriber: bool
 
 
-class _Connection:
+class LoadConnection:
+    """A socket, and the bytes from it that have not been checked yet."""
+
     def __init__(self, address: Address) -> None:
         self.socket = socket.create_connection(address, TIMEOUT_SECONDS)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -85,7 +87,7 @@ class _Connection:
             raise LoadFailed(f"the server replied {b''.join(errors or replies)[:300]!r}")
 
 
-class _Client(_Connection):
+class _Client(LoadConnection):
     def __init__(self, address: Address, routine: Routine) -> None:
         super().__init__(address)
         self._routine = routine
@@ -120,27 +122,30 @@ class _Client(_Connection):
         self.socket.sendall(self._routine.trips[self._position].requests % self._fields)
 
 
-class _Consumer(_Connection):
+class LoadConsumer(LoadConnection):
+    """A worker that has asked for a job, or a subscriber whose subscription is confirmed."""
+
     def __init__(self, address: Address, kind: Consumers) -> None:
         super().__init__(address)
-        self._kind = kind
+        self.kind = kind
         self.socket.sendall(kind.request)
         while kind.is_subscriber and not ReplySplitter().feed(self._received):
             self._read()
         self._received = b""
 
-    def receive(self) -> int:
-        """Read deliveries, and return their number."""
+    def receive(self) -> list[re.Match[bytes]]:
+        """Read deliveries, and return them. Raises LoadFailed."""
         self._read()
-        count = end = 0
-        while match := self._kind.delivery.match(self._received, end):
-            count, end = count + 1, match.end()
+        deliveries, end = [], 0
+        while match := self.kind.delivery.match(self._received, end):
+            deliveries.append(match)
+            end = match.end()
         self._received = self._received[end:]
         if self._received:
             self._check_incomplete(1)
-        if count and not self._kind.is_subscriber:
-            self.socket.sendall(self._kind.request)
-        return count
+        if deliveries and not self.kind.is_subscriber:
+            self.socket.sendall(self.kind.request)
+        return deliveries
 
 
 class Load:
@@ -153,15 +158,15 @@ class Load:
         with ExitStack() as stack:
             self._poller = stack.enter_context(select.epoll())
 
-            def register(connection: _Connection) -> int:
+            def register(connection: LoadConnection) -> int:
                 self._poller.register(stack.enter_context(connection.socket), select.EPOLLIN)
                 return connection.socket.fileno()
 
             clients = (_Client(address, routine) for routine in routines)
             self._clients = {register(each): each for each in clients}
-            self._consumers: Mapping[int, _Consumer] = {}
+            self._consumers: Mapping[int, LoadConsumer] = {}
             if consumers is not None:
-                waiting = (_Consumer(address, consumers) for _ in range(consumers.count))
+                waiting = (LoadConsumer(address, consumers) for _ in range(consumers.count))
                 self._consumers = {register(each): each for each in waiting}
             self._stack = stack.pop_all()
 
@@ -189,7 +194,7 @@ class Load:
             for descriptor, _ in events:
                 client = self._clients.get(descriptor)
                 if client is None:
-                    delivered += self._consumers[descriptor].receive()
+                    delivered += len(self._consumers[descriptor].receive())
                 elif client.receive():
                     completed += 1
                     self.durations.append(time.perf_counter() - client.began_at)

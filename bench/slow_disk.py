@@ -15,19 +15,18 @@ import click
 from bench.benchmark import SizeOption
 from bench.programs import find_program
 
-FSYNC_OPTION: Final = SizeOption(
-    "--fsync-ms",
-    0.0,
-    0.0,
-    "Replace each fsync by a sleep of this length. 0 uses the real disk.",
-    type=click.FloatRange(0, 500),
-    metavar="MS",
-)
 _SOURCE: Final = b"""
 #include <unistd.h>
 int fsync(int descriptor) { return usleep(MICROSECONDS); }
 int fdatasync(int descriptor) { return usleep(MICROSECONDS); }
 """
+
+
+def fsync_option(default: float) -> SizeOption:
+    """Return `--fsync-ms`."""
+    text = "Replace each fsync by a sleep of this length. 0 uses the real disk."
+    kind = click.FloatRange(0, 500)
+    return SizeOption("--fsync-ms", default, default, text, type=kind, metavar="MS")
 
 
 @contextmanager

@@ -63,8 +63,8 @@ def round_trip_option(default: float, least: float) -> SizeOption:
 def delay_loopback(round_trip_ms: float) -> Iterator[None]:
     """Move this thread and its future children to a network with delay. 0 changes nothing.
 
-    The thread has no network afterwards, which suits a benchmark's own process. Raises
-    RuntimeError.
+    Afterwards, the thread keeps a private loopback without delay, which suits a benchmark's own
+    process. Raises RuntimeError.
     """
     with ExitStack() as stack:
         if round_trip_ms:
@@ -74,6 +74,7 @@ def delay_loopback(round_trip_ms: float) -> Iterator[None]:
             relay = multiprocessing.get_context("fork").Process(target=_relay, args=arguments)
             relay.start()
             stack.callback(relay.kill)
+            stack.callback(_configure, f"link set {DEVICE} down\n")  # which removes its route
         yield
 
 
@@ -87,8 +88,12 @@ def _create_network() -> int:
     for name, value in _SETTINGS.items():
         for path in Path("/proc/sys/net/ipv4/conf").glob(f"*/{name}"):
             path.write_text(value)
-    subprocess.run([find_program("ip"), "-batch", "-"], input=_ROUTING, text=True, check=True)
+    _configure(_ROUTING)
     return device
+
+
+def _configure(commands: str) -> None:
+    subprocess.run([find_program("ip"), "-batch", "-"], input=commands, text=True, check=True)
 
 
 def _relay(device: int, delay_seconds: float, parent: int) -> None:

@@ -8,6 +8,7 @@ import subprocess
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
@@ -75,12 +76,12 @@ class Deployment:
             if link.status == psutil.CONN_ESTABLISHED
         )
 
-    def store(self, data: Iterable[Data]) -> None:
-        """Store those of the data that have not been stored yet. Raises RuntimeError."""
+    def store(self, data: Iterable[Data], at_once: int = 50) -> None:
+        """Store the data that have not been stored yet, in pipelines. Raises RuntimeError."""
         with Client(self.address, timeout=TIMEOUT_SECONDS) as client:
             for each in data:
                 if each not in self._stored:
-                    client.send_all(each.generate(), at_once=50)
+                    client.send_all(each.generate(), at_once)
                     self._stored.add(each)
 
     def limit_warm_up(self, seconds: float) -> float:
@@ -93,11 +94,18 @@ class Deployment:
         """Return the current roles of the router and the nodes, by process ID."""
         workers = psutil.Process(self._router).children(recursive=True) if self._router else []
         roles = dict.fromkeys([self._router, *(each.pid for each in workers)], "router")
+        masters = {pid for pid, _ in self.identify_masters()}
+        return roles | {pid: "masters" if pid in masters else "replicas" for pid in self._nodes}
+
+    def identify_masters(self) -> set[tuple[int, str]]:
+        """Return each master's process ID, and its replication ID, which a promotion changes."""
+        masters = set()
         for pid, port in self._nodes.items():
             with Client(port) as client:
-                is_master = info(client, "replication")["role"] == "master"
-            roles[pid] = "masters" if is_master else "replicas"
-        return roles
+                fields = info(client, "replication")
+            if fields["role"] == "master":
+                masters.add((pid, fields["master_replid"]))
+        return masters
 
     def read_times(self, roles: Mapping[int, str]) -> Counter[str]:
         """Return the microseconds of processor time that each role has used so far.
@@ -105,18 +113,31 @@ class Deployment:
         A forked child, such as one that rewrites the append-only file, counts for its parent.
         """
         times: Counter[str] = Counter()
-        for root in map(psutil.Process, self._roots):
-            for process in (root, *root.children(recursive=True)):
-                with suppress(psutil.NoSuchProcess, OSError):  # a child that has just ended
-                    role = roles.get(process.pid) or roles.get(process.ppid(), "rest")
-                    ended = process.cpu_times()
-                    seconds = ended.children_user + ended.children_system
-                    times[role] += round((seconds + read_processor_seconds(process.pid)) * 1e6)
+        for process in self._list_processes():
+            with suppress(psutil.NoSuchProcess, OSError):  # a child that has just ended
+                role = roles.get(process.pid) or roles.get(process.ppid(), "rest")
+                ended = process.cpu_times()
+                seconds = ended.children_user + ended.children_system
+                times[role] += round((seconds + read_processor_seconds(process.pid)) * 1e6)
         return times
+
+    def read_wake_ups(self) -> Counter[int]:
+        """Return how often each thread has been put on a core so far, by its ID."""
+        counts: Counter[int] = Counter()
+        for process in self._list_processes():
+            with suppress(OSError):  # a child that has just ended
+                for task in Path(f"/proc/{process.pid}/task").iterdir():
+                    with suppress(OSError):  # or a thread
+                        counts[int(task.name)] = int((task / "schedstat").read_text().split()[2])
+        return counts
+
+    def _list_processes(self) -> list[psutil.Process]:
+        roots = map(psutil.Process, self._roots)
+        return [each for root in roots for each in (root, *root.children(recursive=True))]
 
 
 @contextmanager
-def start_redis(command: list[str]) -> Iterator[Deployment]:
+def start_redis(command: list[str], name: str = "Redis") -> Iterator[Deployment]:
     """Run a master and its replica, each with an append-only file."""
     directives = ("--save", "", "--appendonly", "yes", "--repl-diskless-sync-delay", "0")
     with (
@@ -126,7 +147,7 @@ def start_redis(command: list[str]) -> Iterator[Deployment]:
         replica.call("REPLICAOF", *master.address)
         replica.wait_until_synchronized()
         nodes = {master.pid: master.port, replica.pid: replica.port}
-        yield Deployment("Redis", master.port, list(nodes), nodes)
+        yield Deployment(name, master.port, list(nodes), nodes)
 
 
 @contextmanager

@@ -12,7 +12,7 @@ from bench.cost.trials import ONLY_OPTION, check_trials, run_trials, select_oper
 from bench.cross_shard.catalogue import OPERATIONS
 from bench.programs import Servers
 from bench.results import Measurement, Table, average_rows, max_value
-from bench.slow_disk import FSYNC_OPTION, delay_fsyncs
+from bench.slow_disk import delay_fsyncs, fsync_option
 from bench.slow_network import delay_loopback, round_trip_option
 
 MAX_MEAN_ROUND_TRIPS: Final = 4.8
@@ -23,7 +23,7 @@ MAX_MEAN_ROUND_TRIPS: Final = 4.8
     ONLY_OPTION,
     UP_OPTION,
     round_trip_option(5.0, 0.1),
-    FSYNC_OPTION,
+    fsync_option(0.0),
     seconds_option(2.0, "How long each side is measured at each operation."),
     warm_up_option(1.0),
     needs=["ip"],
