@@ -48,10 +48,6 @@ class Routine(NamedTuple):
     trips: Sequence[RoundTrip]
     draw_fields: Callable[[], Fields] = dict
 
-    def draw_requests(self) -> bytes:
-        """Return the requests of the first round trip, with new fields."""
-        return self.trips[0].requests % self.draw_fields()
-
 
 @dataclass(frozen=True, slots=True)
 class Consumers:

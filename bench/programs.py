@@ -24,7 +24,6 @@ PACKAGES: Final = {
     "redis-benchmark": "redis-tools",
     "redis-cli": "redis-tools",
     "sidekiq": "ruby-sidekiq",
-    "ss": "iproute2",
     "sshd": "openssh-server",
 }
 

@@ -2,6 +2,4 @@
 
 - :mod:`.catalogue`: the operations.
 - :mod:`.latency`: their round trips on a network with delay.
-- :mod:`.cost`: their processor time.
-- :mod:`.routers`: what further routers add, in the simulator.
 """

@@ -1,14 +1,13 @@
-"""Measures in virtual time what a cluster serves if each of its processes has a core.
+"""Measures in virtual time how much routers get in each other's way.
 
 The routers, nodes and sentinels are the real programs, so batches, locks and retries are real too.
-Only their speed is a model (:class:`Costs`). A router stands for one worker.
+Computing is free, so the rates mean something only beside each other.
 """
 
 from __future__ import annotations
 
-import random
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -24,7 +23,7 @@ from tests.simulation.clockwork import run
 from tests.simulation.everything import CLIENTS_HOST, Helper
 from tests.simulation.growth import MeteredCluster, MeteredNetwork
 from tests.simulation.network import End
-from tests.simulation.process import PORT, Process
+from tests.simulation.process import PORT
 from tests.simulation.sockets import HostNetwork
 from tests.simulation.timeline import Timeline
 from tests.workload.platform import Broken
@@ -34,29 +33,16 @@ FSYNC_SECONDS: Final = 0.0005
 JITTER: Final = 0.1  # the share by which a message's delay varies, so that clients fall out of step
 
 
-class Costs(NamedTuple):
-    """Microseconds of processor time for a turn, a message sent or received, and a byte received.
-
-    In a turn, a process handles all the messages that have arrived.
-    """
-
-    turn: float = 0.0
-    message: float = 0.0
-    byte: float = 0.0
-
-
 class SimulatedLoad(NamedTuple):
     """Clients that each send the encoded requests of ``draw``, wait for all replies, and repeat.
 
     ``rounds`` is how many operations are measured per client, after half as many to warm up.
-    ``costs`` is by role: "router", "masters" or "replicas". Without it, computing is free.
     """
 
     draw: Callable[[], bytes]
     routers: int
     clients: int
     rounds: int
-    costs: Mapping[str, Costs] = {}
 
 
 class Throughput(NamedTuple):
@@ -67,50 +53,11 @@ class Throughput(NamedTuple):
     retries: float
 
 
-class _Core:
-    """Keeps a process busy for as long as its messages cost."""
-
-    def __init__(self, process: Process, costs: Costs) -> None:
-        self._process = process
-        self._costs = costs
-        self._due = 0.0  # microseconds for the messages that have arrived since the last turn
-        process.clock.poll_seconds = 0.0
-        process.processor.after_step = self._end_step
-
-    def note_arrival(self, size: int) -> None:
-        costs = self._costs
-        self._due = (self._due or costs.turn) + costs.message + size * costs.byte
-
-    def note_send(self) -> float:
-        """Return the time at which the message leaves."""
-        return self._spend(self._costs.message)
-
-    def _spend(self, microseconds: float) -> float:
-        self._process.clock.spend((self._due + microseconds) / 1e6)
-        self._due = 0.0
-        return self._process.clock.read()
-
-    def _end_step(self) -> None:
-        if (until := self._spend(0.0)) > self._process.timeline.now:
-            self._process.processor.occupy(until)
-
-
 class _TimedNetwork(MeteredNetwork):
-    def __init__(self, timeline: Timeline, draw: random.Random) -> None:
-        super().__init__(timeline, draw)
-        self.cores: dict[str, _Core] = {}  # by host
-
     def carry(self, end: End, data: bytes) -> None:
-        sender = self.cores.get(end.host)
-        sent = self.timeline.now if sender is None else sender.note_send()
         delay = ROUND_TRIP_SECONDS / 2 * self._draw.uniform(1 - JITTER, 1 + JITTER)
         end.fly(data)
-        self.timeline.at(end.arrival(sent + delay), partial(self._land, end, len(data)))
-
-    def _land(self, end: End, size: int) -> None:
-        if receiver := self.cores.get(end.peer.host):
-            receiver.note_arrival(size)
-        end.land()
+        self.timeline.at(end.arrival(self.timeline.now + delay), end.land)
 
 
 class _WouldBlock(Exception):
@@ -209,21 +156,16 @@ class _RoutedCluster(MeteredCluster):
 
     async def run_load(self, load: SimulatedLoad) -> Throughput:
         network, routers = self._network, self._routers[: load.routers]
-        assert isinstance(network, _TimedNetwork)
         hosts = [routers[number % len(routers)].host for number in range(load.clients)]
         links = [network.connect(CLIENTS_HOST, host, PORT) for host in hosts]
         await self._wait_until(lambda: all(link.established for link in links))
         before = await self._count_transactions()
-        roles: dict[str, Sequence[Process]]
-        roles = {"router": routers, "masters": self.masters, "replicas": self.replicas}
-        for role, processes in roles.items():
-            for process in processes:
-                network.cores[process.host] = _Core(process, load.costs.get(role, Costs()))
+        for process in (*routers, *self.nodes):
+            process.clock.poll_seconds = 0.0
         count = load.rounds * load.clients
         first, last = count // 2, count // 2 + count
         clients = _Clients(load, links, last)
         await clients.done.wait()
-        network.cores.clear()
         for link in links:
             link.close()
         self._check_faults()
