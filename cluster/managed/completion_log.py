@@ -6,6 +6,7 @@ records. A stream lasts for one term of that master: when the node's role change
 requests are refused, and the router opens a new stream.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Sequence
@@ -259,10 +260,10 @@ class CompletionLog(Component):
         if found is None:
             return [UNKNOWN]
         # A reply may say that a part is prepared, which counts only once the part is on disk.
-        is_safe = is_safe and (sync.can_sync or not self._participant.prepared)
+        is_safe = is_safe and (sync.replies.can_sync or not self._participant.prepared)
         session.marks.next |= ACCESS_WRITE if is_safe and not is_inherited else ACCESS_READ
-        if sync.can_sync and (self._participant.prepared or self._participant.outcomes):
-            sync.require_durability(session)
+        if sync.replies.can_sync and (self._participant.prepared or self._participant.outcomes):
+            sync.replies.require_durability(session)
         floor, replies = found
         for runaway in sync.stalls.runaways.values():
             # A request that hung its master has no recorded reply, since it had no effect. Report

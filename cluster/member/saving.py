@@ -12,6 +12,7 @@
   waits for it, and it is written at most once a second.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -102,7 +103,7 @@ class Saver:
         try:
             self.save_now(flush)
         except OSError as error:
-            self._retry_after_error(error)
+            self._retry_after_error(explain(error))
 
     async def check(self) -> None:
         """Write the state again in a thread, to see whether that is possible. Raises OSError."""
@@ -152,18 +153,20 @@ class Saver:
             # Run ahead of clients, because other nodes may be waiting for the bus packets that are
             # held back until the state is saved.
             self._urgent.add(self)
+            failure = ""
             try:
                 await self._file.save_in_thread(content, number)
             except OSError as error:
-                self._urgent.discard(self)
-                await trio.sleep(RETRY_SECONDS)
-                self._retry_after_error(error)
+                failure = explain(error)
             else:
-                self._urgent.discard(self)
                 self._bus.barrier.open(number)
+            self._urgent.discard(self)
+            if failure:
+                await trio.sleep(RETRY_SECONDS)
+                self._retry_after_error(failure)
 
-    def _retry_after_error(self, error: OSError) -> None:
+    def _retry_after_error(self, reason: str) -> None:
         """Log a failed write, and try again. Bus packets that need the saved state keep waiting."""
-        self._log.warning(f"Could not save the cluster's state: {explain(error)}. Trying again.")
+        self._log.warning(f"Could not save the cluster's state: {reason}. Trying again.")
         self._machine.save()
         self._settle()

@@ -337,7 +337,7 @@ class Migration(Component):
         self._jobs: dict[MigrateJob, None] = {}
         # Migrations that cannot finish until the current client pause ends.
         self._paused_jobs: list[MigrateJob] = []
-        self._migrating_keys: dict[bytes, None] = {}  # keys being moved, in any database
+        self.migrating_keys: dict[bytes, None] = {}  # keys being moved, in any database
         # The cached connections, by the target's address.
         self._idle: dict[tuple[str, int], list[TargetConnection]] = {}
         self._idle_count = 0
@@ -363,11 +363,7 @@ class Migration(Component):
 
         The key stays on this server until the migration ends.
         """
-        return name in self._migrating_keys
-
-    def migrating_keys(self) -> list[bytes]:
-        """Return all keys that are being moved."""
-        return list(self._migrating_keys)
+        return name in self.migrating_keys
 
     # The MIGRATE command.
 
@@ -472,7 +468,7 @@ class Migration(Component):
         self._jobs[job] = None
         job.in_sync = self._sync.in_sync
         for name in job.transfer.keys:
-            self._migrating_keys[name] = None
+            self.migrating_keys[name] = None
         assert self._nursery is not None
         self._nursery.start_soon(self._run_job, job)
 
@@ -503,7 +499,7 @@ class Migration(Component):
             positions = command.key_positions(argv)
         except ValueError:
             return False  # the command's handler will reject the invalid arguments
-        return any(argv[at] in self._migrating_keys for at in positions)
+        return any(argv[at] in self.migrating_keys for at in positions)
 
     # The end of a migration.
 
@@ -531,7 +527,7 @@ class Migration(Component):
             log.end(job.transfer)
         del self._jobs[job]
         for name in job.transfer.keys:
-            self._migrating_keys.pop(name, None)
+            self.migrating_keys.pop(name, None)
         if not self._jobs:
             engine.guards.remove(self.guard)
             self._loop.urgent.discard(self)

@@ -21,6 +21,7 @@ disk is then still the previous one, if any.
 Behaviour and log lines follow aof.c of Redis 7.2.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import contextlib
@@ -226,7 +227,8 @@ class AppendOnlyFile(Component):
 
     async def run(self) -> None:
         try:
-            async with trio.open_nursery() as self._nursery:
+            async with trio.open_nursery() as nursery:
+                self._nursery = nursery
                 await self.writer.run_worker()
         finally:
             self._nursery = None

@@ -15,6 +15,7 @@ directory, unless it was written at shutdown.
 The file is optional. Without it, a truncated AOF looks like an interrupted write.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import contextlib

@@ -5,6 +5,7 @@ Most requests (REPLCONF GETACK) are answered directly by the code that read them
 any acknowledgement that cannot be sent at once.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import socket
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.node.persistence.aof import OFF
-from sentrio.node.persistence.aof_writer import ALWAYS
+from sentrio.node.persistence.aof_writer import ALWAYS, EVERY_SECOND
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.stream import KEEPALIVE
 from sentrio.node.replication.sync.frames import DISK_FAULT, FSYNC, LEASE, NO_LEASE, UNWRITTEN
@@ -66,6 +67,17 @@ class AckSender:
         # The unsent part of an acknowledgement that send_now() could not send completely. The task
         # sends these bytes first.
         self._unsent = b""
+        aof.writer.on_progress.append(self._report_sync)
+
+    def _report_sync(self) -> None:
+        """Acknowledge a sync at once, because a client of the master may be waiting for it."""
+        if self._aof.writer.policy != EVERY_SECOND or not self._link.host:
+            return
+        reader = self._link.reader
+        if reader is None or reader.is_executing:
+            self._link.acknowledge()
+        else:
+            self.send_now(reader.sock, True)
 
     def encode_ack(self, is_complete: bool = True) -> bytes:
         """Return a REPLCONF ACK request with the replica's offset.
@@ -73,7 +85,8 @@ class AckSender:
         The request also has the offset that is synced to the append-only file (FACK). If
         ``is_complete`` is false, FACK is included only with ``appendfsync always``.
         """
-        argv = [b"REPLCONF", b"ACK", b"%d" % (-1 if self.is_pre_psync else self._link.position)]
+        has_offset = not self.is_pre_psync and self._link.session is not None
+        argv = [b"REPLCONF", b"ACK", b"%d" % (self._history.offset if has_offset else -1)]
         aof = self._aof
         if aof.state != OFF and (is_complete or aof.writer.policy == ALWAYS):
             aof.writer.flush()

@@ -4,6 +4,7 @@ Behaviour follows ``waitCommand``, ``waitaofCommand``, ``processClientsWaitingRe
 ``refreshGoodSlavesCount`` in replication.c of Redis 7.2.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
@@ -76,8 +77,8 @@ class Acknowledgements(Component):
         self._aof = aof
         # The clients blocked in WAIT and WAITAOF.
         self._conditions: dict[Wait, WaitCondition] = {}
-        # Called after each acknowledgement of a replica.
-        self.ack_listeners: list[Callable[[], None]] = []
+        # Called after each acknowledgement of a replica. A listener is here only while it waits.
+        self.ack_listeners: dict[Callable[[], None], None] = {}
         # Called when a replica or the append-only file may have caught up further.
         self.on_progress: list[Callable[[], None]] = []
         # The offset right after the last GETACK. No further GETACK is needed until the offset
@@ -87,6 +88,7 @@ class Acknowledgements(Component):
         self._max_lag_ms = 0  # min-replicas-max-lag, in milliseconds
         self.guarding = False  # whether the pre-command check `guard` is installed in the engine
         self._config.on_change(("min-replicas-to-write", "min-replicas-max-lag"), self.configure)
+        aof.writer.on_progress.append(self.check)
         self.configure()
 
     def groups(self) -> Sequence[Group]:
@@ -139,9 +141,10 @@ class Acknowledgements(Component):
             replica.offset = max(replica.offset, offset)
             replica.logged = max(replica.logged, logged)
             self.check()
-        for listener in self.ack_listeners:
-            if not self.engine.suspension.defer_if_active(listener):
-                listener()
+        if self.ack_listeners:
+            for listener in list(self.ack_listeners):
+                if not self.engine.suspension.defer_if_active(listener):
+                    listener()
 
     def check(self) -> None:
         """Unblock the clients whose condition is met."""

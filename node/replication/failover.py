@@ -105,7 +105,6 @@ class Failover(Component):
         self._target: tuple[str, int] | None = None
         self._force = False  # hand over after the timeout even if the target lacks data
         self._end = 0  # end of the timeout, Unix milliseconds; 0: none
-        master_side.acknowledgements.ack_listeners.append(self._check)
 
     def groups(self) -> tuple[Group]:
         return (GROUP,)
@@ -149,6 +148,7 @@ class Failover(Component):
         self._force = request.force
         self._end = ctx.now + request.timeout if request.timeout else 0
         self.state = WAITING
+        self._master_side.acknowledgements.ack_listeners[self._check] = None
         self._log.notice(f"FAILOVER requested to {self._describe_target()}.")
         # Request ACKs now, or writes would stay paused for up to a second, until the next periodic
         # ACK.
@@ -238,6 +238,7 @@ class Failover(Component):
 
     def _clear(self) -> None:
         self.state = NONE
+        self._master_side.acknowledgements.ack_listeners.pop(self._check, None)
         self._target = None
         self._force = False
         self._end = 0

@@ -35,6 +35,7 @@ import contextlib
 import socket
 import traceback
 from collections.abc import Awaitable, Callable
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -61,6 +62,7 @@ from sentrio.node.replication.handshake import (
     ReplicaInfo,
     Truncate,
 )
+from sentrio.node.replication.link_input import LinkInput
 from sentrio.node.replication.master_reader import READ_BYTES, Halted, MasterReader
 from sentrio.node.replication.stream import StreamError
 from sentrio.node.replication.transfer import Transfer, TransferError
@@ -106,8 +108,6 @@ MIN_RESYNC_DELAY_SECONDS: Final = 1.0
 MAX_RESYNC_DELAY_SECONDS: Final = 300.0
 RESYNC_DELAY_RESET_SECONDS: Final = 3600.0
 PAUSE_POLL_SECONDS: Final = 0.01  # how often to check whether a client pause has ended
-# Precision to which the master's timeout is measured.
-TIMEOUT_RESOLUTION_NS: Final = 100_000_000
 MAX_LINE_BYTES: Final = 64 * 1024  # the maximum length of a reply during the handshake
 
 
@@ -156,7 +156,7 @@ class MasterLink:
         # True if the data matches the current replication ID and offset, so that a partial resync
         # may be requested.
         self.resumable = False
-        self.input_bytes = 0  # bytes received from masters since CONFIG RESETSTAT
+        self.input = LinkInput(server.engine, history, master_side, safeguard, self.restart_timeout)
         # A callback that gets each SCRUB frame, and returns whether the local data differ.
         self.compare: Callable[[list[bytes]], bool] = lambda _: False
         self._server = server
@@ -173,12 +173,11 @@ class MasterLink:
         self._membership = membership
         self._truncate_at = -1  # the offset to return to before the next attempt; -1: none
         self._reload_scope = trio.CancelScope()
-        self._dirty = 0  # the keyspace's count of changes after the last chunk of the stream
         # The full resync that the current connection began with, if any.
         self._transfer: Transfer | None = None
         # The executor and the reader are set and reset together with `session`.
         self._executor: StreamExecutor | None = None
-        self._reader: MasterReader | None = None
+        self.reader: MasterReader | None = None
         self._ack_sender = AckSender(self, history, aof, membership)
         # Set when the link's task should check whether a connection attempt is due.
         self._wake = trio.Event()
@@ -190,11 +189,6 @@ class MasterLink:
         # How long to wait before a full resync, the next time that a command of the master fails.
         self._resync_delay = MIN_RESYNC_DELAY_SECONDS
         self._failed_at = -inf  # when a command of the master last failed, in trio's time
-        self._last_read_ns = 0  # monotonic time at which data last arrived
-        # The monotonic time from which incoming data extends the deadline of `_timeout_scope`
-        # again. The deadline is extended at most every 100 ms, because doing so for each chunk
-        # would cost too much.
-        self._next_timeout_reset_ns = 0
         self._reader_halted = trio.Event()  # set when the reader stops on a pause or a failure
 
     # Querying the link's state.
@@ -213,7 +207,7 @@ class MasterLink:
     def silence_ms(self) -> int:
         """Milliseconds since the master last sent data, or since the link broke."""
         if self.connected:
-            return (self._clock.monotonic_ns() - self._last_read_ns) // 1_000_000
+            return (self._clock.monotonic_ns() - self.input.last_read_ns) // 1_000_000
         return int((self._clock.wall() - self.down_since) * 1000)
 
     def fields(self) -> Fields:
@@ -224,7 +218,7 @@ class MasterLink:
         if self._executor is not None:
             read += self._executor.unfinished
         now_ns = self._clock.monotonic_ns()
-        silence = (now_ns - self._last_read_ns) // 1_000_000_000
+        silence = (now_ns - self.input.last_read_ns) // 1_000_000_000
         fields: Fields = [
             ("master_host", self.host),
             ("master_port", self.port),
@@ -305,24 +299,17 @@ class MasterLink:
 
     def acknowledge(self) -> None:
         """Send the offset to the master, once the data received so far have been executed."""
-        if self._reader is not None and self._reader.is_executing:
-            self._reader.ack_requested = True
+        if self.reader is not None and self.reader.is_executing:
+            self.reader.ack_requested = True
         else:
             self._ack_sender.send_soon()
-
-    def acknowledge_now(self) -> None:
-        """Like :meth:`acknowledge`, but without waiting for a task's turn."""
-        if self._reader is None or self._reader.is_executing:
-            self.acknowledge()
-        else:
-            self._ack_sender.send_now(self._reader.sock, True)
 
     def tick(self, now_ns: int) -> None:
         """Wake the task that reconnects, or send the periodic acknowledgement if it is due."""
         if self.state == CONNECT:
             self._wake.set()
         elif self.state != NONE:
-            self._ack_sender.tick(now_ns, None if self._reader is None else self._reader.sock)
+            self._ack_sender.tick(now_ns, None if self.reader is None else self.reader.sock)
 
     def _handle_loss(self) -> None:
         """Reconnect at once, since a working link has broken."""
@@ -344,9 +331,9 @@ class MasterLink:
         if session is not None:
             self.session = None
             self._executor = None
-            if self._reader is not None:
-                self._reader.end()
-                self._reader = None
+            if self.reader is not None:
+                self.reader.end()
+                self.reader = None
             self.down_since = int(self._clock.wall())
             self.safeguard.note_disconnection()
             session.killed = True
@@ -487,17 +474,8 @@ class MasterLink:
         if not data:
             raise LinkLost(self._describe_loss("connection lost"))
         await _exit_if_cancelled()
-        self._on_receive(len(data))
+        self.input.note_read(len(data) if self.state in (SYNC, CONNECTED) else 0)
         return data
-
-    def _on_receive(self, size: int) -> None:
-        """Record that the master has sent ``size`` bytes."""
-        now_ns = self._last_read_ns = self._clock.monotonic_ns()
-        if now_ns >= self._next_timeout_reset_ns:
-            self._next_timeout_reset_ns = now_ns + TIMEOUT_RESOLUTION_NS
-            self.restart_timeout()
-        if self.state in (SYNC, CONNECTED):
-            self.input_bytes += size
 
     def _describe_loss(self, reason: str) -> str:
         if self.state == CONNECTED:
@@ -659,12 +637,12 @@ class MasterLink:
         sock = self._server.tls.to_masters.share_socket(stream)
         if sock is not None:
             limit_retransmit_interval(sock)
-        reader = self._reader = MasterReader(
+        reader = self.reader = MasterReader(
             self._server.loop,
             executor,
             sock,
-            self._on_receive,
-            self._feed_replicas,
+            self.input.note_read,
+            partial(self.input.pass_on, executor),
             on_halt=self._on_reader_halt,
             on_getack=self._ack_sender.send_now,
             on_frame=self._membership.receive,
@@ -710,18 +688,6 @@ class MasterLink:
                 with contextlib.suppress(OSError):
                     sock.shutdown(socket.SHUT_RDWR)
                 sock.close()
-
-    def _feed_replicas(self, wire: bytes) -> None:
-        """Append executed bytes of the stream to the backlog, for this server's own replicas."""
-        executor = self._executor
-        assert executor is not None
-        self._master_side.feed(wire)
-        self._history.selected = executor.session.db.index
-        self._history.has_own_changes |= executor.has_skipped
-        dirty = self._engine.keyspace.dirty
-        if dirty != self._dirty:
-            self._dirty = dirty
-            self.safeguard.offset = self._history.offset
 
     def _on_reader_halt(self) -> None:
         self._reader_halted.set()
@@ -860,7 +826,7 @@ class MasterLink:
             session.socket.fd = sock.fileno()
             session.socket.local_address = format_address(sock.getsockname())
         session.close = self._handle_loss
-        self._dirty = engine.keyspace.dirty
+        self.input.dirty = engine.keyspace.dirty
         self.state = CONNECTED
         self._server.warmup.has_synchronized = True
         self.down_since = 0

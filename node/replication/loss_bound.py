@@ -9,6 +9,7 @@ There is no bound while ``no-appendfsync-on-rewrite`` suspends the syncs, which 
 purpose, or before the first rewrite of a log that has just been enabled.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections import deque
@@ -41,7 +42,6 @@ STALLED: Final = (
 )
 
 
-@dataclass(slots=True)
 class _Span:
     """A group of consecutive writes that are not known to be durable yet.
 
@@ -49,9 +49,10 @@ class _Span:
     after the last of them, in the AOF and in the replication stream.
     """
 
-    began_ns: int
-    logged: int
-    offset: int
+    def __init__(self, began_ns: int, logged: int, offset: int) -> None:
+        self.began_ns = began_ns
+        self.logged = logged
+        self.offset = offset
 
 
 class LossBound(Component):
@@ -71,12 +72,19 @@ class LossBound(Component):
         self._held_since_ns = 0  # when the first write was delayed; 0: no write is delayed
         self._is_refusing = False
         self._stalls = 0
+        self._notice_ns = 0  # the length of two ticks
         aof.writer.on_progress.append(self._note_sync)
+        self.engine.config.on_change("hz", self._configure)
+        self._configure()
+
+    def _configure(self) -> None:
+        self._notice_ns = 2 * SECOND_NS // self.engine.config.integer("hz")
 
     def _note_sync(self) -> None:
-        if self._is_guarding or self._spans or self._writer.durable != self._writer.logged:
+        if self._is_guarding or self._writer.durable != self._writer.logged:
             self.review()
         else:
+            self._spans.clear()
             self._writer.changed_ns = 0  # spares thousands of reviews per second
 
     def review(self) -> None:
@@ -87,7 +95,7 @@ class LossBound(Component):
         now = self.engine.clock.monotonic_ns()
         # Install `guard`, the check that runs before each command, two ticks before the oldest
         # unsynced write reaches MAX_AGE_NS, because that may happen between ticks.
-        is_near = self._measure_margin(now) <= self._measure_notice()
+        is_near = self._measure_margin(now) <= self._notice_ns
         if is_near and not self._is_guarding:
             self.engine.guards.add(STAGE_LOSS_BOUND, self.guard)
         elif self._is_guarding and not is_near:
@@ -110,10 +118,11 @@ class LossBound(Component):
     def _find_durable_on_members(self) -> int:
         """Return the offset up to which some in-sync replica has synced its file, or -1."""
         in_sync = self._sync.in_sync
+        runs = [] if in_sync is None else [member.run for member in in_sync.record.members]
         offsets = [
             replica.logged
             for replica in self._feed.replicas.values()
-            if in_sync and replica.progress and in_sync.record.find((replica.progress.member.run,))
+            if replica.progress and replica.progress.member.run in runs
         ]
         return max(offsets, default=-1)
 
@@ -123,9 +132,6 @@ class LossBound(Component):
         if not self._spans or self._role.is_replica or self._writer.error:
             return 2 * MAX_AGE_NS
         return self._spans[0].began_ns + MAX_AGE_NS - now_ns
-
-    def _measure_notice(self) -> int:
-        return 2 * SECOND_NS // self.engine.config.integer("hz")
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Postpone or refuse writes while an unsynced change is older than MAX_AGE_NS."""
@@ -171,7 +177,7 @@ class LossBound(Component):
     def idle_time(self) -> float:
         if not self._spans:
             return 0.0 if self._held_since_ns else MAX_IDLE_SECONDS
-        left = self._measure_margin(self.engine.ended_ns) - self._measure_notice()
+        left = self._measure_margin(self.engine.ended_ns) - self._notice_ns
         return 0.0 if self._held_since_ns else min(MAX_IDLE_SECONDS, max(0, left) / SECOND_NS)
 
     def sections(self) -> Sequence[Section]:

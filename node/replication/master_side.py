@@ -10,6 +10,7 @@ replication.c of Redis 7.2 (``syncCommand``, ``masterTryPartialResync``, ``replc
 ``replicationCron``).
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import contextlib
@@ -361,7 +362,8 @@ class MasterSide(Component):
         replica.has_diverged = b"FAILED" in argv[3::2]
         if replica.offset < 0:
             self._tune_for_outages(replica)
-        self._synchronizer.on_ack(replica)
+        if replica.state != ONLINE:
+            self._synchronizer.on_ack(replica)
         if replica.is_archiver:
             replica.offset = offset
             self._feed.serve_archiver(replica)

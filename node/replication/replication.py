@@ -118,13 +118,6 @@ class Replication(Component):
         loading.on_damage.append(self._note_damage)
         loading.sources.insert(0, Rejoin(server, loading, aof, self).load)
         aof.on_position.append(self.restore_position)
-        aof.writer.on_progress.append(self._on_aof_progress)
-
-    def _on_aof_progress(self) -> None:
-        """Check WAITAOF conditions after the append-only file has been synced or disabled."""
-        self.master_side.acknowledgements.check()
-        if self._aof.writer.policy == EVERY_SECOND and self.role.is_replica:
-            self.link.acknowledge_now()  # a client of the master may be waiting for this disk
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -145,7 +138,7 @@ class Replication(Component):
 
     def count_bytes(self) -> tuple[int, int]:
         """Return the bytes received from masters and sent to replicas, since CONFIG RESETSTAT."""
-        return self.link.input_bytes, self.master_side.output_bytes
+        return self.link.input.size, self.master_side.output_bytes
 
     # Setting and changing the role.
 
@@ -458,7 +451,7 @@ class Replication(Component):
         )
 
     def reset_statistics(self) -> None:
-        self.link.input_bytes = 0
+        self.link.input.size = 0
 
     def _watch(self) -> object:
         if self.is_replica or self.master_side.replicas or self.master_side.is_archived:
@@ -502,7 +495,7 @@ class Replication(Component):
     def _collect_stats(self) -> Fields:
         master_side = self.master_side
         return [
-            ("total_net_repl_input_bytes", self.link.input_bytes),
+            ("total_net_repl_input_bytes", self.link.input.size),
             ("total_net_repl_output_bytes", master_side.output_bytes),
             ("sync_full", master_side.full_syncs),
             ("sync_partial_ok", master_side.partial_syncs),

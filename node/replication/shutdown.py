@@ -76,7 +76,6 @@ class Shutdown(Component):
         self._failover_requested = False  # a replica has been asked to take over
         self._server.shutdown_delays.append(self)
         self._server.shutdown_hooks.insert(0, self.report)
-        self._master_side.acknowledgements.ack_listeners.append(self._check)
 
     @property
     def _is_ready(self) -> bool:
@@ -103,6 +102,7 @@ class Shutdown(Component):
             self._pause.begin(PAUSE_WRITE, FOREVER, BY_SHUTDOWN)
         self._log.notice("Waiting for replicas before shutting down.")
         self._request = request
+        self._master_side.acknowledgements.ack_listeners[self._check] = None
         self._server.shutdown_postponed = True
         self._end_ns = self.engine.clock.monotonic_ns() + seconds * SECOND_NS
         return True
@@ -117,6 +117,7 @@ class Shutdown(Component):
 
     def _cancel(self) -> None:
         self._request = None
+        self._master_side.acknowledgements.ack_listeners.pop(self._check, None)
         self._server.shutdown_postponed = False
         self._sync.handover.shutdown_at = 0
         blocking = self.engine.blocking

@@ -4,6 +4,7 @@ The checksum comes first, so that a truncated file still has it. Content without
 accepted: older versions, other servers and people write such files. This module does no I/O.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import zlib

@@ -16,7 +16,7 @@ import stat
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -128,9 +128,13 @@ class Files:
         if sys.platform == "linux":
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
-    def write(self, descriptor: int, data: bytes | memoryview) -> int:
-        """Write at least one byte of ``data``. Return the number of bytes written."""
-        return os.write(descriptor, data)
+    if TYPE_CHECKING:
+
+        def write(self, descriptor: int, data: bytes | memoryview, /) -> int:
+            """Write at least one byte of ``data``. Return the number of bytes written."""
+
+    else:
+        write = staticmethod(os.write)  # every batch of changes would run a wrapper
 
     def overwrite(self, descriptor: int, data: bytes, offset: int) -> None:
         """Write all of ``data`` at ``offset``, over the existing content."""

@@ -5,6 +5,7 @@ thread would cost more, and would be noticed only after the event loop's turn, s
 later.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import contextlib

@@ -59,6 +59,7 @@ def test_a_pipeline_is_executed_once(loss: Callable[[Scene], None]) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.interpreted
 def test_a_shard_that_logs_no_records_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(CompletionLog, "_make_entry", lambda self, stream: [b"ECHO", b""])
     with pytest.raises(AssertionError, match="executed twice"):
@@ -233,6 +234,7 @@ def test_a_write_is_resent_if_its_connection_was_opened_before_the_promotion() -
     play(scenario)
 
 
+@pytest.mark.interpreted
 def test_the_table_stays_small(monkeypatch: pytest.MonkeyPatch) -> None:
     """Unpipelined reads are not logged, acknowledged records freed, and closed streams dropped."""
     monkeypatch.setattr(completion_log, "RETENTION_NS", 500_000_000)

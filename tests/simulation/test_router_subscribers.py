@@ -111,6 +111,7 @@ def test_messages_keep_their_order_although_one_master_s_arrive_late() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.interpreted
 def test_a_node_that_ignores_receipts_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(completions, "parse_positions", lambda text: {})
     with pytest.raises(Broken, match="overtaken"):

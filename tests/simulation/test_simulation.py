@@ -33,7 +33,7 @@ from sentrio.node.replication.acknowledgements import Acknowledgements, WaitCond
 from sentrio.node.replication.failover import WAITING, Failover
 from sentrio.node.replication.history import History
 from sentrio.node.replication.safeguard import Safeguard
-from sentrio.node.replication.sync.component import SyncReplication
+from sentrio.node.replication.sync.replies import ReplyQueue
 from sentrio.node.services.clients.pause import Pause
 from sentrio.sentinel.monitor import selection
 from sentrio.sentinel.monitor.election import LeaderElection
@@ -218,13 +218,14 @@ def test_the_workload_finds_a_restore_that_ignores_errors(monkeypatch: pytest.Mo
 
 
 @pytest.mark.long
+@pytest.mark.interpreted
 def test_the_workload_finds_transactions_without_locks(monkeypatch: pytest.MonkeyPatch) -> None:
     receive = ShardTransactions.receive
 
     def unlock(
         shard: ShardTransactions, link: Session, request: TransactionRequest, obstacle: bytes
     ) -> bytes:
-        """Drop the locks of a prepared part. The lock table is compiled, and cannot be patched."""
+        """Drop the locks of a prepared part."""
         reply = receive(shard, link, request, obstacle)
         if request.txid in shard.participant.prepared:
             shard.participant.locks.release(request.txid)
@@ -237,8 +238,9 @@ def test_the_workload_finds_transactions_without_locks(monkeypatch: pytest.Monke
 
 
 @pytest.mark.long
+@pytest.mark.interpreted
 def test_the_workload_finds_a_prepare_without_fsync(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(SyncReplication, "require_durability", lambda *_: None)
+    monkeypatch.setattr(ReplyQueue, "require_durability", lambda *_: None)
     with pytest.raises(Broken, match=r"not atomic|is lost|rolled back"):
         run_until_broken("commits")
 

@@ -1,14 +1,16 @@
 """CLUSTER COMPLETIONS, with which a router finds out which of its requests were executed."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.managed.commands.family import ManagedFamily, refuse_unmanaged
+from sentrio.cluster.managed.commands.family import refuse_unmanaged
 from sentrio.cluster.managed.feeds.frames import parse_positions
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
+from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 
@@ -20,13 +22,14 @@ if TYPE_CHECKING:
 GROUP: Final = Group("cluster")
 
 
-class CompletionCommands(ManagedFamily):
+class CompletionCommands(Component):
     """Implements CLUSTER COMPLETIONS. ``log`` is None without cluster mode."""
 
     def __init__(
         self, engine: Engine, cluster: ManagedCluster | None, log: CompletionLog | None
     ) -> None:
-        super().__init__(engine, cluster)
+        super().__init__(engine)
+        self._cluster = cluster
         self._log = log
 
     def groups(self) -> Sequence[Group]:
@@ -47,8 +50,8 @@ class CompletionCommands(ManagedFamily):
 
         ``AFTER positions`` names published messages that later ones must not overtake.
         """
-        log = self._log
-        if log is None:
+        log, cluster = self._log, self._cluster
+        if log is None or cluster is None:
             raise refuse_unmanaged(self.engine)
         word = argv[2].upper()
         if word == b"ACK" and (len(argv) == 4 or (len(argv) > 5 and argv[4].upper() == b"KEEP")):
@@ -59,14 +62,14 @@ class CompletionCommands(ManagedFamily):
                 ctx.stream.keep(integer(index))
             return OK
         if word == b"AFTER" and len(argv) == 4 and ctx.impersonation is not None:
-            return self._add_dependencies(argv[3])
+            return self._add_dependencies(cluster, argv[3])
         if word == b"OPEN" and len(argv) == 3:
             if log.is_open(ctx):
                 raise ReplyError(b"ERR This connection is a stream already. Open another one.")
             log.open(ctx)
             return NO_REPLY
         if word == b"FETCH" and len(argv) == 5:
-            self._mode.feeds.repeat_receipts(ctx)
+            cluster.feeds.repeat_receipts(ctx)
             try:
                 return log.fetch(ctx, argv[3], integer(argv[4]))
             except ValueError:
@@ -76,9 +79,9 @@ class CompletionCommands(ManagedFamily):
             return offloader.claim(ctx, argv, argv[3])
         raise ReplyError(SYNTAX_ERROR)
 
-    def _add_dependencies(self, positions: bytes) -> Reply:
+    def _add_dependencies(self, cluster: ManagedCluster, positions: bytes) -> Reply:
         try:
-            self._mode.feeds.add_dependencies(parse_positions(positions))
+            cluster.feeds.add_dependencies(parse_positions(positions))
         except ValueError:
             raise ReplyError(SYNTAX_ERROR) from None
         return OK

@@ -4,19 +4,21 @@
 these commands.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.managed.catalog_changes import NOT_RECORDED
-from sentrio.cluster.managed.commands.family import ManagedFamily
+from sentrio.cluster.managed.commands.family import refuse_unmanaged
 from sentrio.cluster.member.commands.family import parse_slot
 from sentrio.cluster.transactions.protocol.messages import (
     TransactionRequest,
 )
 from sentrio.node.engine.arguments import arity_error
 from sentrio.node.engine.command import WRITE, Group
+from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Encoded, Reply, ReplyError
 
@@ -44,7 +46,7 @@ CANNOT_SYNC: Final = (
 )
 
 
-class TransactionCommands(ManagedFamily):
+class TransactionCommands(Component):
     """CLUSTER TRANSACTION and the other CLUSTER TRANSACTION_* subcommands."""
 
     def __init__(
@@ -53,8 +55,16 @@ class TransactionCommands(ManagedFamily):
         cluster: ManagedCluster | None,
         open_slots: OpenSlots | None = None,
     ) -> None:
-        super().__init__(engine, cluster)
+        super().__init__(engine)
+        self._cluster = cluster
         self._open_slots = open_slots
+
+    @property
+    def _mode(self) -> ManagedCluster:
+        # The same property of `ManagedFamily` would be interpreted, several times per request.
+        if self._cluster is None:
+            raise refuse_unmanaged(self.engine)
+        return self._cluster
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -101,9 +111,9 @@ class TransactionCommands(ManagedFamily):
             if self._mode.state.migrating and self._open_slots is not None:
                 obstacle = self._open_slots.note_request(request.locks)
             if request.is_durable:
-                if not self._mode.sync.can_sync:
+                if not self._mode.sync.replies.can_sync:
                     raise ReplyError(CANNOT_SYNC)
-                self._mode.sync.require_durability(ctx)
+                self._mode.sync.replies.require_durability(ctx)
             return Encoded(transactions.receive(ctx, request, obstacle))
         except (ValueError, IndexError) as error:
             raise _refuse_malformed(error) from None
@@ -176,9 +186,9 @@ class TransactionCommands(ManagedFamily):
         transactions = self._mode.transactions
         if not transactions.participant.is_active:
             raise ReplyError(NOT_RECORDED)
-        if not self._mode.sync.can_sync:
+        if not self._mode.sync.replies.can_sync:
             raise ReplyError(CANNOT_SYNC)
-        self._mode.sync.require_durability(ctx)
+        self._mode.sync.replies.require_durability(ctx)
         limit = MAX_LISTED_WRITES if ctx.user.unlimited else 0
         return [
             [part.txid, [*part.slots], [*transactions.summarize_writes(part, limit)]]

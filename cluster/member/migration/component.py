@@ -379,7 +379,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
 
     def list_shrinking_slots(self) -> list[int]:
         """Return the slots from which a FLUSHSLOT or a MIGRATE that has begun will delete keys."""
-        slots = [key_slot(key) for key in self._migrate.migrating_keys()]
+        slots = [key_slot(key) for key in self._migrate.migrating_keys]
         return slots + self._cluster.contents.flushing_slots
 
     def pause(self, slots: int) -> None:

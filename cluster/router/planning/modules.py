@@ -5,6 +5,7 @@ would not see the transaction's writes. So the router locks all shards, and rela
 step of the transaction (`cluster/managed/modules/relaying.py`).
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Generator

@@ -4,6 +4,7 @@ CLUSTER, ASKING, READONLY and READWRITE get the error of a server without cluste
 clients that probe for a cluster recognize.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

@@ -1,5 +1,6 @@
 """Connects the participant's state machine with the engine, the log and the other nodes."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
@@ -224,7 +225,7 @@ class ShardTransactions(TaskComponent):
         The session's reply is held until the replicas and disks have confirmed what it says.
         """
         machine = self._cluster.machine
-        is_owner = machine.state.owners[slot] is machine.myself
+        is_owner = machine.state.owners[slot] is machine.state.myself
         if (
             not is_owner
             or not self.participant.is_active
@@ -232,9 +233,9 @@ class ShardTransactions(TaskComponent):
         ):
             return IS_ELSEWHERE
         state, sync = self.participant.answer(slot, txid), self._cluster.sync
-        if not sync.can_sync:
+        if not sync.replies.can_sync:
             return {IS_PREPARED: IS_ELSEWHERE, IS_COMMITTED: IS_COMMITTING}.get(state, state)
-        sync.require_durability(session)
+        sync.replies.require_durability(session)
         if state == IS_COMMITTED and self.engine.marks_replies:
             if sync.machine is not None and not sync.machine.is_writable:
                 return IS_COMMITTING
@@ -337,7 +338,8 @@ class ShardTransactions(TaskComponent):
         state = cluster.state
         moves = cluster.machine.slot_moves
         leaving = moves.leaving if moves.all else 0
-        shrinking = self._migration.list_shrinking_slots()
+        is_shrinking = self._node.migration.migrating_keys or cluster.contents.flushing_slots
+        shrinking = self._migration.list_shrinking_slots() if is_shrinking else []
         return state.up and owns_all(state, locks, leaving, shrinking)
 
     def read_clock(self) -> int:

@@ -341,22 +341,6 @@ class SyncReplication(Component):
             self.replies.is_importing = is_importing
             self.poke()
 
-    @property
-    def can_sync(self) -> bool:
-        """False while the append-only file fails, so that waiting for durability is futile."""
-        return not (self._aof.is_syncing and self._aof.writer.error)
-
-    def require_durability(self, session: Session) -> None:
-        """Hold the running command's reply until all in-sync members have synced its batch.
-
-        With ``appendfsync no`` or ``appendonly no``, the reply only waits for replication.
-        """
-        if self.engine.marks_replies:
-            session.marks.next |= ACCESS_DURABLE | ACCESS_READ
-            self.replies.is_sync_due = True
-            if BARRIER_DURABILITY not in self._server.loop.barriers:
-                self._server.loop.barriers.add(BARRIER_DURABILITY, self.replies.end_batch)
-
     def leave_shard(self) -> None:
         """Forget the shard, because the node is about to belong to another one."""
         self._shard = ""

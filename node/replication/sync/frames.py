@@ -19,6 +19,7 @@ is left out, as with ``appendfsync no`` and by earlier versions, nothing waits f
     REPLCONF ACK <offset> [FSYNC <offset>] [DISK-FAULT 1|UNWRITTEN] LEASE <number>
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

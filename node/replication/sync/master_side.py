@@ -1,5 +1,6 @@
 """The master's side of synchronous replication: the replicas' handshakes and acknowledgements."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final

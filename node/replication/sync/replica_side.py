@@ -1,5 +1,6 @@
 """The replica's side of synchronous replication."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
@@ -124,11 +125,11 @@ class SyncReplicaSide:
 
     def receive(self, frame: list[bytes]) -> None:
         """Process a control message from the master (:mod:`.frames`). Raises StreamError."""
-        machine = self.sync.active_machine
+        machine = self.sync.machine if self.sync.is_enabled else None
         if machine is None or not machine.is_linked or len(frame) != 3:
             return
         if frame[1] == LEASE:
-            machine.grant(self.sync.now())
+            machine.grant(self.sync.replies.now())
             self._granted = parse_integer(frame[2]) or 0
             if self.lease != NO_LEASE:
                 self.lease = self._granted
@@ -152,8 +153,9 @@ class SyncReplicaSide:
             self.sync.request_promotion()
 
     def _on_aof_progress(self) -> None:
-        machine = self.sync.active_machine
-        if machine is not None and machine.settings.has_aof != (self._aof.state == ON):
+        machine = self.sync.machine
+        is_outdated = machine is not None and machine.settings.has_aof != (self._aof.state == ON)
+        if is_outdated and self.sync.active_machine is not None:
             self.sync.poke()
 
     def _update(self) -> None:

@@ -38,7 +38,7 @@ from sentrio.node.replication.sync.commit_delay import CommitDelay
 from sentrio.node.replication.sync.frames import DISK_FAULT, FSYNC, LEASE, UNWRITTEN, encode_frame
 from sentrio.node.replication.sync.protocol.commit import UNLIMITED, CommitPoint
 from sentrio.node.replication.sync.refusals import UNCONFIRMED, refuse
-from sentrio.node.server.barriers import BARRIER_COMMIT_DELAY
+from sentrio.node.server.barriers import BARRIER_COMMIT_DELAY, BARRIER_DURABILITY
 from sentrio.node.server.confirmer import Confirmer
 from sentrio.node.server.event_loop import EventLoop
 
@@ -86,7 +86,7 @@ class ReplyQueue(Confirmer):
         "unconfirmed",
         "held",
         "syncing",
-        "is_sync_due",
+        "_is_sync_due",
         "is_importing",
         "_aof",
         "_loop",
@@ -107,7 +107,7 @@ class ReplyQueue(Confirmer):
         self.unconfirmed = 0  # the number of replies that have been replaced by UNCONFIRMED
         self.held: deque[HeldReplies] = deque()
         self.syncing: deque[HeldReplies] = deque()  # committed, but not yet durable
-        self.is_sync_due = False  # a reply of the current batch must be durable
+        self._is_sync_due = False  # a reply of the current batch must be durable
         self.is_importing = False  # the source deletes each key whose import is acknowledged
         # The events of tasks that wait for a commit. They are set and removed whenever more data
         # may have been committed.
@@ -227,10 +227,26 @@ class ReplyQueue(Confirmer):
             self._sync_disk(commit)
             self.release()
 
+    @property
+    def can_sync(self) -> bool:
+        """False while the append-only file fails, so that waiting for durability is futile."""
+        return not (self._aof.is_syncing and self._writer.error)
+
+    def require_durability(self, session: Session) -> None:
+        """Hold the running command's reply until all in-sync members have synced its batch.
+
+        With ``appendfsync no`` or ``appendonly no``, the reply only waits for replication.
+        """
+        if self._engine.marks_replies:
+            session.marks.next |= ACCESS_DURABLE | ACCESS_READ
+            self._is_sync_due = True
+            if BARRIER_DURABILITY not in self._loop.barriers:
+                self._loop.barriers.add(BARRIER_DURABILITY, self.end_batch)
+
     def end_batch(self) -> None:
         """Request a sync if one is due, before the batch's changes are sent to the replicas."""
-        if self.is_sync_due:
-            self.is_sync_due = False
+        if self._is_sync_due:
+            self._is_sync_due = False
             self.request_sync()
 
     def request_sync(self) -> None:

@@ -4,6 +4,7 @@ The check wraps the handler of each reserved command. It therefore also covers c
 transactions and modules, and adds no cost to other commands.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable

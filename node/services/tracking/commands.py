@@ -4,6 +4,7 @@
 only while a client that has used tracking is connected. Behaviour follows Redis's tracking.c.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Sequence
