@@ -46,7 +46,8 @@ class MasterReader:
     applied. ``on_halt`` is called when reading stops because of a pause or a failure, but not after
     :meth:`end`. ``on_getack`` sends an acknowledgement over the given socket; its second argument
     is true if the master requested one. ``on_frame`` is called with each control message of the
-    master (SYNCFRAME), after the chunk that contained the message has been executed.
+    master (SYNCFRAME), after the chunk that contained the message has been executed. If it
+    returns False for the last one, the chunk is acknowledged only if it has a GETACK.
     """
 
     __slots__ = (
@@ -82,7 +83,7 @@ class MasterReader:
         feed: Callable[[bytes], None],
         on_halt: Callable[[], None],
         on_getack: Callable[[socket.socket | None, bool], None],
-        on_frame: Callable[[list[bytes]], None],
+        on_frame: Callable[[list[bytes]], bool],
     ) -> None:
         # True while a chunk is being executed.
         self.is_executing = False
@@ -217,9 +218,13 @@ class MasterReader:
         if self._executor.halted:
             raise Halted
         if self._executor.frames:
-            self.ack_requested = True
+            is_due = True
             for frame in self._executor.take_frames():
-                self._on_frame(frame)
+                is_due = self._on_frame(frame)
+            if not is_due and not self.ack_requested:
+                self._getack_ns = self._engine.ended_ns  # the next read must not be delayed
+                return
+            self.ack_requested = True
         if self.ack_requested or (applied and self.acknowledges_all):
             is_requested = self.ack_requested
             self.ack_requested = False

@@ -7,6 +7,7 @@ frames::
     SYNCFRAME LEASE <number>      the master asks for a lease
     SYNCFRAME RECORD <record>     the in-sync set has changed
     SYNCFRAME FSYNC ""            the replica is to sync its append-only file now
+    SYNCFRAME FSYNC <offset>      the same, but a chunk that ends here is acknowledged only then
     SYNCFRAME TAKEOVER ""         the replica is to replace the master
 
 Any Sentrio replica also gets ``SYNCFRAME SCRUB`` (:mod:`sentrio.node.scrub.comparison`).

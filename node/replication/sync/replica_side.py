@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.persistence.aof import ON
+from sentrio.node.persistence.aof_writer import EVERY_SECOND
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.replication.stream import StreamError
 from sentrio.node.replication.sync.frames import FSYNC, LEASE, NO_LEASE, RECORD, TAKEOVER
@@ -123,11 +124,14 @@ class SyncReplicaSide:
             with self.sync.event():
                 machine.diverge(self.sync.now())
 
-    def receive(self, frame: list[bytes]) -> None:
-        """Process a control message from the master (:mod:`.frames`). Raises StreamError."""
+    def receive(self, frame: list[bytes]) -> bool:
+        """Process a control message from the master (:mod:`.frames`). Raises StreamError.
+
+        Return whether to acknowledge now, rather than at the end of a sync.
+        """
         machine = self.sync.machine if self.sync.is_enabled else None
         if machine is None or not machine.is_linked or len(frame) != 3:
-            return
+            return True
         if frame[1] == LEASE:
             machine.grant(self.sync.replies.now())
             self._granted = parse_integer(frame[2]) or 0
@@ -135,6 +139,8 @@ class SyncReplicaSide:
                 self.lease = self._granted
         elif frame[1] == FSYNC:
             self._aof.request_sync()
+            is_waived = parse_integer(frame[2]) == self._history.offset
+            return not (is_waived and self._will_report_sync())
         elif frame[1] == RECORD:
             try:
                 record = decode(Record, frame[2])
@@ -144,6 +150,12 @@ class SyncReplicaSide:
                 machine.learn(record, self.sync.now())
         elif frame[1] == TAKEOVER:
             self._take_over()
+        return True
+
+    def _will_report_sync(self) -> bool:
+        writer = self._aof.writer
+        is_unsynced = writer.policy == EVERY_SECOND and writer.durable != writer.logged
+        return is_unsynced and self._aof.is_complete()
 
     def _take_over(self) -> None:
         self._aof.writer.check_space()  # the master's full disk may be this node's too

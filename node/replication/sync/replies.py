@@ -7,6 +7,7 @@ commands are involved.
 
 Replies that must be *durable* then wait in a second queue, until that offset is also on the disks
 of all in-sync members. The request to sync travels with the changes, so it costs no round trip.
+While only such replies wait, the replicas acknowledge the sync, but not the receipt.
 
 Replies that cannot be confirmed are replaced by errors. If the client may have written, they become
 UNCONFIRMED, which no client library takes as a reason to send a request again. Otherwise they
@@ -36,7 +37,7 @@ from sentrio.node.replication.feed import Feed
 from sentrio.node.replication.replica import ONLINE, Replica
 from sentrio.node.replication.sync.commit_delay import CommitDelay
 from sentrio.node.replication.sync.frames import DISK_FAULT, FSYNC, LEASE, UNWRITTEN, encode_frame
-from sentrio.node.replication.sync.protocol.commit import UNLIMITED, CommitPoint
+from sentrio.node.replication.sync.protocol.commit import EARLY_RENEWAL_INTERVAL_MS, UNLIMITED, CommitPoint
 from sentrio.node.replication.sync.refusals import UNCONFIRMED, refuse
 from sentrio.node.server.barriers import BARRIER_COMMIT_DELAY, BARRIER_DURABILITY
 from sentrio.node.server.confirmer import Confirmer
@@ -87,6 +88,8 @@ class ReplyQueue(Confirmer):
         "held",
         "syncing",
         "_is_sync_due",
+        "_batch_offset",
+        "_waived_offset",
         "is_importing",
         "_aof",
         "_loop",
@@ -108,6 +111,9 @@ class ReplyQueue(Confirmer):
         self.held: deque[HeldReplies] = deque()
         self.syncing: deque[HeldReplies] = deque()  # committed, but not yet durable
         self._is_sync_due = False  # a reply of the current batch must be durable
+        self._batch_offset = 0  # the offset after the previous batch's changes
+        # The offset that the replicas acknowledge only after their sync, or -1.
+        self._waived_offset = -1
         self.is_importing = False  # the source deletes each key whose import is acknowledged
         # The events of tasks that wait for a commit. They are set and removed whenever more data
         # may have been committed.
@@ -124,6 +130,7 @@ class ReplyQueue(Confirmer):
         self._delay: CommitDelay | None = None
         self._writer = aof.writer
         aof.writer.on_progress.append(self._note_disk)
+        loop.barriers.add(BARRIER_DURABILITY, self._end_batch)
 
     def count_waiting(self) -> int:
         """Return how many batches of replies wait for replicas or disks."""
@@ -164,6 +171,8 @@ class ReplyQueue(Confirmer):
         if marks.combined & ACCESS_DURABLE:
             self.request_sync()
         if not commit.covers(offset, now if needs_lease else -1):
+            if not marks.combined & ACCESS_DURABLE:
+                self._request_receipts()
             self.held.append(HeldReplies(session, offset, now))
         elif marks.combined & ACCESS_DURABLE and not self.is_durable(offset):
             self.syncing.append(HeldReplies(session, offset, now))
@@ -190,6 +199,7 @@ class ReplyQueue(Confirmer):
         """Ask the replicas and the disk to confirm the data, even if no reply is waiting."""
         commit = self.commit
         self.renew_leases()
+        self._request_receipts()
         if commit is not None and commit.needs_disk and self._feed.written > commit.offset:
             self._sync_disk(commit)
 
@@ -240,33 +250,52 @@ class ReplyQueue(Confirmer):
         if self._engine.marks_replies:
             session.marks.next |= ACCESS_DURABLE | ACCESS_READ
             self._is_sync_due = True
-            if BARRIER_DURABILITY not in self._loop.barriers:
-                self._loop.barriers.add(BARRIER_DURABILITY, self.end_batch)
 
-    def end_batch(self) -> None:
-        """Request a sync if one is due, before the batch's changes are sent to the replicas."""
+    def _end_batch(self) -> None:
+        """Add the requests for a lease and a sync to the message that has the batch's changes."""
+        commit = self.commit
+        if commit is not None and self._feed.written != self._batch_offset:
+            self._batch_offset = self._feed.written
+            if commit.renew(self.now(), EARLY_RENEWAL_INTERVAL_MS):
+                self._request_leases(commit)
         if self._is_sync_due:
             self._is_sync_due = False
-            self.request_sync()
+            only_durable = all(each.access & ACCESS_DURABLE for each in self.held)
+            self.request_sync(needs_receipt=bool(self.waiters) or not only_durable)
 
-    def request_sync(self) -> None:
-        """Ask all members to put the changes so far on their disks, unless they were asked."""
+    def request_sync(self, *, needs_receipt: bool = True) -> None:
+        """Ask all members to put the changes so far on their disks, unless they were asked.
+
+        Without ``needs_receipt``, the replicas acknowledge the changes only once they are synced.
+        """
         commit = self.commit
         offset = self._feed.written
         if commit is None or offset <= commit.sync_wanted or not self._aof.is_syncing:
             return
         commit.sync_wanted = offset
+        self._waived_offset = -1 if needs_receipt else offset
+        frame = FSYNC_FRAME if needs_receipt else encode_frame(FSYNC, b"%d" % offset)
         self._feed.flush()
         for replica in self._feed.online:
-            self._request_replica_sync(commit, replica)
+            self._request_replica_sync(commit, replica, frame)
         self._aof.request_sync()
         commit.note_synced(self._writer.durable_offset)
 
-    def _request_replica_sync(self, commit: CommitPoint, replica: Replica) -> None:
+    def _request_replica_sync(self, commit: CommitPoint, replica: Replica, frame: bytes) -> None:
         progress = replica.progress
         if progress is not None and replica.state == ONLINE:
             if progress.sync_asked < commit.sync_wanted and progress.synced < commit.sync_wanted:
                 progress.sync_asked = commit.sync_wanted
+                replica.push(frame)
+
+    def _request_receipts(self) -> None:
+        """Ask for an acknowledgement that was waived, so that nothing else waits for the disks."""
+        offset, self._waived_offset = self._waived_offset, -1
+        if offset != self._feed.written:
+            return  # the replicas acknowledge the later changes anyway
+        for replica in self._feed.online:
+            progress = replica.progress
+            if progress is not None and progress.synced < offset:
                 replica.push(FSYNC_FRAME)
 
     def is_durable(self, offset: int) -> bool:
@@ -313,7 +342,7 @@ class ReplyQueue(Confirmer):
             # The replica cannot be promoted. If this master's disk does better, the replica misses
             # this sync, and leaves the in-sync set. Otherwise it stays, as the second copy.
             self.request_sync()
-        self._request_replica_sync(commit, replica)
+        self._request_replica_sync(commit, replica, FSYNC_FRAME)
         self._request_lease(commit, replica)
         self.release()
         return progress.is_required and progress.join_offset < 0

@@ -17,6 +17,8 @@ GRANT_MS: Final = LEASE_MS + LEASE_MS // 10 + 2
 and by 2 ms for rounding.
 """
 RENEWAL_INTERVAL_MS: Final = LEASE_MS // 2
+EARLY_RENEWAL_INTERVAL_MS: Final = LEASE_MS // 3
+"""The interval for a renewal that travels with changes, and so needs no message of its own."""
 UNLIMITED: Final = 1 << 60
 
 
@@ -130,12 +132,12 @@ class CommitPoint:
                 return False
         return offset <= self.synced and offset <= self.offset
 
-    def renew(self, now: int) -> bool:
+    def renew(self, now: int, interval_ms: int = RENEWAL_INTERVAL_MS) -> bool:
         """Start a lease renewal if one is due, and return whether one was started.
 
         The new lease request is identified by its time, which is stored in ``asked``.
         """
-        if not self._required or (self.asked and now - self.asked < RENEWAL_INTERVAL_MS):
+        if not self._required or (self.asked and now - self.asked < interval_ms):
             return False
         self.asked = now
         return True

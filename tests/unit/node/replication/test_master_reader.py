@@ -42,7 +42,7 @@ class Stream:
             self._feed,
             on_halt=lambda: None,
             on_getack=lambda sock, is_requested: None,
-            on_frame=lambda frame: None,
+            on_frame=lambda frame: True,
         )
         self.reader.begin()
 
