@@ -156,7 +156,7 @@ class Masters(CoordinatorDriver):
                 self._end_wait(key, encode_response(LOCKED, 0, 0, []))
         while self._heartbeats:
             self.post(self._heartbeats.popitem()[0], FORGET, None)
-        self._cleanup.tick(now_ns, self.round_trip_ns)
+        self._cleanup.tick(now_ns)
 
     def wait_for_grant(
         self, message: Message, reply: bytes, on_end: Callable[[bytes], None], timeout_ns: int

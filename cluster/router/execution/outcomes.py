@@ -1,7 +1,7 @@
 """Lets shards forget committed transactions, as soon as all participants have fsynced them.
 
 The shards would find that out by asking each other, but only after a second, and with a connection
-between each pair of them. A router needs two requests per shard and tick, for all its transactions.
+between each pair of them. A router needs two requests per shard for all its recent transactions.
 """
 
 # Compiled by mypyc with -O2.
@@ -21,10 +21,9 @@ from sentrio.node.protocol.replies import ERROR
 
 STATUS: Final = [b"CLUSTER", b"TRANSACTION_STATUS"]
 FORGET: Final = [b"CLUSTER", b"TRANSACTION_FORGET"]
-# A question costs a shard an fsync, as a commit does. So slow shards are not asked at every tick,
+# A question costs a shard an fsync, as a commit does. So the shards are not asked at every tick,
 # but still well before they would ask each other.
-INTERVAL_ROUND_TRIPS: Final = 8
-MAX_INTERVAL_NS: Final = COORDINATOR_TIMEOUT_MS * 1_000_000 // 3
+INTERVAL_NS: Final = COORDINATOR_TIMEOUT_MS * 1_000_000 // 4
 
 
 class _Committed:
@@ -59,9 +58,9 @@ class OutcomeCleanup:
         for message in commits:
             self.questions.setdefault(message.node, []).append((message.slot, committed))
 
-    def tick(self, now_ns: int, round_trip_ns: int) -> None:
+    def tick(self, now_ns: int) -> None:
         """Ask the nodes whether their commits are durable, if that is due."""
-        if now_ns - self._asked_ns < min(INTERVAL_ROUND_TRIPS * round_trip_ns, MAX_INTERVAL_NS):
+        if not self.questions or now_ns - self._asked_ns < INTERVAL_NS:
             return
         self._asked_ns = now_ns
         questions, self.questions = self.questions, {}

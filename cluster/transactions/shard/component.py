@@ -322,11 +322,24 @@ class ShardTransactions(TaskComponent):
             self._stalled_at = now
         self._ticked_at = now
         participant.tick(now)
+        if participant.is_active and self._cluster.machine.slot_moves.all:
+            self._confirm_outcomes(self._cluster.machine.slot_moves.leaving)
         self._guard.tick()
         self._pass_locks_on()
         is_needed = participant.is_active and (participant.parts or participant.outcomes)
         if not is_needed and not self._guard.waiting:
             self._stop_guarding()
+
+    def _confirm_outcomes(self, leaving: int) -> None:
+        """Ask about the outcomes that keep these slots, as bits, from moving.
+
+        The slots take no transactions meanwhile, so they should not wait for a router to ask.
+        """
+        questions: list[tuple[int, bytes]] = []
+        for txid, outcome in self.participant.outcomes.items():
+            if outcome.is_needed and leaving >> outcome.slots[0] & 1:
+                questions += [(slot, txid) for slot in outcome.slots]
+        self.ask(questions)
 
     def idle_time(self) -> float:
         return 0.0 if self._is_guarding else MAX_IDLE_SECONDS
