@@ -18,7 +18,6 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import CLASS_REPLICA, Session
 from sentrio.node.persistence.aof import LoadedPosition
-from sentrio.node.persistence.aof_writer import EVERY_SECOND
 from sentrio.node.persistence.lineage import Position
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.ports import MAX_PORT

@@ -13,12 +13,11 @@ from sentrio.cluster.transactions.protocol.messages import (
     TransactionRequest,
     make_request,
 )
-from sentrio.cluster.transactions.shard.component import ShardTransactions
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.engine.session import Session
-from sentrio.node.protocol.resp import OK
+from sentrio.node.protocol import resp
 from tests.plugins.suites import long
 from tests.simulation.everything import Helper, Node
 from tests.simulation.routed import Scene, count_calls, play
@@ -55,20 +54,24 @@ def parse(text: str) -> list[list[str]]:
     return [request.split() for request in text.split(";")]
 
 
-@pytest.fixture
-def lost_commits(monkeypatch: pytest.MonkeyPatch) -> None:
+def lose_commits(scene: Scene) -> None:
     """Make the shards ignore the COMMITs of routers, unless a client waits for them."""
-    receive = ShardTransactions.receive
 
-    def hold(
-        shard: ShardTransactions, link: Session, request: TransactionRequest, obstacle: bytes
-    ) -> bytes:
-        part = shard.participant.parts.get(request.txid)
-        if not (link.is_proxy and request.ending == COMMIT and part and part.serial):
-            return receive(shard, link, request, obstacle)
-        return OK.wire
+    def intercept(node: Process) -> None:
+        assert isinstance(node, Node)
+        command = node.engine.table.commands[b"cluster"].subcommands[b"transaction"]
+        handler = command.handler
 
-    monkeypatch.setattr(ShardTransactions, "receive", hold)
+        def hold(link: Session, argv: list[bytes]) -> resp.Reply:
+            request = TransactionRequest(argv)
+            part = get_participant(node).parts.get(request.txid)
+            is_lost = link.is_proxy and request.ending == COMMIT and part and part.serial
+            return resp.OK if is_lost else handler(link, argv)
+
+        command.handler = hold
+
+    for node in scene.cluster.nodes:
+        intercept(node)
 
 
 async def send_late(scene: Scene, count: int | None = None) -> None:
@@ -88,9 +91,10 @@ async def transact(client: AsyncConnection, writes: str, other: str = "{a}k") ->
 
 
 @pytest.mark.parametrize("role", ["router", long("master")])
-@pytest.mark.usefixtures("lost_commits")
 def test_an_acknowledged_write_is_seen_before_its_commit(role: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        lose_commits(scene)
+
         async def observe(setup: str, writes: str, reads: str, is_early: bool) -> list[Reply]:
             await client.call("FLUSHALL")
             with scene.connect(getattr(scene, role)) as observer:
@@ -115,9 +119,10 @@ def test_an_acknowledged_write_is_seen_before_its_commit(role: str) -> None:
     play(scenario)
 
 
-@pytest.mark.usefixtures("lost_commits")
 def test_a_waiting_listing_sees_a_clients_writes_in_order() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        lose_commits(scene)
+
         async def list_keys() -> None:
             keys = await scene.cluster.call(scene.master, "KEYS", "*")
             assert b"{b}second" in keys or b"{b}third" not in keys
@@ -135,10 +140,11 @@ def test_a_waiting_listing_sees_a_clients_writes_in_order() -> None:
     play(scenario)
 
 
-@pytest.mark.usefixtures("lost_commits")
 @pytest.mark.parametrize("is_undone", [False, long(True)])
 def test_a_commit_without_the_router_wakes_and_invalidates(is_undone: bool) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        lose_commits(scene)
+
         async def pop() -> None:
             with scene.connect(scene.master) as worker:
                 assert await worker.call("BLPOP", "{b}jobs", 5) == [b"{b}jobs", b"job"]
@@ -159,12 +165,12 @@ def test_a_commit_without_the_router_wakes_and_invalidates(is_undone: bool) -> N
     play(scenario)
 
 
-@pytest.mark.usefixtures("lost_commits")
 @pytest.mark.parametrize(
     "event", ["eviction", *map(long, ("expiry", "move", "rewrite", "failover"))]
 )
 def test_an_acknowledged_write_outlasts(event: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        lose_commits(scene)
         cluster = scene.cluster
         await client.call("SET", "{b}k", 1, "PX", 500)
         await transact(client, "INCR {b}k; EXPIRE {b}k 1000")
@@ -214,9 +220,9 @@ def test_queued_reads_share_their_wait_for_commits() -> None:
     play(scenario)
 
 
-@pytest.mark.usefixtures("lost_commits")
 def test_a_write_that_its_batch_has_read_outlasts_a_power_cut() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        lose_commits(scene)
         cluster = scene.cluster
         scene.simulation.set_latency(0.0005)
         await client.call("MGET", "{a}k", "{b}k")

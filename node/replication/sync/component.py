@@ -17,7 +17,7 @@ from sentrio.node.config.replication import NO_SENTINELS
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.engine.reply_marks import ACCESS_DURABLE, ACCESS_READ, ACCESS_WRITE
+from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.persistence.aof import ON
 from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.persistence.damage import DamagedFile
@@ -38,7 +38,6 @@ from sentrio.node.replication.sync.replies import ReplyQueue
 from sentrio.node.replication.sync.sentinels import SentinelConnections
 from sentrio.node.replication.sync.stalls import StallReports
 from sentrio.node.replication.sync.state_file import StateFile
-from sentrio.node.server.barriers import BARRIER_DURABILITY
 from sentrio.node.server.server import LoadFailed, ShutdownRequest
 from sentrio.node.services.clients.pause import BY_FAILOVER
 

@@ -37,7 +37,11 @@ from sentrio.node.replication.feed import Feed
 from sentrio.node.replication.replica import ONLINE, Replica
 from sentrio.node.replication.sync.commit_delay import CommitDelay
 from sentrio.node.replication.sync.frames import DISK_FAULT, FSYNC, LEASE, UNWRITTEN, encode_frame
-from sentrio.node.replication.sync.protocol.commit import EARLY_RENEWAL_INTERVAL_MS, UNLIMITED, CommitPoint
+from sentrio.node.replication.sync.protocol.commit import (
+    EARLY_RENEWAL_INTERVAL_MS,
+    UNLIMITED,
+    CommitPoint,
+)
 from sentrio.node.replication.sync.refusals import UNCONFIRMED, refuse
 from sentrio.node.server.barriers import BARRIER_COMMIT_DELAY, BARRIER_DURABILITY
 from sentrio.node.server.confirmer import Confirmer

@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 import sys
 from collections import Counter
-from functools import cache
 from pathlib import Path
 from types import FrameType
 
@@ -13,18 +12,11 @@ import pytest
 
 from bench.cpu.catalogue import LIBRARY, LIMITER, PROFILE, ROWS, UNLOCK
 from sentrio.node.system.compilation import USE_C
-from tests.support.checkout.installation import ROOT
+from tests.support.checkout.compiled import is_compiled
 from tests.support.clients.wire import Error
 from tests.support.engine.inprocess import LocalServer, follow_log
 
 REPETITIONS = 4
-
-
-@cache
-def is_compiled(module: str) -> bool:
-    """Return whether the named module has the marker that `setup.py` looks for."""
-    path = ROOT / f"{module.replace('.', '/')}.py"
-    return path.exists() and "\n# Compiled by mypyc" in path.read_text()
 
 
 @pytest.mark.skipif(not USE_C, reason="the fallbacks for C are not compiled either")
