@@ -118,7 +118,7 @@ class ClusterMode(Component, ClusterDriver):
         self.hidden_slots = HiddenSlots()
         self.contents = SlotContents(self.engine)
         # Offset from the monotonic clock to Unix milliseconds, unaffected by wall clock jumps.
-        self._epoch_ms = int(self._clock.wall() * 1000) - self._clock.monotonic_ns() // 1_000_000
+        self.epoch_ms = int(self._clock.wall() * 1000) - self._clock.monotonic_ns() // 1_000_000
         self._next_tick_ns = 0
         self._slots_to_delete = 0  # bit mask of lost slots whose keys are not deleted yet
         self._deletion_requested = trio.Event()
@@ -195,7 +195,7 @@ class ClusterMode(Component, ClusterDriver):
 
     def now(self) -> int:
         """Return the time in Unix milliseconds, advanced by the monotonic clock since startup."""
-        return self._epoch_ms + self._clock.monotonic_ns() // 1_000_000
+        return self.epoch_ms + self._clock.monotonic_ns() // 1_000_000
 
     # Loading the cluster configuration file.
 

@@ -50,7 +50,9 @@ class NodeView:
         if len(self._state.nodes) == 1:
             return False
         cluster = self._cluster
-        if not is_sharded and cluster.machine.forwarder.is_unwanted(argv[1], cluster.now()):
+        # This is `cluster.now()`, without the interpreted call.
+        now = cluster.epoch_ms + cluster.engine.clock.monotonic_ns() // 1_000_000
+        if not is_sharded and cluster.machine.forwarder.is_unwanted(argv[1], now):
             return False
         cluster.publish(argv[1], argv[2], is_sharded)
         return True

@@ -158,6 +158,7 @@ def test_a_publisher_that_is_cut_off_neither_stops_subscribe_nor_loses_messages(
 
 
 @pytest.mark.long
+@pytest.mark.interpreted
 def test_a_lease_that_lasts_too_long_is_caught(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forwarder, "USABLE_LEASE_MS", 10 * LEASE_MS)
     with pytest.raises(AssertionError, match="lost"):

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import inspect
 import sys
+import traceback
 from collections import Counter
 from functools import partial
 from types import FrameType
@@ -15,6 +17,9 @@ from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOU
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.system.compilation import USE_C
+from sentrio.node.system.files import Files
+from sentrio.node.system.sync_thread import SystemSyncThread
+from tests.simulation.disk import _SyncThread
 from tests.simulation.everything import Node
 from tests.simulation.network import End, Network
 from tests.simulation.routed import Scene, play
@@ -29,6 +34,9 @@ REQUESTS: Final = (
     *(CART, CHECKOUT),
 )
 REPETITIONS: Final = 20
+TASK: Final = "sentrio.node.server.server"  # it calls the event loop once per turn, not per request
+# Real clocks, and a real server's watch for stalls, are written in C.
+SIMULATED: Final = ("sentrio.node.system.clock", "sentrio.node.system.stall_watch")
 
 
 async def send(client: AsyncConnection, text: str) -> None:
@@ -128,13 +136,30 @@ def test_a_slot_move_does_not_wait_for_a_router_to_confirm_commits() -> None:
     play(scenario)
 
 
+def is_interpreted_in_server(frame: FrameType) -> bool:
+    """Return whether a real server would interpret a call. The test's own calls do not count."""
+    module = frame.f_globals.get("__name__", "")
+    if not module.startswith("sentrio.") or module in (TASK, *SIMULATED) or is_compiled(module):
+        return False
+    for caller, _ in traceback.walk_stack(frame):
+        name = caller.f_globals.get("__name__", "")
+        if name == TASK or name.startswith("tests."):
+            return name == TASK or caller.f_code is _SyncThread.run.__code__
+    return True
+
+
+def test_the_code_that_the_simulation_replaces_is_not_interpreted() -> None:
+    assert inspect.isbuiltin(Files().write)
+    assert is_compiled(SystemSyncThread.__module__)
+
+
 @pytest.mark.skipif(not USE_C, reason="the fallbacks for C are not compiled either")
 def test_requests_run_in_compiled_modules_in_all_processes() -> None:
     called: set[tuple[str, str]] = set()
 
     def note(frame: FrameType, event: str, argument: object) -> None:
-        if event == "call":
-            called.add((frame.f_globals.get("__name__", ""), frame.f_code.co_name))
+        if event == "call" and is_interpreted_in_server(frame):
+            called.add((frame.f_globals["__name__"], frame.f_code.co_name))
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         scene.simulation.set_latency(0.00001)
@@ -152,9 +177,8 @@ def test_requests_run_in_compiled_modules_in_all_processes() -> None:
                 requests.update(called)
             for (module, function), count in requests.items():
                 # Periodic work coincides with only a few of the requests.
-                if count > REPETITIONS // 2 and module.startswith("sentrio."):
-                    if not is_compiled(module):
-                        found[f"{module}: {function}"] = text
+                if count > REPETITIONS // 2:
+                    found[f"{module}: {function}"] = text
         assert not found, "\n".join(f"{place} ({text})" for place, text in sorted(found.items()))
 
     play(scenario)

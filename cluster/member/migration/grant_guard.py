@@ -4,6 +4,7 @@ Under synchronous replication this also applies to reads, which would be stale o
 accepted a write. Requests are postponed at first, and refused if the sentinels do not decide soon.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import Final

@@ -6,6 +6,7 @@ takes too long, or the node wants a later message, all buffered messages are sen
 node receives messages in order.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 import sys
