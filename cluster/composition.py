@@ -13,6 +13,7 @@ from sentrio.cluster.managed.commands.completions import CompletionCommands
 from sentrio.cluster.managed.commands.coverage import CoverageCommand
 from sentrio.cluster.managed.commands.feeds import FeedCommand
 from sentrio.cluster.managed.commands.modules import ModuleCommands
+from sentrio.cluster.managed.commands.reads import OptimisticReadCommand
 from sentrio.cluster.managed.commands.routers import RouterRegistry
 from sentrio.cluster.managed.commands.sessions import SessionCommands
 from sentrio.cluster.managed.commands.settings import SettingsCommand
@@ -77,6 +78,7 @@ def _list_managed_commands(engine: Engine, node: NodeComponents) -> list[Compone
         CoverageCommand(engine, None),
         SettingsCommand(engine, None),
         FeedCommand(engine, None),
+        OptimisticReadCommand(engine, None),
         RouterRegistry(engine, None),
         TransactionCommands(engine, None),
         WaiterRegistry(engine, None, node.replication.master_side.acknowledgements),

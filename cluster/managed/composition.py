@@ -9,6 +9,7 @@ from sentrio.cluster.managed.commands.completions import CompletionCommands
 from sentrio.cluster.managed.commands.coverage import CoverageCommand
 from sentrio.cluster.managed.commands.feeds import FeedCommand
 from sentrio.cluster.managed.commands.modules import ModuleCommands
+from sentrio.cluster.managed.commands.reads import OptimisticReadCommand
 from sentrio.cluster.managed.commands.routers import RouterRegistry
 from sentrio.cluster.managed.commands.scans import RoutedScans
 from sentrio.cluster.managed.commands.sessions import SessionCommands
@@ -71,6 +72,7 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         SharedLibraries(cluster.state, cluster.sharing, node.functions),
         SettingsCommand(engine, cluster),
         FeedCommand(engine, cluster),
+        OptimisticReadCommand(engine, cluster.transactions.reads),
         RouterRegistry(engine, cluster),
         TransactionCommands(engine, cluster, open_slots),
         _make_waiters(cluster, node, completions),

@@ -577,6 +577,8 @@ class Database:
         self.account(value)
         if keyspace.lrm:
             self._update_lrm_clock(key)
+        for observer in keyspace.key_observers:
+            observer.key_changed_quietly(self, key)
 
     def account(self, value: Collection) -> None:
         """Account for the memory of a value that has changed in a way that clients cannot see."""

@@ -33,7 +33,7 @@ class KeyspaceObserver:
     Each method is called after the change, within the command that made it, and must not change the
     data. The two most frequent callbacks are made only if these attributes ask for them:
 
-    observes_keys   call :meth:`key_changed`
+    observes_keys   call :meth:`key_changed` and :meth:`key_changed_quietly`
     event_classes   call :meth:`event_emitted` for these classes (the bits EVENT_...)
 
     Example::
@@ -58,6 +58,9 @@ class KeyspaceObserver:
 
         Under an undo log, this is called at once, and again if the change is rolled back.
         """
+
+    def key_changed_quietly(self, db: Database, key: bytes) -> None:
+        """Called for a change that WATCH and client-side caches ignore, as in a consumer group."""
 
     def event_emitted(self, event: KeyspaceEvent) -> None:
         """Called for a keyspace event, such as ``hset`` or ``expired``."""

@@ -100,7 +100,7 @@ NEW: Final = frozenset(
         *(b"cluster|await_acks", b"cluster|await_cancel", b"cluster|await_keys"),
         *(b"cluster|transaction", b"cluster|transaction_ro"),
         *(b"cluster|transaction_forget", b"cluster|transaction_status", b"cluster|slot_memory"),
-        b"cluster|transaction_list",
+        *(b"cluster|transaction_list", b"cluster|transaction_read"),
         b"cluster|suspend_colocation",
         *(b"cluster|impersonate", b"cluster|sessions"),
         *(b"cluster|module", b"cluster|module_ro", b"module|dump", b"module|restore"),

@@ -65,6 +65,7 @@ def test_internal_commands_need_permission_and_are_denied_to_scripts(
         # Shared locks alone, as a backup takes them, need no right to keys.
         ("CLUSTER", "TRANSACTION", "id", "TRY", "", "0", "RELEASE", ""),
         ("CLUSTER", "TRANSACTION_RO", "id", "TRY", "", "0", "RELEASE", ""),
+        ("CLUSTER", "TRANSACTION_READ", "READ", "0", "0", "1", "AS", "2", "0", "2"),
         ("CLUSTER", "TRANSACTION_FORGET", "id"),
         ("CLUSTER", "TRANSACTION_STATUS", 0, "id"),
         ("CLUSTER", "TRANSACTION_LIST"),
@@ -78,7 +79,7 @@ def test_internal_commands_need_permission_and_are_denied_to_scripts(
         ):
             assert get_error(client(*request)).startswith(b"NOAUTH")
         assert client("AUTH", "limited", "pass") == OK
-        for request in requests[:3]:
+        for request in requests[:4]:
             assert get_error(client(*request)).startswith(b"NOPERM")
         for request in requests:
             script = "return redis.call(unpack(ARGV))"

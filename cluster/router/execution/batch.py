@@ -26,6 +26,7 @@ from sentrio.cluster.router.execution.interleaving import Interleaving, RunningP
 from sentrio.cluster.router.execution.job import Job
 from sentrio.cluster.router.execution.key_patterns import KeyPatterns
 from sentrio.cluster.router.execution.masters import Masters
+from sentrio.cluster.router.execution.reads import are_simple_reads, run_reads
 from sentrio.cluster.router.upstream.dispatcher import (
     PARKING_DELAY_NS,
     PAUSED_WRITE_DELAY_NS,
@@ -61,6 +62,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     make_request,
     split_response,
 )
+from sentrio.cluster.transactions.protocol.optimistic import NeedsLocks, OptimisticRead
 from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.cluster.transactions.protocol.shortcuts import (
     ALL_SHORTCUTS,
@@ -175,7 +177,9 @@ class TransactionBatch:
         self._conflicts = 0
         self._planned = 0  # the number of jobs whose plans this attempt has started
         self._replies: list[bytes] = []  # the replies so far, in the order of `jobs`
-        self._rounds = self._run()
+        is_simple = are_simple_reads(self._dispatcher.engine.table, jobs)
+        is_quick = is_simple and sum([job.size or job.measure() for job in jobs]) <= MAX_QUICK_BYTES
+        self._rounds = self._read() if is_quick else self._run()
 
     @property
     def is_shared(self) -> bool:
@@ -244,6 +248,29 @@ class TransactionBatch:
             jobs[at].finish(replies[at])
 
     # Running and retrying attempts.
+
+    def _read(self) -> Rounds:
+        """Try an optimistic read, and run the transaction if that has no result."""
+        read = OptimisticRead(self.jobs[0].context, self.masters, self.masters.reads)
+        self._known.counted = read.counted
+        self._planned = len(self.jobs)
+        keys: list[list[bytes]] = []
+        failure: AttemptFailed | None = None
+        try:
+            self._replies = yield from run_reads(read, self.jobs, keys)
+        except NeedsLocks:
+            pass
+        except AttemptFailed as outage:
+            failure = outage
+        except StepRefused as refusal:
+            self._refuse(refusal.wire)
+            return
+        if self._replies:
+            for used in keys:
+                if weight := self._driver.patterns.take_sample(self._sent_ns):
+                    self._note_keys(used, weight)
+        elif failure is None or (yield from self._prepare_retry(failure, True)):
+            yield from self._run()
 
     def _run(self) -> Rounds:
         queues_first = self.masters.contention.is_high and not self.jobs[0].is_read

@@ -19,6 +19,7 @@ from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Receiver, Request
 from sentrio.cluster.transactions.protocol.coordinator import AttemptFailed, CoordinatorDriver
 from sentrio.cluster.transactions.protocol.messages import GRANTED, LOCKED, encode_response
+from sentrio.cluster.transactions.protocol.optimistic import ReadHistory
 from sentrio.cluster.transactions.protocol.steps import PREPARING, Message, Round
 
 # The floor for the round-trip estimate, and thus for the timeouts that are counted in round trips.
@@ -54,6 +55,7 @@ class Masters(CoordinatorDriver):
         self.pool = dispatcher.open_pool(on_loss=self._fail_waits)
         self.round_trip_ns = MIN_ROUND_TRIP_NS
         self.contention = Contention()
+        self.reads = ReadHistory()
         self._waits: dict[tuple[bytes, str], _LockWait] = {}  # by attempt ID and the node's run ID
         self.commits: Round = []
         self._heartbeats: dict[object, None] = {}
@@ -182,6 +184,7 @@ class Masters(CoordinatorDriver):
 
     def _fail_waits(self, node: UpstreamNode) -> None:
         self.tokens.pop(node, None)
+        self.reads.positions.pop(node, None)
         for key, wait in list(self._waits.items()):
             if wait.node is node:
                 self._end_wait(key, UNBOUND)

@@ -16,7 +16,7 @@ from sentrio.node.engine.command import ADMIN, MAY_REPLICATE, READONLY, Command
 from sentrio.node.engine.command_table import CommandTable
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 
-STEP_NAMES: Final = (b"TRANSACTION", b"TRANSACTION_RO")
+STEP_NAMES: Final = (b"TRANSACTION", b"TRANSACTION_RO", b"TRANSACTION_READ")
 
 
 def find_overtaken(

@@ -11,7 +11,8 @@ the COMMITs are on their way. The coordinator may therefore abort only if it kno
 is not prepared. These are Sinfonia's minitransactions, or CockroachDB's parallel commits.
 
 A transaction that changes nothing logs nothing. Instead, the replies to its RELEASEs prove that all
-shards held their locks together. So MULTI over several shards takes one round trip, and MGET two.
+shards held their locks together. So MULTI over several shards takes one round trip, and a read two,
+unless it does without locks (:mod:`.optimistic`).
 
 **The time** of a transaction is the coordinator's. A shard whose clock is further from it than
 MAX_CLOCK_SKEW_MS refuses the first request, and uses its own time from then on. A shard cannot
@@ -43,6 +44,7 @@ from sentrio.cluster.transactions.protocol.locks import (
 from sentrio.cluster.transactions.protocol.messages import (
     COMMIT,
     CONTEXT,
+    COUNTED,
     DEFER,
     DONE,
     DURABLE,
@@ -201,15 +203,17 @@ class KnownLocks:
     ``shards`` has the locks on whole shards. Each shard is identified by any one of its slots.
     ``has_read_only_shard`` is set if a shard that is only read has refused to log its locks.
     All attempts queue with the same ``ticket``, so that none starves. It is 0 until one has queued.
+    ``counted`` has the nodes at which a failed optimistic read has already run the steps.
     """
 
-    __slots__ = ("slots", "shards", "has_read_only_shard", "ticket")
+    __slots__ = ("slots", "shards", "has_read_only_shard", "ticket", "counted")
 
     def __init__(self) -> None:
         self.slots: Locks = {}
         self.shards: Locks = {}
         self.has_read_only_shard = False
         self.ticket = 0
+        self.counted: list[object] = []
 
 
 class _Shard:
@@ -595,6 +599,8 @@ class Coordinator(Execution):
         is_writing_batch = self.is_shared and not self.may_offload
         if shard.steps and (is_writing_batch or (shard.is_changed and ending != COMMIT)):
             add_step(argv, RANKS, [format_numbers([step.rank for step in shard.steps])])
+        if shard.steps and shard.node in self._known.counted:
+            add_step(argv, COUNTED, [b""])
         self._add_steps(argv, shard)
         shard.missing = {}
         shard.is_open, shard.is_queued = True, False

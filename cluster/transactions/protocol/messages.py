@@ -31,6 +31,7 @@ TRY: Final = b"TRY"  # takes the transaction's first locks at a shard; fails if 
 # only reply is the highest ticket that the shard has seen.
 WAIT: Final = b"WAIT"
 MORE: Final = b"MORE"  # a later request; fails if an additional lock is not free
+VALIDATE: Final = b"VALIDATE"  # the second round of an optimistic read (:mod:`.optimistic`)
 
 # A request's ending, which says what happens to the transaction after the request's steps.
 KEEP: Final = b"KEEP"
@@ -66,6 +67,9 @@ RANKS: Final = b"RANKS"
 RANKS_PER_REQUEST: Final = 1 << 32  # a request's steps rank after those of all earlier requests
 GIVE: Final = b"GIVE"  # another shard's key and its value, as input for the next command
 USE: Final = b"USE"  # keys of this shard that the next command uses without naming them
+# A failed optimistic read has counted the keyspace hits and misses of the following steps. The only
+# word is empty.
+COUNTED: Final = b"COUNTED"
 # Steps that have a reply.
 #
 # CHECK checks a command's ACL permissions, and for a write the memory and disk limits. The reply is

@@ -403,6 +403,7 @@ class Participant(ParticipantState):
             self._keep(part.txid, outcome)
             return _encode_outcome(part.txid, outcome)
 
+        self.stamps.note_commit(self.locks.held[part.txid])
         # Release the locks first, so that the commit can serve clients that are blocked on its
         # keys.
         self._remove(part)

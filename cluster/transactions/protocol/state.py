@@ -6,6 +6,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.cluster.transactions.protocol.locks import LockTable
+from sentrio.cluster.transactions.protocol.stamps import SlotStamps
 
 OUTCOME_BYTES: Final = 256  # the memory that an outcome takes, excluding its replies
 
@@ -86,6 +87,7 @@ class ParticipantState:
         # have been told that a transaction will never be prepared here.
         self.token = token
         self.locks = LockTable()
+        self.stamps = SlotStamps()  # its positions are valid while `token` stays the same
         self.parts: dict[bytes, TransactionPart] = {}  # by transaction ID; empty on a replica
         self.prepared: dict[bytes, list[bytes]] = {}  # the log record of each prepared transaction
         self.outcomes: dict[bytes, CommitOutcome] = {}  # oldest first

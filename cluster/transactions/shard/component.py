@@ -47,6 +47,7 @@ from sentrio.cluster.transactions.shard.in_place import DEFERRED, EFFECT
 from sentrio.cluster.transactions.shard.long_scripts import LongScripts
 from sentrio.cluster.transactions.shard.ownership import owns_all
 from sentrio.cluster.transactions.shard.publications import list_publications
+from sentrio.cluster.transactions.shard.reads import ShardReads
 from sentrio.cluster.transactions.shard.workspace import LOG_NAME, Workspace
 from sentrio.node.composition import DATA_GROUPS, NodeComponents
 from sentrio.node.engine.command import WRITE, Command
@@ -102,6 +103,14 @@ class ShardTransactions(TaskComponent):
             engine, DATA_GROUPS, node.tracking, self._check_script, self._routed
         )
         self._expirations = Expirations(engine.keyspace)
+        self.reads = ShardReads(
+            engine,
+            cluster.state,
+            self.participant,
+            self.workspace,
+            expirations=self._expirations,
+            may_lock=self.may_lock,
+        )
         runner, in_place = node.scripts.runner, self.workspace.in_place
         self._delegated = DelegatedScripts(runner, in_place, self._try_to_lock)
         self._long_scripts = LongScripts(engine, self.participant)

@@ -25,6 +25,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     APPLY,
     CHECK,
     CONTEXT,
+    COUNTED,
     DEFER,
     EXPORT,
     FETCH,
@@ -125,6 +126,7 @@ class Workspace:
         self._routed = routed
         self._check_script = check_script
         self._session = make_session(engine)
+        self._no_changes = TransactionPart(b"", 0, 0)  # what all optimistic reads see
         self._link: Session | None = None
         self._has_child = False  # whether a child process runs a step of this request
         self._is_checked = False  # whether steps are checked against the ACL of the session's user
@@ -164,6 +166,11 @@ class Workspace:
         if steps and steps[0][0] == RANKS:
             # Ranks are kept even without subscribers, since one may arrive before the commit.
             ranks = steps.pop(0)[1][0].split()[::-1]
+        statistics = keyspace.statistics
+        hits, misses = statistics.hits, statistics.misses
+        is_counted = len(steps) > 0 and steps[0][0] == COUNTED
+        if is_counted:
+            del steps[0]
         try:
             for kind, words in steps:
                 if kind in (CONTEXT, OOM_CONTEXT):
@@ -183,9 +190,28 @@ class Workspace:
         finally:
             keyspace.now = now
             self._act_as(self._operator, b"")
+            if is_counted:
+                statistics.hits, statistics.misses = hits, misses
             if gathered.given or gathered.used:
                 gathered.given = {}
                 gathered.used = []
+
+    def read(self, steps: list[tuple[bytes, list[bytes]]], time: int, replies: list[bytes]) -> None:
+        """Like :meth:`execute`, for the steps of an optimistic read at ``time``, in Unix ms."""
+        keyspace, part = self._engine.keyspace, self._no_changes
+        now = keyspace.now
+        keyspace.now = part.time = time
+        try:
+            for kind, words in steps:
+                if kind == CONTEXT:
+                    self._set_context(part, words)
+                elif kind == QUICK:
+                    replies.append(self._encode(self._offload(part, READ, words, False)))
+                else:
+                    self._execute_step(part, READ, words, replies, False)
+        finally:
+            keyspace.now = now
+            self._act_as(self._operator, b"")
 
     def _execute_step(
         self,

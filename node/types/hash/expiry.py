@@ -28,6 +28,15 @@ def delete_expired(db: Database, key: bytes, value: Hash, fields: list[bytes]) -
     db.expired_elements(key, value, [b"HDEL", key, *fields], EVENT_HASH, b"hexpired")
 
 
+def has_expired_fields(db: Database, key: bytes, time: int) -> bool:
+    """Return whether ``key`` stores a field whose deadline is at most ``time``, in Unix ms."""
+    index = db.value_indexes.get(Hash)
+    if not isinstance(index, ExpiringHashes):
+        return False
+    deadline = index.keys.score(key)
+    return deadline is not None and deadline <= float(time)
+
+
 class ExpiringHashes(ValueIndex):
     """The per-database index of hashes that have at least one field with a TTL.
 
