@@ -1,6 +1,7 @@
 """Runs a request that needs several nodes.
 
-- :mod:`.coordination`: groups the requests that need a transaction (:mod:`.job`) into batches.
+- :mod:`.scheduler`: the rules that group requests into batches, without I/O.
+- :mod:`.coordination`: feeds the scheduler (:mod:`.pipeline`, :mod:`.job`), and starts its batches.
 - :mod:`.batch`: executes a batch's plans atomically, and retries until an attempt has an outcome.
 - :mod:`.interleaving`: lets the plans of a batch share their round trips.
 - :mod:`.contention`: takes turns with other routers that need the same locks.

@@ -27,6 +27,7 @@ from sentrio.cluster.router.execution.job import Job
 from sentrio.cluster.router.execution.key_patterns import KeyPatterns
 from sentrio.cluster.router.execution.masters import Masters
 from sentrio.cluster.router.execution.reads import are_simple_reads, run_reads
+from sentrio.cluster.router.execution.scheduler import ScheduledBatch
 from sentrio.cluster.router.upstream.dispatcher import (
     PARKING_DELAY_NS,
     PAUSED_WRITE_DELAY_NS,
@@ -123,7 +124,7 @@ INTERNAL_ERROR: Final = encode_error(refusals.COORDINATOR_FAILED)
 
 
 class BatchDriver:
-    """The interface between a batch and its scheduler. ``start`` spawns a task."""
+    """The interface between a batch and its router. ``start`` spawns a task."""
 
     def __init__(
         self, masters: Masters, start: Callable[[Callable[[], Awaitable[None]]], None]
@@ -150,17 +151,15 @@ class BatchDriver:
         raise NotImplementedError
 
 
-class TransactionBatch:
+class TransactionBatch(ScheduledBatch):
     """One transaction of a router, with its attempts. :meth:`advance` starts it."""
 
     def __init__(self, driver: BatchDriver, jobs: list[Job]) -> None:
+        super().__init__(driver.masters.dispatcher.engine.ended_ns)
         self.jobs = jobs
         self.masters = driver.masters
-        self.created_ns = driver.masters.dispatcher.engine.ended_ns
         self.attempt: Coordinator | None = None
         self.missing = 0  # the number of outstanding replies in the current round
-        self.held_back: list[Job] = []  # later jobs that wait for this batch's locks
-        self.reserved: Locks = {}  # the locks of held jobs that others must not overtake again
         self.has_conflicted = False
         # The chunks of the long reply to a slow read that a node has run in a child process. Empty
         # until the reply has been fetched.
@@ -185,6 +184,12 @@ class TransactionBatch:
     def is_shared(self) -> bool:
         """Whether the batch has more than one request."""
         return len(self.jobs) > 1 or len(self.jobs[0].followers) > 0
+
+    def uses_locks(self) -> bool:
+        return self.attempt is not None
+
+    def conflicts_with(self, locks: Locks) -> bool:
+        return self.attempt is not None and self.attempt.conflicts_with(locks)
 
     def advance(self) -> None:
         """Run the batch until it has to wait for replies, or has ended."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.cluster.router.execution.job import Job
+from sentrio.cluster.router.planning.scripts import identify_script
 from sentrio.cluster.transactions.protocol.coordinator import Coordinator
 from sentrio.cluster.transactions.protocol.locks import Locks, share_a_lock
 from sentrio.cluster.transactions.protocol.messages import RANKS_PER_REQUEST
@@ -23,6 +24,37 @@ from sentrio.cluster.transactions.protocol.turns import Turns
 # The limit for the plans that wait for replies at the same time. Each waiting script occupies an
 # interpreter.
 MAX_WAITING: Final = 16
+# A script that breaks the serial order twice within this many runs is not interleaved with
+# conflicting requests for about as many further runs. A single violation may be chance: two of its
+# keys may have hashed to the same slot.
+CAUTIOUS_RUNS: Final = 2_000
+MAX_CAUTIOUS_SCRIPTS: Final = 10_000
+
+
+class CautiousScripts:
+    """Remembers the scripts whose interleaved runs have broken the serial order."""
+
+    def __init__(self) -> None:
+        # By `identify_script`. Each violation raises a script's counter, and each run lowers it.
+        self._counters: dict[int, int] = {}
+
+    def note_out_of_turn(self, jobs: list[Job]) -> None:
+        """Count a violation for each script that was interleaved in these jobs."""
+        counters = self._counters
+        if len(counters) >= MAX_CAUTIOUS_SCRIPTS:
+            counters.clear()
+        for script in {identify_script(job.request.argv) for job in jobs if job.is_optimistic}:
+            counters[script] = min(counters.get(script, 0), CAUTIOUS_RUNS) + CAUTIOUS_RUNS
+
+    def admit(self, argv: list[bytes]) -> bool:
+        """Count a script's run, and return whether to interleave it with conflicting scripts."""
+        if not self._counters:
+            return True
+        script = identify_script(argv)
+        runs = self._counters.pop(script, 0)
+        if runs > 1:
+            self._counters[script] = runs - 1
+        return runs <= CAUTIOUS_RUNS
 
 
 class RunningPlan:

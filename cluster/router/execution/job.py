@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from sentrio.cluster.router.client import Client
-from sentrio.cluster.router.planning.planner import choose_lock, find_accesses
+from sentrio.cluster.router.planning.planner import choose_lock, find_accesses, is_script
 from sentrio.cluster.router.upstream.errors import DISCARDED
 from sentrio.cluster.router.upstream.request import SCRIPT_ERROR, Request
 from sentrio.cluster.transactions.protocol.locks import Locks, add_lock, key_lock
@@ -21,8 +21,9 @@ from sentrio.cluster.transactions.protocol.steps import (
     Step,
     StepContext,
 )
-from sentrio.node.engine.command import Command
+from sentrio.node.engine.command import FOLLOWS_LINKS, TOUCHES_ARBITRARY_KEYS, Command
 from sentrio.node.engine.forwarded import ForwardedCall
+from sentrio.node.engine.strategy import Strategy
 from sentrio.node.protocol.replies import ERROR
 
 WORD_BYTES: Final = 48  # the memory overhead of each argument
@@ -49,6 +50,12 @@ def time_plan(call: ForwardedCall | None, plan: Plan) -> Plan:
             raise
 
 
+def _may_use_other_keys(command: Command) -> bool:
+    if command.flags & (TOUCHES_ARBITRARY_KEYS | FOLLOWS_LINKS) or command.has_shard_channels:
+        return True
+    return is_script(command) or command.strategy is Strategy.SORT
+
+
 class PipelinedRequest:
     """A pipelined request for one key. It is a single step, so it needs no job or plan."""
 
@@ -69,7 +76,7 @@ class Job:
     - ``is_script``: it is a single script or function.
     - ``is_optimistic``: it is a script that may be interleaved with other scripts on the same keys.
     - ``regroupings``: how often the job has joined another batch after its own batch failed.
-    - ``holds``: how often the job has waited for the locks of a running batch.
+    - ``has_undeclared_keys``: it may use keys that it does not name. :meth:`find_locks` sets it.
     - ``followers``: simple requests that are pipelined behind the request, and share its job.
     - ``size``: the bytes that it counts towards the limit of a batch, with its followers.
     - ``commits``: the messages of its transaction that may have changed something.
@@ -86,7 +93,7 @@ class Job:
         "is_optimistic",
         "is_cancelled",
         "regroupings",
-        "holds",
+        "has_undeclared_keys",
         "size",
         "followers",
         "_replies",
@@ -106,7 +113,8 @@ class Job:
         self.is_script = False
         self.is_optimistic = False
         self.is_cancelled = False
-        self.regroupings = self.holds = self.size = 0
+        self.has_undeclared_keys = False
+        self.regroupings = self.size = 0
         self.followers: list[PipelinedRequest] = []
         self._replies: list[Step] = []  # the steps of the followers, once they are committed
         self.commits: list[Request] | None = None
@@ -143,10 +151,17 @@ class Job:
         self._replies = steps
         return finish()
 
-    def set_followers(self, followers: list[PipelinedRequest]) -> None:
-        """Choose the requests that share this job. They stay linked until they are answered."""
-        if followers or self.followers:
-            self.followers = followers
+    def add_follower(self, follower: PipelinedRequest) -> None:
+        """Let the next request share this job. The requests stay linked until they are answered."""
+        self.followers.append(follower)
+        self.is_read = self.is_read and not follower.is_write
+        if self._locks is not None:
+            add_lock(self._locks, follower.lock, follower.is_write)
+
+    def drop_followers(self) -> None:
+        """Leave the followers to wait for the request's reply."""
+        if self.followers:
+            self.followers = []
             self._locks = None
 
     def cancel(self) -> bool:
@@ -170,6 +185,7 @@ class Job:
             for argv in [request.argv] if request.group is None else request.group.requests:
                 command = table.find(argv) if argv else None
                 if type(command) is Command:
+                    self.has_undeclared_keys |= _may_use_other_keys(command)
                     for at, is_exclusive in find_accesses(command, argv):
                         add_lock(self._locks, choose_lock(command, argv[at]), is_exclusive)
             for follower in self.followers:

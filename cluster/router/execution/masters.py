@@ -106,22 +106,14 @@ class Masters(CoordinatorDriver):
         self.commits += [message for message in commits if not message.reply]
         self._cleanup.add(txid, commits)
 
-    def send_commits(self, only_needed: bool = False) -> None:
-        """Send the queued ``commits``, or only those for nodes at which other requests may wait."""
+    def send_commits(self) -> None:
+        """Send the queued ``commits``."""
         if not self.commits:
             return
         commits, self.commits = self.commits, []
         dispatcher = self.dispatcher
         for message in commits:
-            if only_needed and not self._has_requests(message.node):
-                self.commits.append(message)
-            else:
-                dispatcher.send(self.pool, dispatcher.make(message.argv, message.slot, False))
-
-    def _has_requests(self, node: object) -> bool:
-        assert isinstance(node, UpstreamNode)
-        upstream = self.dispatcher.shared.upstreams.get(node)
-        return upstream is not None and upstream.is_busy
+            dispatcher.send(self.pool, dispatcher.make(message.argv, message.slot, False))
 
     def send_logged(self, message: Message, receiver: Receiver) -> Request:
         """Send a PREPARE or a COMMIT. If its reply is lost, the shard is asked for it."""
