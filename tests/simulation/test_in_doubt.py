@@ -23,7 +23,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.protocol.slots import key_slot
 from tests.plugins.suites import long
-from tests.simulation.routed import Scene, play
+from tests.simulation.routed import Scene, play, send_together
 from tests.simulation.two_shards import get_machine, get_participant, wipe_sentinel
 from tests.workload.deployment import NotYet
 from tests.workload.platform import Process
@@ -308,5 +308,37 @@ def test_fix_unlocks_the_keys_of_a_survivor_that_refuses_writes(stop: str) -> No
         await outage.cluster.call(outage.masters["b"], *stop.split())
         await fix(outage.pool, MoveOptions(), True, Display(yes=True))
         assert await outage.cluster.order(outage.scene.router, "MGET", *"abc") == [b"1", b"1", None]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    "requests",
+    [
+        "MSET $1 1 $2 1",
+        long("MULTI; SET $1 1; SET $2 1; EXEC"),
+        long("SET $1 1; SET $2 1; SET $1 1"),
+        long("EVAL redis.call('MSET',KEYS[1],1,KEYS[2],1) 2 $1 $2"),
+    ],
+)
+def test_a_dead_shard_locks_no_keys_of_unrelated_clients(requests: str) -> None:
+    lines = [
+        requests.replace("$1", f"{{b}}{at}").replace("$2", f"{{{tag}}}{at}")
+        for at, tag in enumerate("ac" * 6)
+    ]
+    pipelines = [[request.split() for request in line.split(";")] for line in lines]
+
+    async def scenario(outage: Outage) -> None:
+        cluster, scene = outage.cluster, outage.scene
+        await send_together(scene, pipelines)
+        await cluster.order(scene.router, "FLUSHALL")
+        outage.masters["c"].crash(power=True)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send_together, scene, pipelines)
+            await trio.sleep(1)
+            for at in range(0, len(pipelines), 2):
+                assert await cluster.call(scene.master, "GET", f"{{b}}{at}") == b"1"
+            assert get_participant(scene.master).parts, "no transaction waits for the dead shard"
+            nursery.cancel_scope.cancel()
 
     run(scenario)

@@ -94,7 +94,7 @@ def test_each_script_runs_once_across_a_failover(loses_writes: bool) -> None:
     play(scenario)
 
 
-def test_the_clients_of_a_hot_key_end_up_in_one_batch() -> None:
+def test_the_clients_of_a_hot_key_take_turns_in_two_batches() -> None:
     script, runs = COUNT % "redis.call('INCR', KEYS[2])", 12
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
@@ -108,6 +108,6 @@ def test_the_clients_of_a_hot_key_end_up_in_one_batch() -> None:
             for _ in range(6):
                 nursery.start_soon(work)
         info = parse_info(await client.call("INFO", "router"))
-        assert int(info["router_transaction_batches"]) < 1.5 * runs
+        assert int(info["router_transaction_batches"]) < 2.5 * runs
 
     play(scenario)
