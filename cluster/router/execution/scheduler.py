@@ -9,10 +9,11 @@ set of shards that it needs. The rules:
    stay locked. So a batch's entries are all of one kind, or all write one key.
 3. **A router does not compete with itself.** An entry that needs a running batch's locks is HELD
    until that batch ends. The batches for a hot key thus grow with its load.
-4. **Busy shards get larger batches, not more.** An entry is THROTTLED while MAX_RUNNING batches of
-   its kind run.
-5. **Nobody starves.** An entry that has waited returns to the front of the queue. Once held, it is
-   not throttled. Held again, it reserves its locks, so that later entries wait behind it.
+4. **Busy shards get larger batches, not more.** An entry is THROTTLED while at least BUSY_ENTRIES
+   of its kind are running. Under load, each kind thus has one batch at a time.
+5. **Nobody starves.** Entries that have waited for a batch return to the front of the queue, the
+   held ones first. These are never throttled. Held again, an entry reserves its locks, so that
+   later entries wait behind it.
 6. **A stuck batch delays nobody for long.** It throttles for MAX_THROTTLE_ROUND_TRIPS, and holds
    for MAX_HOLD_NS. After that, the shards' lock queues decide.
 
@@ -36,7 +37,7 @@ from sentrio.cluster.transactions.protocol.locks import Locks, add_lock, share_a
 from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 
 MAX_BATCH_BYTES: Final = 512 * 1024  # a larger entry runs alone
-MAX_RUNNING: Final = 2  # with only one, requests would wait for each other even under light load
+BUSY_ENTRIES: Final = 2  # with 1, requests would wait for each other even under light load
 MAX_THROTTLE_ROUND_TRIPS: Final = 3
 MAX_HOLD_NS: Final = 2 * COORDINATOR_TIMEOUT_MS * 1_000_000  # outlasts a dead router's locks
 
@@ -147,8 +148,8 @@ class Scheduler:
     def take(self, now_ns: int, round_trip_ns: int) -> list[QueueEntry]:
         """Return the entries of the next batch, or [] if none may start."""
         since_ns = now_ns - MAX_THROTTLE_ROUND_TRIPS * round_trip_ns
-        for kind in [kind for kind in self._throttled if not self._is_busy(kind, since_ns)]:
-            self._requeue(self._throttled.pop(kind), THROTTLED)
+        for kind in [each for each in self._throttled if not self._is_busy(each, since_ns)]:
+            self._unthrottle(kind)
         while self._queue:
             entry = self._queue.popleft()
             entry.refresh()
@@ -172,6 +173,7 @@ class Scheduler:
         count = len(batch.entries)
         if not count:
             return []
+        self._unthrottle(batch.entries[0].kind)
         self._release(batch)
         selection = _Selection(batch.entries[0])
         for entry in batch.entries[1:]:
@@ -182,13 +184,13 @@ class Scheduler:
     def end(self, batch: ScheduledBatch) -> None:
         """Note that a batch has ended, with or without success."""
         del self.batches[batch]
-        self._release(batch)
         if batch.entries:
             kind = batch.entries[0].kind
             running = self._by_kind[kind]
             running.remove(batch)
             if not running:
                 del self._by_kind[kind]
+        self._release(batch)
 
     def tick(self, now_ns: int) -> None:
         """Release the entries that stuck batches hold."""
@@ -215,10 +217,11 @@ class Scheduler:
         return selection.entries
 
     def _is_busy(self, kind: Kind, since_ns: int) -> bool:
-        running = self._by_kind.get(kind)
-        if running is None or len(running) < MAX_RUNNING:
-            return False
-        return running[-MAX_RUNNING].created_ns > since_ns
+        count = 0
+        for batch in self._by_kind.get(kind, []):
+            if batch.created_ns > since_ns:
+                count += len(batch.entries)
+        return count >= BUSY_ENTRIES
 
     def _try_to_hold(self, entry: QueueEntry, now_ns: int, own: ScheduledBatch | None) -> bool:
         for batch in reversed(self.batches):
@@ -231,6 +234,13 @@ class Scheduler:
                 entry.holds += 1
                 return True
         return False
+
+    def _unthrottle(self, kind: Kind) -> None:
+        released: list[QueueEntry] = []
+        while self._queue and self._queue[0].holds:
+            released.append(self._queue.popleft())
+        self._requeue(self._throttled.pop(kind, []), THROTTLED)
+        self._requeue(released, QUEUED)
 
     def _release(self, batch: ScheduledBatch) -> None:
         if batch.held:

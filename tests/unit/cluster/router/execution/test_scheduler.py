@@ -29,15 +29,17 @@ TRANSCRIPTS: Final = {
         end a; add d 12 X -> start d
     """,
     "a batch has a limit in bytes": """
-        add a 12 W 300; add b 12 X 200; add c 12 Y 600; add d 12 Z -> start ab, start c, d throttled
+        add a 12 W 300; add b 12 X 200; add c 12 Y 600 -> start ab, c throttled
+        add d 12 Z; end a -> start c, start d
     """,
     "kinds stay apart": """
         add a 12 V; add b 13 W; add c - x; add d 12 Y; add e - z -> start ad, start b, start ce
         add f 123 T; add g 23 U -> start f, start g
     """,
     "the writers of a key share a batch with nobody else": """
-        add a 12 X; add b 13 X; add c 12 Y; add d 14 X -> start abd, start c
-        end a; end c; add e 12 X; add f 12 Y; add g 13 X -> start ef, g held
+        add a 12 X; add b 13 X; add c 12 Y; add d 14 X -> start abd, c throttled
+        end a -> start c
+        end c; add e 12 X; add f 12 Y; add g 13 X -> start ef, g held
     """,
     "reading a common key relates no writers": """
         add a 12 xY; add b 13 xZ -> start a, start b
@@ -61,6 +63,11 @@ TRANSCRIPTS: Final = {
         end a; add c - x -> w held, c held
         end b -> start w, c held
     """,
+    "throttled writers do not starve a reader": """
+        add a 12 X; add b 12 X -> start ab
+        add r - x; add c 12 X -> r held, c throttled
+        end a -> start r, c held
+    """,
     "an entry that was held is not throttled": """
         add a 13 X -> start a
         add b 12 X; add c 12 Y -> start c, b held
@@ -83,7 +90,9 @@ TRANSCRIPTS: Final = {
     "a batch that has waited for another router takes related entries": """
         add a 12 X -> start a
         add b 13 X -> b held
-        add c 12 Y; fill a -> join b, start c
+        add c 23 Y; fill a -> join b, start c
+        add d 12 X -> d throttled
+        fill a -> join d
     """,
 }
 
