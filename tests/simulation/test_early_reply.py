@@ -59,7 +59,9 @@ def lose_commits(scene: Scene) -> None:
 
     def intercept(node: Process) -> None:
         assert isinstance(node, Node)
-        command = node.engine.table.commands[b"cluster"].subcommands[b"transaction"]
+        subcommands = node.engine.table.commands[b"cluster"].subcommands
+        assert subcommands is not None
+        command = subcommands[b"transaction"]
         handler = command.handler
 
         def hold(link: Session, argv: list[bytes]) -> resp.Reply:

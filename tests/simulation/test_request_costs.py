@@ -114,6 +114,7 @@ def test_a_router_confirms_commits_at_most_four_times_a_second() -> None:
             await trio.sleep(0.05)
         assert isinstance(scene.master, Node)
         subcommands = scene.master.engine.table.commands[b"cluster"].subcommands
+        assert subcommands is not None
         assert 4 <= subcommands[b"transaction_status"].calls <= 8
 
     play(scenario)
