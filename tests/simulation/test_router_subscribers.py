@@ -118,6 +118,22 @@ def test_a_node_that_ignores_receipts_is_caught(monkeypatch: pytest.MonkeyPatch)
         play(delay_one_feed)
 
 
+def test_a_step_that_runs_early_does_not_publish_early() -> None:
+    async def scenario(scene: Scene) -> None:
+        subscriber = await scene.connect(scene.far, ("PSUBSCRIBE", "__keyspace*"))
+        publisher = await scene.connect(scene.near)
+        for key in (b"c", b"a"):  # on the shard of `b`, and on the other one
+            # CLIENT ID makes the router coordinate. It has a new script checked in the slot of
+            # its key, so the second SET runs first.
+            queue: list[tuple[Word, ...]] = [("CLIENT", "ID"), ("SET", "b", 1), ("SET", key, 1)]
+            queue.append(("EVAL", b"redis.call('SET', 'f', '%b')" % key, 1, key))
+            await publisher.pipeline([("MULTI",), *queue, ("EXEC",)])
+            channels = [(await subscriber.read())[2] for _ in range(3)]
+            assert [each[-1:] for each in channels] == [b"b", key, b"f"]
+
+    play(scenario)
+
+
 def test_planned_changes_neither_lose_messages_nor_disconnect() -> None:
     async def scenario(scene: Scene) -> None:
         cluster = scene.cluster

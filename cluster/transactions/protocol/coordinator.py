@@ -597,7 +597,8 @@ class Coordinator(Execution):
         if WHOLE_SHARD in shard.missing:
             add_step(argv, SLOT_COUNT, [b"%d" % self._driver.count_slots(shard.node)])
         is_writing_batch = self.is_shared and not self.may_offload
-        if shard.steps and (is_writing_batch or (shard.is_changed and ending != COMMIT)):
+        is_only_request = ending == COMMIT and not shard.is_started
+        if shard.steps and (is_writing_batch or (shard.is_changed and not is_only_request)):
             add_step(argv, RANKS, [format_numbers([step.rank for step in shard.steps])])
         if shard.steps and shard.node in self._known.counted:
             add_step(argv, COUNTED, [b""])

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.events import decode_events
-from sentrio.cluster.transactions.shard.in_place import EVENT, PUBLICATION
+from sentrio.cluster.transactions.shard.in_place import DEFERRED, EVENT, PUBLICATION
 from sentrio.node.services.pubsub import PubSub, find_kind
 from sentrio.node.services.routed_subscribers import CHANNEL
 
@@ -26,3 +26,36 @@ def list_publications(part: TransactionPart, pubsub: PubSub) -> list[tuple[int, 
                     for channel, text in events.list_messages(event):
                         found.append((rank, CHANNEL, channel, text))
     return found
+
+
+def order_changes(part: TransactionPart) -> list[int]:
+    """Return the indexes of a part's changes in the order in which the commit executes them.
+
+    A step whose reply was needed may have overtaken steps for other slots. In that case, messages
+    and events follow the writes, in the order of their ranks. Nothing passes a deferred command.
+    """
+    count = len(part.changes)
+    if _has_run_in_order(part):
+        return list(range(count))
+    order: list[int] = []
+    messages: list[tuple[int, int]] = []
+    rank = 0
+    for at, change in enumerate(part.changes):
+        rank = part.ranks.get(at, rank)
+        if change[0] == DEFERRED:
+            break
+        if change[0] in (EVENT, PUBLICATION):
+            messages.append((rank, at))
+        else:
+            order.append(at)
+    order += [at for _, at in sorted(messages)]
+    return order + list(range(len(order), count))
+
+
+def _has_run_in_order(part: TransactionPart) -> bool:
+    previous = 0
+    for rank in part.ranks.values():
+        if rank < previous:
+            return False
+        previous = rank
+    return True

@@ -67,6 +67,7 @@ from sentrio.cluster.transactions.shard.in_place import (
     add_change,
 )
 from sentrio.cluster.transactions.shard.observer import PartObserver
+from sentrio.cluster.transactions.shard.publications import order_changes
 from sentrio.cluster.transactions.shard.scratch import make_session
 from sentrio.cluster.transactions.shard.transfers import Transfers
 from sentrio.node.acl.user import User
@@ -574,7 +575,8 @@ class Workspace:
         self.transfers.discard(part)
         engine.propagation.begin_unit()
         try:
-            for at, change in enumerate(part.changes):
+            for at in order_changes(part):
+                change = part.changes[at]
                 if at < applied and change[0] == EFFECT:
                     db = 0 if change[1] == b"0" else int(change[1])
                     engine.propagation.add_to_unit(db, change[3:])
