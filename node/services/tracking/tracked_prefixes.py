@@ -14,7 +14,7 @@ class Prefix:
     """A key prefix that BCAST clients subscribe to.
 
     ``changed`` holds the keys that have changed since the last broadcast. It maps each key to the
-    tracking client that changed it last, or to None.
+    tracking client that has made all of its changes, or to None.
     """
 
     __slots__ = ("text", "followers", "changed")
@@ -87,7 +87,7 @@ class TrackedPrefixes:
                 if not self._changed:
                     first = prefix
                 self._changed.append(prefix)
-            prefix.changed[key] = writer
+            prefix.changed[key] = writer if prefix.changed.get(key, writer) is writer else None
         return first
 
     def take_changed(self) -> list[Prefix]:

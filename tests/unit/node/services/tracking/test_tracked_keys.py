@@ -120,12 +120,12 @@ def test_prefixes_that_match() -> None:
     assert len(prefixes) == 4
     assert prefixes.note(b"user:12", None) is not None
     assert prefixes.note(b"user:12", other) is None  # the followers know that there is something
-    prefixes.note(b"use", None)
+    prefixes.note(b"use", other)
     changed = prefixes.take_changed()
     assert [(prefix.text, prefix.changed) for prefix in changed] == [
-        (b"", {b"user:12": other, b"use": None}),
-        (b"user:", {b"user:12": other}),
-        (b"user:1", {b"user:12": other}),
+        (b"", {b"user:12": None, b"use": other}),
+        (b"user:", {b"user:12": None}),
+        (b"user:1", {b"user:12": None}),
     ]
     assert prefixes.take_changed() == []
 

@@ -248,6 +248,15 @@ def test_bcast_invalidations_are_sent_per_batch(server: LocalServer) -> None:
     assert read_all(some) == read_all(everything) == []
 
 
+def test_noloop_does_not_hide_another_client_s_change_in_the_batch(server: LocalServer) -> None:
+    client, other = track(server, "BCAST", "NOLOOP"), server.connect()
+    other("HSET", "shared", "theirs", 1)
+    for key in ("shared", "own") * 2:
+        client("HSET", key, "mine", 1)
+    end_batch(server)
+    assert read_all(client) == [changed(b"shared")]
+
+
 def test_a_change_between_batches_wakes_a_follower(server: LocalServer) -> None:
     follower, other = track(server, "BCAST"), server.connect()
     other("SET", "key", "1", "PX", 1)
