@@ -43,6 +43,8 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     counting = "--maxmemory-policy allkeys-lfu --lfu-log-factor 0 --lfu-decay-time 0"
     with make_managed_cluster(request.param, *counting.split(), "--loadmodule", MODULE) as group:
         group.form(request.param).directives["loadmodule"] = MODULE  # for the router
+        # Otherwise the router may move `a` and `b` to one shard, which invalidates them.
+        group.directives["router-colocation"] = "no"
         yield group
 
 
