@@ -68,6 +68,8 @@ def test_a_request_causes_only_the_documented_messages(monkeypatch: pytest.Monke
             samples: Counter[tuple[int, ...]] = Counter()
             for _ in range(9):
                 await trio.sleep(pause_seconds)
+                await client.call("PING")  # the router refreshes the user's rules, if they are old
+                await trio.sleep(0.002)
                 sent.clear()
                 await send(client, text)
                 await trio.sleep(0.003)
@@ -78,6 +80,7 @@ def test_a_request_causes_only_the_documented_messages(monkeypatch: pytest.Monke
         set_sync_time(scene, 0.001)
         monkeypatch.setattr(Network, "carry", count)
         assert await measure("GET {b}k", 0) == (1, 0, 0, 1)
+        assert await measure("MGET {a}k {b}k", 0) == (1, 0, 0, 1)
         assert await measure("GET {b}k", 0.11) == (1, 1, 1, 1)
         for pause_seconds in (0, 0.11):  # with a lease, and without
             assert await measure("SET {b}k 1", pause_seconds) == (1, 1, 1, 1)
