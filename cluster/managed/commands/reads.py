@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from sentrio.cluster.managed.commands.family import refuse_unmanaged
-from sentrio.cluster.managed.commands.transactions import FLAGS, NEEDS_ALL_RIGHTS
+from sentrio.cluster.managed.commands.transactions import FLAGS, NEEDS_ALL_RIGHTS, refuse_malformed
 from sentrio.cluster.transactions.shard.reads import ShardReads
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
@@ -54,4 +54,4 @@ class OptimisticReadCommand(Component):
         try:
             return Encoded(self._reads.receive(ctx, argv))
         except (ValueError, IndexError) as error:
-            raise ReplyError(f"ERR The read's request is malformed: {error}".encode()) from None
+            raise refuse_malformed(error) from None

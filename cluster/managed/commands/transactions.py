@@ -116,7 +116,7 @@ class TransactionCommands(Component):
                 self._mode.sync.replies.require_durability(ctx)
             return Encoded(transactions.receive(ctx, request, obstacle))
         except (ValueError, IndexError) as error:
-            raise _refuse_malformed(error) from None
+            raise refuse_malformed(error) from None
 
     @GROUP.command(
         "cluster|transaction_forget",
@@ -197,5 +197,6 @@ class TransactionCommands(Component):
         ]
 
 
-def _refuse_malformed(error: Exception) -> ReplyError:
+def refuse_malformed(error: Exception) -> ReplyError:
+    """Return the error for a coordinator's request that could not be parsed."""
     return ReplyError(f"ERR The transaction's request is malformed: {error}".encode())
