@@ -50,6 +50,7 @@ class MixedReleases(Component):
         # The formats that a node of this shard cannot read, each with the text of the refusal.
         self._unreadable: dict[str, bytes] = {}
         self._features = ""
+        self._is_mixed = False
 
     def installed(self) -> None:
         self.engine.on_modules_changed.append(self._publish)
@@ -64,21 +65,28 @@ class MixedReleases(Component):
             self._review()
 
     def idle_time(self) -> float:
-        return MAX_IDLE_SECONDS
+        # No event reports a peer's release, so a rollout is followed at every tick.
+        return 0.0 if self._is_mixed or self._find_others() else MAX_IDLE_SECONDS
 
-    def _review(self) -> None:
-        myself = self._state.myself
-        myself.module_features = self._features
+    def _find_others(self) -> dict[ClusterNode, list[str]]:
+        """Return the features of the shard's nodes that have other releases."""
+        if not self._features:
+            return {}
         # Replicas also compare releases, since a replica may be promoted between two ticks. Select
         # the peers by shard ID and not from `myself.replicas`, because right after a promotion the
         # former master is not yet known as a replica.
-        others = {
+        return {
             node: node.module_features.split(",")
             for node in self._state.nodes.values()
             if node.module_features is not None
             and node.module_features != self._features
-            and node.shard == myself.shard
+            and node.shard == self._state.myself.shard
         }
+
+    def _review(self) -> None:
+        self._state.myself.module_features = self._features
+        others = self._find_others()
+        self._is_mixed = bool(others)
         unreadable: dict[str, bytes] = {}
         for module, server, source in self._modules.loaded.values():
             if not source:

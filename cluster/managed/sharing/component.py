@@ -35,6 +35,8 @@ class Sharing(TaskComponent):
     A callback returns whether it has work left, and if so is called again at the next tick.
     """
 
+    follows_load = True  # a request may have kept a definition from being applied
+
     def __init__(
         self,
         server: Server,
