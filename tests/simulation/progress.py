@@ -337,7 +337,8 @@ async def _stall_router(world: ProgressWorld) -> AsyncIterator[Outage]:
     router = world.routers[0]
     await world.await_commit()
     async with _keep_starving(router, COORDINATOR_TIMEOUT_MS / 1000):
-        yield replace(SLOWNESS, errors=(*OUTAGE_ERRORS, "BUSY"), stalled=router)
+        # Its scripts outlast `busy-reply-threshold`, and BUSY also discards a transaction.
+        yield replace(SLOWNESS, errors=(*OUTAGE_ERRORS, "BUSY", "EXECABORT"), stalled=router)
 
 
 @asynccontextmanager
