@@ -86,7 +86,7 @@ class SyncedLengths:
             self.is_verbatim = VERBATIM in content
             manifest = parse_manifest(content, self._name)
             numbers = map(int, content.rpartition(LENGTHS)[2].split())
-            lengths = dict(zip((file.name for file in manifest.files), numbers, strict=True))
+            lengths = dict(zip([file.name for file in manifest.files], numbers, strict=True))
             directory = self._files.identify(folder)
         except FileNotFoundError:
             return None, {}

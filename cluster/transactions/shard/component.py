@@ -254,7 +254,10 @@ class ShardTransactions(TaskComponent):
     def summarize_writes(self, part: TransactionPart, limit: int) -> list[bytes]:
         """Return a part's first ``limit`` writes, each as a command's name and one key, if any."""
         writes: list[bytes] = []
-        for argv in (change[3:] for change in part.changes if change[0] in (EFFECT, DEFERRED)):
+        for change in part.changes:
+            if change[0] not in (EFFECT, DEFERRED):
+                continue
+            argv = change[3:]
             command = self.engine.table.find_logged(argv)
             if isinstance(command, Command):
                 name, keys = command.name.upper(), self._cluster.redirector.list_keys(command, argv)
