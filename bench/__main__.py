@@ -12,7 +12,7 @@ from bench.benchmark import report_progress
 from bench.machine import describe_run
 from bench.programs import find_program, find_servers
 from bench.registry import MODULES, PUBLISHED, load_benchmark
-from bench.results import PUBLISHED_RUN, Result, Run
+from bench.results import PUBLISHED_RUN, SHOP_RUN, Result, Run
 from bench.runner import run_benchmark
 from bench.terminal import print_summary, print_table
 
@@ -96,7 +96,7 @@ def run_all(
         path, timeout = path or PUBLISHED_RUN, PUBLISH_TIMEOUT_SECONDS
     servers = find_servers()
     run = describe_run(servers)
-    if path and path.resolve() == PUBLISHED_RUN:
+    if path and path.resolve() in (PUBLISHED_RUN, SHOP_RUN):
         _check_publishable(run, quick)
     for result in results:
         for program in load_benchmark(result.name).needs:

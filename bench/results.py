@@ -14,6 +14,7 @@ from typing import Any, Final, Literal
 from tests.support.checkout.installation import ROOT
 
 PUBLISHED_RUN: Final = ROOT / "docs" / "performance.json"
+SHOP_RUN: Final = ROOT / "docs" / "shop.json"
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from html import escape
-from typing import Final
+from typing import Final, NamedTuple
 
 from bench.results import Measurement, format_quantity, format_ratio
 
@@ -21,6 +21,8 @@ BAR_HEIGHT: Final = 14
 VALUE_WIDTH: Final = 170  # to the right of the longest bar
 DOT_SPACING: Final = 7
 MAX_OCTAVES: Final = 2  # ratios beyond a factor of four are drawn at the edge
+PANEL_HEIGHT: Final = 240
+AXIS_WIDTH: Final = 62  # to the left of a panel
 
 _STYLE: Final = (
     "svg{--paper:#fff;--ink:#1f2328;--faint:#59636e;--rule:#d1d9e0;"
@@ -34,6 +36,24 @@ _STYLE: Final = (
     ".ours{fill:var(--ours)}.theirs{fill:var(--theirs)}.missed{fill:var(--missed)}"
     "line{stroke:var(--rule)}line.parity{stroke:var(--faint)}"
 )
+_CURVE_STYLE: Final = (
+    ".ours{color:var(--ours)}.theirs{color:var(--theirs)}"
+    ".second{color:#1b9e77}.third{color:#d9730d}.second,.third{fill:currentColor}"
+    "g polyline{fill:none;stroke:currentColor;stroke-width:2}"
+    "g line{stroke:currentColor;stroke-dasharray:4 4}"
+)
+
+
+class Curve(NamedTuple):
+    """A server's pairs of requests per second and latency in ms, and its highest rate.
+
+    ``color`` is "ours", "second", "third" or "theirs".
+    """
+
+    name: str
+    color: str
+    points: Sequence[tuple[float, float]]
+    limit: float
 
 
 def draw_bars(title: str, rows: Sequence[Measurement], legend: Sequence[str]) -> str:
@@ -88,6 +108,48 @@ def draw_ratios(title: str, groups: Mapping[str, Sequence[Measurement]], legend:
     axis.append(_draw_text(parity + 14, y + 40, "Sentrio needs more →", "note"))
     key = _draw_legend({"ours": legend, "missed": "target missed"})
     return _frame(title, y + 56, [*key, *axis, *shapes])
+
+
+def draw_curves(title: str, panels: Mapping[str, Sequence[Curve]]) -> str:
+    """Return panels of latency against load side by side, with the same logarithmic axes."""
+    curves = [curve for each in panels.values() for curve in each]
+    rates, latencies = zip(*(point for curve in curves for point in curve.points), strict=True)
+    min_rate, max_rate = min(rates) / 1.2, max(curve.limit for curve in curves) * 1.2
+    low, high = math.floor(math.log10(min(latencies))), math.floor(math.log10(max(latencies))) + 1
+    width = (WIDTH - 2 * MARGIN) / len(panels) - AXIS_WIDTH
+    top, bottom = HEADER_HEIGHT + 24, HEADER_HEIGHT + 24 + PANEL_HEIGHT
+
+    def find_x(rate: float) -> float:
+        return width * math.log(rate / min_rate, max_rate / min_rate)
+
+    def find_y(latency: float) -> float:
+        return round(bottom - PANEL_HEIGHT * (math.log10(latency) - low) / (high - low), 1)
+
+    shapes = [f"<style>{_CURVE_STYLE}</style>"]
+    shapes += _draw_legend({curve.color: curve.name for curve in curves})
+    for at, (heading, panel) in enumerate(panels.items()):
+        left = MARGIN / 2 + AXIS_WIDTH + at * (AXIS_WIDTH + width)
+        shapes.append(_draw_text(left + width / 2, top - 10, heading, "middle"))
+        for latency in (10.0**power for power in range(low, high + 1)):
+            y, text = find_y(latency), format_quantity(latency, "ms")
+            shapes += [
+                _draw_line(left, y, left + width, y),
+                _draw_text(left - 6, y + 4, text, "note end"),
+            ]
+        for rate in (digit * 10**power for power in range(7) for digit in (1, 3)):
+            if min_rate <= rate <= max_rate:
+                x = left + find_x(rate)
+                shapes.append(_draw_line(x, top, x, bottom + 5))
+                shapes.append(_draw_text(x, bottom + 20, f"{rate:,}", "note middle"))
+        for curve in reversed(panel):
+            places = [(f"{left + find_x(rate):.1f}", find_y(ms)) for rate, ms in curve.points]
+            path, limit = " ".join(f"{x},{y}" for x, y in places), left + find_x(curve.limit)
+            shapes.append(f'<g class="{curve.color}"><polyline points="{path}"/>')
+            shapes += [f'<circle cx="{x}" cy="{y}" r="3"/>' for x, y in places]
+            shapes += [_draw_line(limit, top, limit, bottom), "</g>"]
+    note = "Requests offered per second. A dashed line marks the highest rate served."
+    shapes.append(_draw_text(WIDTH / 2, bottom + 42, note, "note middle"))
+    return _frame(title, bottom + 58, shapes)
 
 
 def _measure_labels(labels: Iterable[str]) -> float:

@@ -48,9 +48,9 @@ class Section(NamedTuple):
     describe: Callable[[Result], Iterator[Block]]
 
 
-def write_files(run: Run) -> dict[str, str]:
+def write_files(run: Run, first_section: Iterable[Block] = ()) -> dict[str, str]:
     """Return the page and its charts, by their paths below `docs/`."""
-    blocks = [*_introduce(run)]
+    blocks = [*_introduce(run), *first_section]
     for result in run:
         blocks += _write_section(result)
     files = {f"{IMAGES}/{each.name}.svg": each.svg for each in blocks if isinstance(each, Chart)}

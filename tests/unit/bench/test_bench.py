@@ -15,6 +15,7 @@ import bench.results
 from bench.registry import MODULES, PUBLISHED, load_benchmark
 from bench.results import (
     PUBLISHED_RUN,
+    SHOP_RUN,
     Measurement,
     Result,
     Run,
@@ -25,8 +26,8 @@ from bench.results import (
     max_value,
     min_ratio,
 )
-from docgen.pages import performance
-from docgen.pages.charts import draw_bars, draw_ratios
+from docgen.pages import performance, shop
+from docgen.pages.charts import Curve, draw_bars, draw_curves, draw_ratios
 
 OUTAGES = Table(
     "Outages",
@@ -107,6 +108,17 @@ def test_dots_do_not_overlap_or_leave_the_axis() -> None:
     assert [dot.attrib["class"] for dot in dots] == ["ours"] * 4 + ["missed"]
 
 
+def test_points_of_a_curve_lie_at_the_labels_of_their_values() -> None:
+    curve = Curve("A", "ours", [(1000, 0.1), (3000, 10)], limit=10_000)
+    chart = ET.fromstring(draw_curves("Title", {"Median": [curve]}))
+    labels = {each.text: each.attrib for each in chart.findall("{*}text")}
+    dots = [each.attrib for each in chart.findall("{*}g/{*}circle")]
+    assert [dot["cx"] for dot in dots] == [labels[text]["x"] for text in ("1,000", "3,000")]
+    heights = [float(labels[text]["y"]) for text in ("0.1 ms", "10 ms")]
+    assert [float(dot["cy"]) for dot in dots] == pytest.approx(heights, abs=5)
+    assert [each.attrib["x1"] for each in chart.findall("{*}g/{*}line")] == [labels["10,000"]["x"]]
+
+
 def test_page_admits_a_failed_benchmark() -> None:
     failed = Result("failover", "What.\n\nHow.", {"kills": 3}, [OUTAGES], 7, "No server.")
     page = performance.write_files(make_run(failed))[performance.NAME]
@@ -121,4 +133,13 @@ def test_page_and_charts_are_fresh() -> None:
     docs = PUBLISHED_RUN.parent
     paths = [docs / performance.NAME, *(docs / performance.IMAGES).iterdir()]
     found = {str(path.relative_to(docs)): path.read_text(encoding="utf-8") for path in paths}
-    assert found == performance.write_files(Run.load(PUBLISHED_RUN)), "run python -m docgen.pages"
+    files = performance.write_files(Run.load(PUBLISHED_RUN), shop.write_section(Run.load(SHOP_RUN)))
+    assert found == files, "run python -m docgen.pages"
+
+
+def test_table_for_sizing_is_fresh() -> None:
+    page = (SHOP_RUN.parent / shop.SIZING_PAGE).read_text(encoding="utf-8")
+    stale = page.replace(" µs |", " ms |")
+    assert stale != page == shop.update_sizing(stale, Run.load(SHOP_RUN)), (
+        "run python -m docgen.pages"
+    )
