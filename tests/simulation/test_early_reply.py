@@ -111,9 +111,11 @@ def test_an_acknowledged_write_is_seen_before_its_commit(role: str) -> None:
             return replies
 
         scene.simulation.set_latency(0.0005)
+        # Only a router's INFO waits for commits. A node's own answers at once.
+        cases = [each for each in OBSERVATIONS if role == "router" or "INFO" not in each[2]]
         wrong = [
             (case, early)
-            for case in OBSERVATIONS
+            for case in cases
             if (early := await observe(*case, True)) != await observe(*case, False)
         ]
         assert not wrong, str(wrong)
