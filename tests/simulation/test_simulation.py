@@ -193,7 +193,8 @@ def test_the_workload_finds_a_router_that_resends_every_write(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Recovery, "_find_reply", lambda *_: None)
-    with pytest.raises(Broken, match=r"twice|both get"):
+    # A repeated write can first show in a read whose keys no longer agree.
+    with pytest.raises(Broken, match=r"twice|both get|not of one instant"):
         run_until_broken("kills")
 
 
