@@ -77,7 +77,7 @@ class Acknowledgements(Component):
         self._aof = aof
         # The clients blocked in WAIT and WAITAOF.
         self._conditions: dict[Wait, WaitCondition] = {}
-        # Called after each acknowledgement of a replica. A listener is here only while it waits.
+        # Called after each acknowledgement of a replica. Listeners register only while they wait.
         self.ack_listeners: dict[Callable[[], None], None] = {}
         # Called when a replica or the append-only file may have caught up further.
         self.on_progress: list[Callable[[], None]] = []

@@ -3,19 +3,19 @@
 An *entry* is a client's request with those pipelined behind it. Its *kind* is READS, or else the
 set of shards that it needs. The rules:
 
-1. **Batch what has arrived, and wait for nobody.** The first entry in the queue starts a batch, and
-   the others join it in order, up to MAX_BATCH_BYTES.
+1. **Batch what has arrived, without waiting for more.** The first entry in the queue starts a
+   batch, and the others join it in order, up to MAX_BATCH_BYTES.
 2. **Unrelated writes do not share a fate.** If a shard dies during a commit, all keys of the batch
    stay locked. So a batch's entries are all of one kind, or all write one key.
 3. **A router does not compete with itself.** An entry that needs a running batch's locks is HELD
    until that batch ends. The batches for a hot key thus grow with its load.
 4. **Busy shards get larger batches, not more.** An entry is THROTTLED while at least BUSY_ENTRIES
    of its kind are running. Under load, each kind thus has one batch at a time.
-5. **Nobody starves.** Entries that have waited for a batch return to the front of the queue, the
-   held ones first. These are never throttled. Held again, an entry reserves its locks, so that
-   later entries wait behind it.
-6. **A stuck batch delays nobody for long.** It throttles for MAX_THROTTLE_ROUND_TRIPS, and holds
-   for MAX_HOLD_NS. After that, the shards' lock queues decide.
+5. **No entry starves.** Entries that have waited for a batch return to the front of the queue, the
+   held ones first. An entry that has been held is never throttled. If it is held again, it reserves
+   its locks, so that later entries wait behind it.
+6. **The wait for a stuck batch is bounded.** A batch throttles for MAX_THROTTLE_ROUND_TRIPS, and
+   holds for MAX_HOLD_NS. After that, the shards' lock queues decide.
 
 An entry's states::
 

@@ -54,7 +54,7 @@ YIELD: Final = 4  # nothing is sent; the generator resumes after `delay_ns`, let
 # is meant for the client, and if it is long, the plan sees only a part of it.
 CLAIM: Final = 5
 
-# A request that has been slow once asks the shards for a grace period this many times as long.
+# The grace period after a slow attempt or a stalled script, as a multiple of its duration.
 GRACE_FACTOR: Final = 3
 
 WRITING_KINDS: Final = frozenset((WRITE, EXPORT, STORE, ADOPT, STAGE, DEFER))

@@ -36,7 +36,7 @@ TRANSCRIPTS: Final = {
         add a 12 V; add b 13 W; add c - x; add d 12 Y; add e - z -> start ad, start b, start ce
         add f 123 T; add g 23 U -> start f, start g
     """,
-    "the writers of a key share a batch with nobody else": """
+    "the writers of a key share a batch only with each other": """
         add a 12 X; add b 13 X; add c 12 Y; add d 14 X -> start abd, c throttled
         end a -> start c
         end c; add e 12 X; add f 12 Y; add g 13 X -> start ef, g held
@@ -82,7 +82,7 @@ TRANSCRIPTS: Final = {
         wait 1996 -> c held
         wait 1 -> start c
     """,
-    "a batch holds nobody between its attempts": """
+    "a batch holds no entry between its attempts": """
         add a 12 X -> start a
         add b 12 X -> b held
         abort a; wait 1 -> start b
