@@ -46,6 +46,11 @@ MAX_DISCONNECTIONS: Final = 3
 """How many times an idempotent request is retried after a disconnection. After a failover, each of
 the usual three sentinels may disconnect a node's clients once.
 """
+STATUS_QUERIES: Final = (
+    *(("INFO",), ("PING",), ("DBSIZE",), ("COMMAND",), ("PUBSUB",), ("CONFIG", "GET")),
+    *(("ACL", "LIST"), ("CLUSTER", "INFO"), ("CLUSTER", "NODES"), ("CLUSTER", "SLOT-STATS")),
+)
+"""The first words of requests that get those retries without asking for them."""
 
 
 async def pause_polling(began: float, interval: float = POLL_INTERVAL_SECONDS) -> None:
@@ -55,6 +60,10 @@ async def pause_polling(began: float, interval: float = POLL_INTERVAL_SECONDS) -
     converge. It is capped at MAX_POLL_INTERVAL_SECONDS, but is never shorter than ``interval``.
     """
     await trio.sleep(max(interval, min(trio.current_time() - began, MAX_POLL_INTERVAL_SECONDS)))
+
+
+def _is_status_query(request: Request) -> bool:
+    return any(tuple(request[:length]) in STATUS_QUERIES for length in (1, 2))
 
 
 class NodePool:
@@ -136,8 +145,8 @@ class NodePool:
 
     async def call(self, address: Address, *words: Word) -> Reply:
         """Send one request to one node and return its reply. Raises ErrorReply, Unreachable."""
-        async with self.connected(address) as connection:
-            return await connection.call(*words)
+        (reply,) = await self.pipeline(address, [words])
+        return finish_call(address, words, reply)
 
     async def send_repeatable(
         self, address: Address, requests: Sequence[Request], database: int = 0
@@ -151,13 +160,13 @@ class NodePool:
         deadline = trio.current_time() + self.timeout
         for _ in range(MAX_DISCONNECTIONS):
             try:
-                return await self.pipeline(address, requests, database)
+                return await self._send_once(address, requests, database)
             except Disconnected:
                 if trio.current_time() >= deadline:
                     raise
             for connection in self._idle.pop(key, ()):
                 connection.close()
-        return await self.pipeline(address, requests, database)
+        return await self._send_once(address, requests, database)
 
     async def call_when_loaded(self, address: Address, *words: Word) -> Reply:
         """Like :meth:`call`, but retry while the node is loading its data.
@@ -197,6 +206,13 @@ class NodePool:
 
         Error replies are returned as values. Raises Unreachable.
         """
+        batch = list(requests)
+        send = self.send_repeatable if all(map(_is_status_query, batch)) else self._send_once
+        return await send(address, batch, database)
+
+    async def _send_once(
+        self, address: Address, requests: Sequence[Request], database: int
+    ) -> list[Reply]:
         async with self.connected(address, database) as connection:
             return await connection.pipeline(requests)
 
