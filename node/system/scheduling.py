@@ -2,8 +2,9 @@
 
 On a machine with more busy processes than cores, a server waits for a core before it can answer.
 Linux lets the running process finish its time slice of a few milliseconds first, unless the waking
-process has asked for shorter slices (Linux 6.12 and later). Servers ask for the shortest, 0.1 ms.
-They get the same share of processor time, but in shorter slices, and sooner after a request.
+process has asked for shorter slices (Linux 6.12 and later). Servers ask for 1 ms. They get the same
+share of processor time, but sooner after a request. With even shorter slices, servers that share a
+core would interrupt each other in the middle of a batch.
 
 A forked child, such as one that writes a snapshot, must not take the core from its parent in that
 way. The child switches to the policy ``SCHED_BATCH`` (see sched(7)), with which it gets the same
@@ -28,7 +29,7 @@ _SET, _GET = _NUMBERS.get(os.uname().machine, (0, 0)) if _IS_KNOWN else (0, 0)
 _LIBC: Final[Any] = ctypes.CDLL(None) if _SET else None
 _ORDINARY: Final = 0  # SCHED_OTHER
 _BATCH: Final = 3  # SCHED_BATCH
-_SHORT_NS: Final = 100_000  # the minimum that Linux allows
+_SHORT_NS: Final = 1_000_000
 
 
 class _Attributes(NamedTuple):

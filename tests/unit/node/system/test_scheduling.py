@@ -27,5 +27,5 @@ def test_server_has_short_slices_and_its_child_has_the_batch_policy() -> None:
         for change in (take_short_slices, take_batch_policy, take_short_slices):
             change()
             seen.append((os.sched_getscheduler(0), read_slice()))
-        os._exit(seen == [(os.SCHED_OTHER, 100_000), *[(os.SCHED_BATCH, usual)] * 2])
+        os._exit(seen == [(os.SCHED_OTHER, 1_000_000), *[(os.SCHED_BATCH, usual)] * 2])
     assert os.waitstatus_to_exitcode(os.waitpid(server, 0)[1]) == 1
