@@ -34,6 +34,7 @@ from sentrio.node.server.process import CannotStart
 from sentrio.node.services.pubsub import PubSub
 from sentrio.node.system.files import explain
 from sentrio.node.system.log import LEVELS
+from sentrio.node.system.task_watch import move_deadline
 from sentrio.sentinel.config_file import ConfigFile, ConfigReader
 from sentrio.sentinel.connections import OutboundConnections
 from sentrio.sentinel.monitor.machine import (
@@ -304,7 +305,7 @@ class SentinelDriver(Component):
         self._hold_unsaved()
         if self._planned and self.machine.deadline != self._planned:
             self._planned = self.machine.deadline
-            self._wait.deadline = trio.current_time() + (self._planned - self.now()) / 1000
+            move_deadline(self._wait, trio.current_time() + (self._planned - self.now()) / 1000)
 
     # The implementation of the state machine's Driver protocol.
 

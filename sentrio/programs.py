@@ -399,6 +399,7 @@ async def run_server(
     if any(isinstance(each, PageRelease) for each in server.engine.components):
         install_allocator()
     take_short_slices()
+    server.loop.watch_tasks()
     async with trio.open_nursery() as nursery:
         if server.has_listeners:
             await nursery.start(watch_signals, server)

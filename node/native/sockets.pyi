@@ -23,3 +23,6 @@ class Epoll:
 
         Return an empty list if a signal interrupts the wait. Raises OSError.
         """
+
+def serve_syncs(requests: int, results: int, /) -> None:
+    """Like ``sync_thread.serve_syncs`` with ``os.fdatasync``, but without the GIL. Linux only."""

@@ -100,7 +100,9 @@ class MasterReader:
         self._executor = executor
         self.sock = sock
         # The bound method is cached, because it is called for each chunk.
-        self._receive: Callable[[int], bytes] = _receive_nothing if sock is None else sock.recv
+        self._receive: Callable[[int], bytes] = (
+            _receive_nothing if sock is None else loop.open_wire(sock).receive
+        )
         self._on_receive = on_receive
         self._feed = feed
         self._on_halt = on_halt

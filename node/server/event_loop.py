@@ -13,7 +13,8 @@ While clients are active, the event loop does not return to the task after each 
 again and blocks for up to a few milliseconds, because the next request usually arrives in that
 time. As long as clients keep it busy, time is divided into *turns* of two milliseconds. After a
 turn the event loop returns to let the other tasks run, or after two turns if they had no work the
-last time and no request was slow. Such a pause costs the clients 50 to 100 µs.
+last time and no request was slow. Such a pause costs the clients 50 to 100 µs. So a server that has
+its process to itself pauses only when a task needs to run (:meth:`EventLoop.watch_tasks`).
 
 With many active clients, a turn may end before every ready socket has been read. Then the next turn
 begins with the preferred connections (:meth:`EventLoop.prefer`) and the master's stream. Sentinels
@@ -50,6 +51,7 @@ from sentrio.node.server.limits import MIN_LINK_INPUT_BYTES, ConnectionLimits, N
 from sentrio.node.server.read_handlers import ReadHandlers
 from sentrio.node.system.network import Network
 from sentrio.node.system.poller import READABLE, WRITABLE
+from sentrio.node.system.task_watch import IS_SUPPORTED, TaskWatch
 from sentrio.node.system.wire import SocketWire, Wire
 
 READ_SIZE: Final = 16 * 1024  # Redis's PROTO_IOBUF_LEN
@@ -119,7 +121,8 @@ class EventLoop:
 
     Example::
 
-        loop.add_listener(listener) while True:
+        loop.add_listener(listener)
+        while True:
             if loop.serve():
                 await network.wait_ready(loop.poller)
             else:
@@ -175,6 +178,7 @@ class EventLoop:
         # Pauses between turns, in which the other tasks run. `urgent` holds the components whose
         # tasks must run soon. While `urgent` is not empty, the event loop polls without blocking.
         self.urgent: set[object] = set()
+        self._task_watch: TaskWatch | None = None
         self._paused_ns = 0  # when the last pause began; 0 if the last turn left no work
         # Set when there are so few requests that the server has postponed its next periodic work.
         # Idling ends early if a request leaves work to do, or if `Server.end_idling` is called.
@@ -357,66 +361,96 @@ class EventLoop:
 
     # The event loop.
 
+    def watch_tasks(self) -> None:
+        """Pause only when other tasks have work. No other server may share this ``trio.run``."""
+        if IS_SUPPORTED:
+            watch = self._task_watch = TaskWatch(self.poller)
+            self.event_handlers[watch.fd] = watch.handle_events
+
     def serve(self) -> bool:
         """Run batches until the other tasks should get a turn.
 
         Return True if no work is left, so that the caller can wait for the poller. After False, the
         caller must call this again as soon as the other tasks have run.
         """
-        engine = self.engine
-        read_handlers = self.read_handlers
-        # Do not block in the poller if another task has woken the event loop. That task may need to
-        # run again soon, for example to queue the rest of a snapshot.
-        timeout_ms = 0 if self.urgent or self._wake_sent else POLL_TIMEOUT_MS
-        if self._paused_ns and engine.clock.monotonic_ns() - self._paused_ns > BUSY_PAUSE_NS:
-            timeout_ms = min(timeout_ms, SHORT_POLL_TIMEOUT_MS)
+        is_idle = self._run_batches()
+        self._paused_ns = 0 if is_idle else self.engine.clock.monotonic_ns()
+        if is_idle and self._task_watch is not None:
+            self._task_watch.stop()
+        return is_idle
+
+    def _run_batches(self) -> bool:
+        engine, watch = self.engine, self._task_watch
         started = engine.clock.monotonic_ns()
         is_isolated = started - engine.ended_ns > IDLE_GAP_NS
-        if is_isolated or self.idling:
-            timeout_ms = 0  # the next request is unlikely to arrive soon
+        timeout_ms = 0 if is_isolated else self._choose_timeout(started)
         self._begin_turn()
-        # If the other tasks were idle, run a second turn before yielding, unless the first turn
-        # took as long as two. The other tasks thus wait for about POLL_TIMEOUT_MS, or for one slow
-        # request.
-        pause_ns = self._turn_end + (TURN_NS if timeout_ms == POLL_TIMEOUT_MS else 0)
-        while True:
-            was_lingering = self.is_lingering
-            if not self._ready:
-                busy = bool(self.pending or self.runnable)
-                if read_handlers.delayed:
-                    timeout_ms = min(timeout_ms, SHORT_POLL_TIMEOUT_MS)
-                if was_lingering and not busy:
-                    self._ready = self._poll(SHORT_POLL_TIMEOUT_MS)
-                    self.is_lingering = len(self._ready) > 0
+        started = self._turn_end - TURN_NS
+        pause_ns = started + max(timeout_ms * 1_000_000, TURN_NS)
+        while self._run_batch(timeout_ms):
+            if watch is not None and timeout_ms > POLL_TIMEOUT_MS:
+                if watch.is_due or self.urgent:
+                    # Requests that keep waking tasks must not cause a pause after each batch.
+                    pause_ns = started + TURN_NS
+                    timeout_ms = SHORT_POLL_TIMEOUT_MS
                 else:
-                    self._ready = self._poll(0 if busy else timeout_ms)
-                if read_handlers.delayed and (
-                    not self._ready or engine.clock.monotonic_ns() >= read_handlers.delay_end
-                ):
-                    self._ready += read_handlers.end_delay()
-                if not self._ready and not busy and not was_lingering:
-                    self._paused_ns = 0
-                    return True
-            self._serving = True
-            self.statistics.cycles += 1
-            engine.begin_batch()
-            self._handle_ready()
-            if self.group_commit and self.pending and not was_lingering:
-                self._fill_batch()
-            if was_lingering and not self.pending:
-                # Without replies to send, `flush` would skip this per-batch work.
-                self.barriers.run()
-            self.flush()
-            self._serving = False
+                    timeout_ms = max((pause_ns - engine.ended_ns) // 1_000_000, POLL_TIMEOUT_MS)
+            if engine.ended_ns > pause_ns:
+                return False
             if engine.ended_ns > self._turn_end:
-                if engine.ended_ns > pause_ns or self.urgent:
-                    self._paused_ns = engine.clock.monotonic_ns()
+                if self.urgent:
                     return False
                 self._begin_turn()
             elif is_isolated and not self._has_work():
-                # trio is about to poll anyway, and reports the poller if more input has arrived.
-                self._paused_ns = 0
-                return True
+                break  # trio is about to poll anyway, and reports the poller if input has arrived
+        return True
+
+    def _choose_timeout(self, now_ns: int) -> int:
+        """Return for how many milliseconds the event loop may keep the other tasks waiting."""
+        # A task that has woken the event loop may need to run again soon, for example to queue the
+        # rest of a snapshot.
+        if self.urgent or self._wake_sent or self.idling:
+            return 0
+        spare_ms = 0 if self._task_watch is None else self._task_watch.start()
+        if spare_ms:
+            return spare_ms
+        had_work = self._paused_ns > 0 and now_ns - self._paused_ns > BUSY_PAUSE_NS
+        return SHORT_POLL_TIMEOUT_MS if had_work else POLL_TIMEOUT_MS
+
+    def _run_batch(self, timeout_ms: int) -> bool:
+        """Wait for input unless there is work, and run a batch. Return False on a timeout."""
+        engine, read_handlers = self.engine, self.read_handlers
+        was_lingering = self.is_lingering
+        is_busy = bool(self._ready or self.pending or self.runnable)
+        if not self._ready:
+            if read_handlers.delayed:
+                timeout_ms = min(timeout_ms, SHORT_POLL_TIMEOUT_MS)
+            if was_lingering and not is_busy:
+                self._ready = self._poll(SHORT_POLL_TIMEOUT_MS)
+                self.is_lingering = len(self._ready) > 0
+            else:
+                self._ready = self._poll(0 if is_busy else timeout_ms)
+            if read_handlers.delayed and (
+                not self._ready or engine.clock.monotonic_ns() >= read_handlers.delay_end
+            ):
+                self._ready += read_handlers.end_delay()
+            if not self._ready and not is_busy and not was_lingering:
+                return False
+        self._serving = True
+        self.statistics.cycles += 1
+        engine.begin_batch()
+        if not is_busy and timeout_ms > POLL_TIMEOUT_MS:
+            # Nobody is waiting, and the end of the turn would only split the batch.
+            self._turn_end = engine.ended_ns + TURN_NS
+        self._handle_ready()
+        if self.group_commit and self.pending and not was_lingering:
+            self._fill_batch()
+        if was_lingering and not self.pending:
+            # Without replies to send, `flush` would skip this per-batch work.
+            self.barriers.run()
+        self.flush()
+        self._serving = False
+        return True
 
     def _has_work(self) -> bool:
         """Return whether another batch is due, even if no socket is ready."""

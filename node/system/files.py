@@ -15,12 +15,18 @@ import resource
 import stat
 import sys
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.node.system.sync_thread import SyncListener, SyncThread, SystemSyncThread
+from sentrio.node.system.compilation import USE_C
+from sentrio.node.system.sync_thread import SyncListener, SyncThread, SystemSyncThread, serve_syncs
+from sentrio.node.system.task_watch import poll_often, watch_descriptor
+
+if USE_C:
+    from sentrio.node.native import sockets
 
 WRITE_SIZE: Final = 1 << 20
 # A busy server reads a pipe only once per turn of its event loop, so the default pipe size of 64 kB
@@ -171,11 +177,14 @@ class Files:
 
         Cancellation takes effect only when the operation has finished.
         """
-        await trio.to_thread.run_sync(work, argument)
+        with poll_often():
+            await trio.to_thread.run_sync(work, argument)
 
     def open_sync_thread(self, on_end: SyncListener) -> SyncThread:
         """Start a thread for frequent calls of ``fdatasync``. Raises OSError and RuntimeError."""
-        return SystemSyncThread(self.fdatasync, on_end)
+        if USE_C and sys.platform == "linux":
+            return SystemSyncThread(sockets.serve_syncs, on_end)
+        return SystemSyncThread(partial(serve_syncs, self.fdatasync), on_end)
 
     def pipe(self) -> tuple[int, int]:
         """Open a pipe. Return its reading end, which is non-blocking, and its writing end."""
@@ -188,6 +197,7 @@ class Files:
 
     async def wait_readable(self, descriptor: int) -> None:
         """Wait until the pipe has data or has reached its end."""
+        watch_descriptor(descriptor)
         await trio.lowlevel.wait_readable(descriptor)
 
     # Operations on paths.

@@ -19,8 +19,9 @@ import trio
 
 from sentrio.node.system.poller import Poller, open_poller
 from sentrio.node.system.stall_watch import StallWatch, open_stall_watch
-from sentrio.node.system.tls import encrypt
-from sentrio.node.system.wire import Wire, open_wire
+from sentrio.node.system.task_watch import poll_often, unwatch_descriptor, watch_descriptor
+from sentrio.node.system.tls import SecureSocket, encrypt
+from sentrio.node.system.wire import SocketWire, Wire, open_wire
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -119,6 +120,23 @@ class Network(Connector, Protocol):
         ...
 
 
+class _WatchedListener(trio.abc.Listener[trio.SocketStream]):
+    """A listener that reports itself and its connections to the :mod:`.task_watch`."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self._listener = trio.SocketListener(trio.socket.from_stdlib_socket(sock))
+        self.socket = self._listener.socket
+
+    async def accept(self) -> trio.SocketStream:
+        watch_descriptor(self.socket.fileno())
+        stream = await self._listener.accept()
+        watch_descriptor(stream.socket.fileno())
+        return stream
+
+    async def aclose(self) -> None:
+        await self._listener.aclose()
+
+
 class SystemNetwork:
     """The machine's network."""
 
@@ -186,8 +204,8 @@ class SystemNetwork:
         failure: OSError = unknown_host_error()
         for address in await find_addresses(host):
             try:
-                with trio.fail_after(timeout_seconds):
-                    return await trio.open_tcp_stream(
+                with trio.fail_after(timeout_seconds), poll_often():
+                    stream = await trio.open_tcp_stream(
                         address.encode(),  # a str would import the IDNA codec
                         port,
                         local_address=source or None,
@@ -200,11 +218,15 @@ class SystemNetwork:
                 while isinstance(cause, BaseExceptionGroup):
                     cause = cause.exceptions[0]
                 failure = cause if isinstance(cause, OSError) else error
+            else:
+                watch_descriptor(stream.socket.fileno())
+                return stream
         raise failure
 
     def share_socket(self, stream: trio.abc.Stream) -> socket.socket | None:
         if not isinstance(stream, trio.SocketStream):
             return None
+        unwatch_descriptor(stream.socket.fileno())
         shared = socket.socket(fileno=os.dup(stream.socket.fileno()))
         shared.setblocking(False)
         return shared
@@ -216,11 +238,12 @@ class SystemNetwork:
             raise unknown_host_error() from None
 
     def wrap_listener(self, listener: socket.socket) -> trio.abc.Listener[Any]:
-        return trio.SocketListener(trio.socket.from_stdlib_socket(listener))
+        return _WatchedListener(listener)
 
     def release_socket(self, stream: trio.abc.Stream) -> tuple[socket.socket, Any]:
         inner: Any = socket_of(stream)
         trio.lowlevel.notify_closing(inner)
+        unwatch_descriptor(inner.fileno())
         sock = socket.socket(fileno=inner.detach())
         sock.setblocking(False)
         secure: Any = stream
@@ -230,7 +253,7 @@ class SystemNetwork:
         return open_poller()
 
     def open_wire(self, sock: socket.socket) -> Wire:
-        return open_wire(sock)
+        return SocketWire(sock) if isinstance(sock, SecureSocket) else open_wire(sock)
 
     def count_undelivered(self, sock: socket.socket) -> int:
         try:
@@ -286,6 +309,7 @@ class SecureConnector:
     def share_socket(self, stream: trio.abc.Stream) -> socket.socket | None:
         tls: Any = sys.modules.get("sentrio.node.system.tls")
         if tls is not None and isinstance(stream, tls.TlsStream):
+            unwatch_descriptor(stream.socket.fileno())
             shared: socket.socket = tls.share(stream)
             return shared
         return self._network.share_socket(stream)

@@ -1,6 +1,6 @@
 """A thread for the syncs that clients wait for, of which there may be thousands per second.
 
-It reports through a socket that the event loop polls along with its clients. The result of a trio
+It reports through a pipe that the event loop polls along with its clients. The result of a trio
 thread would cost more, and would be noticed only after the event loop's turn, some milliseconds
 later.
 """
@@ -11,7 +11,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-import socket
 import struct
 import threading
 from collections.abc import Callable
@@ -43,41 +42,61 @@ class SyncThread(Protocol):
 
 
 class SystemSyncThread:
-    """A real :class:`SyncThread`, which calls ``sync``. Raises OSError and RuntimeError."""
+    """A real :class:`SyncThread`. Raises OSError and RuntimeError.
 
-    def __init__(self, sync: Callable[[int], None], on_end: SyncListener) -> None:
+    The thread calls ``serve`` with two pipes, like the last arguments of :func:`serve_syncs`.
+    """
+
+    def __init__(self, serve: Callable[[int, int], None], on_end: SyncListener) -> None:
         self._on_end = on_end
-        self._socket, other = socket.socketpair()
-        self._socket.setblocking(False)
-        other.setblocking(True)
-        threading.Thread(target=_serve, args=(other, sync), daemon=True).start()
+        ends: list[int] = []
+        try:
+            ends.extend(os.pipe())
+            ends.extend(os.pipe())
+            requests, self._requests, self._results, results = ends
+            os.set_blocking(self._results, False)
+            threading.Thread(target=_run, args=(serve, requests, results), daemon=True).start()
+        except (OSError, RuntimeError):
+            for end in ends:
+                os.close(end)
+            raise
 
     def start(self, descriptor: int) -> None:
-        self._socket.send(NUMBER.pack(descriptor))
+        os.write(self._requests, NUMBER.pack(descriptor))
 
     async def run(self, watcher: Watcher) -> None:
-        with self._socket:
-            watcher.add(self._socket.fileno(), self._receive)
-            try:
-                await trio.sleep_forever()
-            finally:
-                watcher.remove(self._socket.fileno())
+        watcher.add(self._results, self._receive)
+        try:
+            await trio.sleep_forever()
+        finally:
+            watcher.remove(self._results)
+            os.close(self._requests)
+            os.close(self._results)
 
     def _receive(self) -> bool:
         try:
-            (code,) = NUMBER.unpack(self._socket.recv(NUMBER.size))
+            (code,) = NUMBER.unpack(os.read(self._results, NUMBER.size))
         except BlockingIOError:
             return False
         self._on_end(OSError(code, os.strerror(code)) if code else None)
         return False
 
 
-def _serve(channel: socket.socket, sync: Callable[[int], None]) -> None:
-    with channel, contextlib.suppress(ConnectionError):
-        while request := channel.recv(NUMBER.size):
+def serve_syncs(sync: Callable[[int], None], requests: int, results: int) -> None:
+    """Sync each descriptor from one pipe, and report to the other, until either is closed."""
+    with contextlib.suppress(BrokenPipeError):
+        while request := os.read(requests, NUMBER.size):
             code = 0
             try:
                 sync(*NUMBER.unpack(request))
             except OSError as error:
                 code = error.errno or errno.EIO
-            channel.send(NUMBER.pack(code))
+            os.write(results, NUMBER.pack(code))
+
+
+def _run(serve: Callable[[int, int], None], requests: int, results: int) -> None:
+    try:
+        serve(requests, results)
+    finally:
+        os.close(requests)
+        os.close(results)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from sentrio.node.system.task_watch import watch_descriptor
 from sentrio.node.telemetry.exposition import CONTENT_TYPE, render
 from sentrio.node.telemetry.http import (
     NOT_FOUND,
@@ -112,6 +113,7 @@ class HttpService:
                 listener.close()
 
     async def _accept(self, listener: trio.socket.SocketType, nursery: trio.Nursery) -> None:
+        watch_descriptor(listener.fileno())
         while True:
             try:
                 sock, _ = await listener.accept()
@@ -121,6 +123,7 @@ class HttpService:
                 continue
             if len(self.connections) >= MAX_CONNECTIONS:
                 self._make_room()
+            watch_descriptor(sock.fileno())
             connection = _Connection()
             self.connections[connection] = None
             nursery.start_soon(self._serve, connection, trio.SocketStream(sock))

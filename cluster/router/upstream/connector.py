@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from functools import partial
 from typing import Any, Final
 
@@ -24,7 +23,6 @@ from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.replies import ERROR, MalformedReply
 from sentrio.node.protocol.resp import encode_error, encode_request
 from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS, SecureConnector
-from sentrio.node.system.wire import SocketWire
 
 READ_BYTES: Final = 4096
 OPEN_STREAM: Final = [b"CLUSTER", b"COMPLETIONS", b"OPEN"]
@@ -75,7 +73,7 @@ class PoolConnector:
                 upstream.refuse(refusal)
             return
         upstream.release = close
-        upstream.begin(sock, self._open_wire(sock))
+        upstream.begin(sock, self._dispatcher.loop.open_wire(sock))
 
     def _find_timeout(self, upstream: Upstream) -> float:
         return CONNECT_TIMEOUT_SECONDS + self._discovery.find_probe(upstream.target).grace_seconds
@@ -99,14 +97,6 @@ class PoolConnector:
             return [[b"AUTH", encode(credentials.user), encode(credentials.password)]]
         # RESET undoes an automatic login by the router's certificate.
         return [[b"RESET"]] if self._dispatcher.engine.config.boolean("tls-cluster") else []
-
-    def _open_wire(self, sock: socket.socket) -> Any:
-        # The descriptor of an encrypted connection must not be read directly.
-        return (
-            self._dispatcher.loop.open_wire(sock)
-            if type(sock) is socket.socket
-            else SocketWire(sock)
-        )
 
 
 def _close(stream: Any) -> None:

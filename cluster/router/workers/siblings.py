@@ -16,6 +16,7 @@ from sentrio.cluster.router.workers.table import LINK, MAIN, PEER, WorkerTable
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.system.network import SystemNetwork
 from sentrio.node.system.poller import READABLE
+from sentrio.node.system.task_watch import watch_descriptor
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.upstream.discovery import Discovery
@@ -154,4 +155,5 @@ async def _open_stream(table: WorkerTable, number: int, kind: bytes) -> trio.abc
 
 
 def _wrap(sock: socket.socket) -> trio.abc.Stream:
+    watch_descriptor(sock.fileno())
     return trio.SocketStream(trio.socket.from_stdlib_socket(sock))

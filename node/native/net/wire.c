@@ -10,7 +10,7 @@
 #define MSG_NOSIGNAL 0 /* Not needed: Python ignores SIGPIPE. */
 #endif
 
-#define WIRE_BUFFER_BYTES (16 * 1024)
+#define WIRE_BUFFER_BYTES (64 * 1024)
 #define WIRE_MAX_IOVECS 64 /* the limit for one call of sendmsg() */
 
 static char wire_buffer[WIRE_BUFFER_BYTES]; /* protected by the GIL */

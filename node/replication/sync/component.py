@@ -40,6 +40,7 @@ from sentrio.node.replication.sync.stalls import StallReports
 from sentrio.node.replication.sync.state_file import StateFile
 from sentrio.node.server.server import LoadFailed, ShutdownRequest
 from sentrio.node.services.clients.pause import BY_FAILOVER
+from sentrio.node.system.task_watch import move_deadline
 
 if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
@@ -560,7 +561,7 @@ class SyncReplication(Component):
         seconds = (machine.deadline - now) / 1000 if machine.deadline else inf
         if self.replies.count_waiting():
             seconds = min(seconds, MAX_REVIEW_INTERVAL_SECONDS)
-        self._timer.deadline = trio.current_time() + seconds
+        move_deadline(self._timer, trio.current_time() + seconds)
         if machine.deadline or self.replies.count_waiting():
             self._server.end_idling()
 

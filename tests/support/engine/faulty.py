@@ -6,10 +6,12 @@ import contextlib
 import errno
 import os
 import sys
+from functools import partial
 from pathlib import Path
 
 from sentrio.node.system.files import Files
 from sentrio.node.system.replacement import replace_file
+from sentrio.node.system.sync_thread import SyncListener, SyncThread, SystemSyncThread, serve_syncs
 
 
 class FaultyFiles(Files):
@@ -109,6 +111,9 @@ class FaultyFiles(Files):
     def fdatasync(self, descriptor: int) -> None:
         self._pass("fdatasync")
         super().fdatasync(descriptor)
+
+    def open_sync_thread(self, on_end: SyncListener) -> SyncThread:
+        return SystemSyncThread(partial(serve_syncs, self.fdatasync), on_end)
 
     def make_folder(self, path: str) -> None:
         self._pass("make_folder")

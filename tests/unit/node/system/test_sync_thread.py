@@ -5,12 +5,17 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 from pathlib import Path
+from typing import Final
 
+import pytest
 import trio
 import trio.testing
 
+from sentrio.node.system.files import Files
 from sentrio.testing import scale_timeout
 from tests.support.engine.faulty import FaultyFiles
+
+CLOSED: Final = 1 << 30
 
 
 class Handlers(dict[int, Callable[[], bool]]):
@@ -21,9 +26,9 @@ class Handlers(dict[int, Callable[[], bool]]):
         del self[fd]
 
 
-def test_each_sync_is_reported_once_with_its_error(tmp_path: Path) -> None:
-    files, handlers = FaultyFiles(), Handlers()
-    files.fail("fdatasync", errno.EIO, times=1)
+@pytest.mark.parametrize("files", [Files(), FaultyFiles()], ids=["in C", "in Python"])
+def test_each_sync_is_reported_once_with_its_error(tmp_path: Path, files: Files) -> None:
+    handlers = Handlers()
     results: list[OSError | None] = []
 
     async def sync_twice(descriptor: int) -> None:
@@ -33,14 +38,14 @@ def test_each_sync_is_reported_once_with_its_error(tmp_path: Path) -> None:
             nursery.start_soon(thread.run, handlers)
             await trio.testing.wait_all_tasks_blocked()
             ((fd, receive),) = handlers.items()
-            for _ in range(2):
+            for each in (CLOSED, descriptor):
                 receive()  # the event loop also calls handlers without a reason
-                thread.start(descriptor)
+                thread.start(each)
                 await trio.lowlevel.wait_readable(fd)
                 receive()
             nursery.cancel_scope.cancel()
 
     with (tmp_path / "log").open("wb") as file:
         trio.run(sync_twice, file.fileno())
-    assert [error and error.errno for error in results] == [errno.EIO, None]
+    assert [error and error.errno for error in results] == [errno.EBADF, None]
     assert not handlers
