@@ -41,6 +41,7 @@ async def poller() -> AsyncIterator[Poller]:
 async def test_the_spare_time_ends_with_the_next_deadline(poller: Poller) -> None:
     watch = TaskWatch(poller)
     with trio.CancelScope() as scope:
+        await trio.lowlevel.checkpoint()
         assert watch.start() == MAX_SPARE_MS
         move_deadline(scope, trio.current_time() + 1)
         assert [watch.is_due, watch.start()] == [False, MAX_SPARE_MS]
