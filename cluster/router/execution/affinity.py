@@ -9,6 +9,9 @@ MAX_GROUP_SLOTS: Final = 32
 # The number of sampled requests that must use a slot in one time window for the slot to count as
 # busy. At a high request rate, a single sample may be chance.
 MIN_SAMPLES: Final = 2
+# A request with cold slots spans shards even after its hot slots have moved together. That is
+# worth a move only if it has at least this many hot slots for each cold one.
+MIN_HOT_PER_COLD: Final = 4
 
 SlotGroup = frozenset[int]
 
@@ -23,10 +26,10 @@ class Affinity:
     >>> affinity = Affinity()
     >>> for window in range(2):
     ...     for job in range(3):
-    ...         affinity.add({1, 2, 100 + 10 * window + job}, 10)
+    ...         affinity.add({1, 2, 3, 4, 100 + 10 * window + job}, 10)
     ...     print([sorted(group) for group in affinity.end_window(30)])
     []
-    [[1, 2]]
+    [[1, 2, 3, 4]]
     """
 
     def __init__(self) -> None:
@@ -42,8 +45,8 @@ class Affinity:
         """Return the groups of hot slots that at least ``min_requests`` requests used together.
 
         This starts a new sampling window. A slot is hot if it was busy in the last two windows. The
-        most frequent group comes first. Requests that use more cold slots than hot ones are
-        ignored, because they would still span shards after their hot slots were moved together.
+        most frequent group comes first. Requests with too many cold slots are ignored, and so is a
+        group that was sampled only once, such as a random choice among popular keys.
         """
         samples, self.samples = self.samples, []
         counts: dict[int, int] = {}
@@ -56,11 +59,13 @@ class Affinity:
         hot = busy & self._busy
         self._busy = busy
         groups: dict[SlotGroup, int] = {}
+        seen: dict[SlotGroup, int] = {}
         for slots, weight in samples:
             group = frozenset(slots & hot)
-            if len(group) > 1 and 2 * len(group) >= len(slots):
+            if len(group) > 1 and len(group) >= MIN_HOT_PER_COLD * (len(slots) - len(group)):
                 groups[group] = groups.get(group, 0) + weight
-        frequent = [group for group in groups if groups[group] >= min_requests]
+                seen[group] = seen.get(group, 0) + 1
+        frequent = [g for g in groups if seen[g] >= MIN_SAMPLES and groups[g] >= min_requests]
         return sorted(frequent, key=groups.__getitem__, reverse=True)
 
 

@@ -91,12 +91,21 @@ def test_a_slot_returns_to_a_shard_with_room(
     assert [move.target for move in plan_returns(shards, "full", {7: "home"}, {7: size})] == targets
 
 
-def test_requests_with_mostly_cold_slots_form_no_group() -> None:
+@pytest.mark.parametrize(("hot", "cold"), [(2, 3), (2, 2), (3, 1)])
+def test_requests_with_many_cold_slots_form_no_group(hot: int, cold: int) -> None:
     affinity = Affinity()
     for window in range(3):
         for request in range(10):
             first = 100 + 100 * window + 3 * request
-            affinity.add({1, 2, first, first + 1, first + 2}, 10)
+            affinity.add({*range(hot), *range(first, first + cold)}, 10)
+        assert affinity.end_window(20) == []
+
+
+def test_random_choices_among_popular_slots_form_no_group() -> None:
+    affinity = Affinity()
+    for _ in range(3):
+        for first in range(10):
+            affinity.add({first, first + 1, first + 2}, 50)
         assert affinity.end_window(20) == []
 
 
