@@ -109,6 +109,8 @@ class Database:
         "blocking_keys",
         "key_index",
         "expire_cursor",
+        "min_deadline",
+        "min_scanned_deadline",
         "average_ttl",
     )
 
@@ -118,6 +120,10 @@ class Database:
 
         # The data. SWAPDB exchanges these fields with those of another database.
         self.table: KeyTable
+        # No key expires before `min_deadline`, so active expiry can rest until then. Each complete
+        # scan raises it to the lowest deadline that was seen or set during the scan.
+        self.min_deadline = 0
+        self.min_scanned_deadline = 0
         self.use_table(keyspace.tables[index])
         self.value_memory = 0  # bytes of collections, strings changed in place, and indexes
         # The indexes of data types, by the class of their values. Empty ones are removed.
@@ -138,6 +144,7 @@ class Database:
     def use_table(self, table: KeyTable) -> None:
         """Replace the key table. The caller must update the memory accounting of the values."""
         self.table = self.keyspace.tables[self.index] = table
+        self.note_deadline(0)
 
     @property
     def count(self) -> int:
@@ -623,6 +630,14 @@ class Database:
         """Set the expiry time of ``key``, which must exist, in Unix milliseconds."""
         self.keep(key)
         self.table.set_deadline(key, deadline)
+        self.note_deadline(deadline)
+
+    def note_deadline(self, deadline: int) -> None:
+        """Tell active expiry that a key may expire at this time, in Unix milliseconds."""
+        if deadline < self.min_scanned_deadline:
+            self.min_scanned_deadline = deadline
+        if deadline < self.min_deadline:
+            self.min_deadline = deadline
 
     def persist(self, key: bytes) -> bool:
         """Remove the deadline of ``key``. Return True if it had one."""

@@ -195,6 +195,7 @@ class RecordInserter:
         index = target.key_index
         entries: list[Entry] | None = None if index is None else []
         at, count = target.table.load(data, at, keyspace.now, min_deadline, clock, entries)
+        target.note_deadline(0)
         if index is not None and entries:
             target.value_memory += index.add_all(entries)
         self.loaded += count

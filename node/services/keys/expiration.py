@@ -6,7 +6,7 @@ equal number of random keys. It continues while more than a tenth of the random 
 using up to a quarter of the CPU time (``active-expire-effort`` changes both limits). A cycle that
 ran out of time is followed by fast cycles, which are single time slices at short intervals, until
 the next regular cycle. All work is done in slices of under a millisecond, and clients are served
-between slices.
+between slices. While no key can have expired, a cycle runs only once a second, for the statistics.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS, SLOW_TICK_SECONDS, C
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.database import Database
 from sentrio.node.server.waiting import wait_for_script
-from sentrio.node.services.keys.expiry_scan import ExpiryScan
+from sentrio.node.services.keys.expiry_scan import NEVER, ExpiryScan
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -81,13 +81,12 @@ class Expiration(Component):
         keyspace = self.engine.keyspace
         if not keyspace.expiring:
             return MAX_IDLE_SECONDS  # a replica may be promoted, and a pause may end
-        return 0.0 if any(map(_may_expire, keyspace.databases)) else SLOW_TICK_SECONDS
+        idle_ms = self.scan.measure_idle_ms()
+        return SLOW_TICK_SECONDS if idle_ms == NEVER else min(idle_ms / 1000, MAX_IDLE_SECONDS)
 
     def _is_wanted(self) -> bool:
         """Return whether any data can expire, or an expiry statistic has yet to decay to 0."""
-        return self.stale > NEGLIGIBLE_STALE_RATIO or any(
-            map(_may_expire, self.engine.keyspace.databases)
-        )
+        return self.stale > NEGLIGIBLE_STALE_RATIO or self.scan.measure_idle_ms() != NEVER
 
     async def run(self) -> None:
         """Run an expiry cycle whenever one is due, then :meth:`_run_fast` if it ran out of time."""
@@ -177,8 +176,3 @@ class Expiration(Component):
         for index in list(db.value_indexes.values()):
             more = index.expire(db, lambda: clock.monotonic_ns() > until) or more
         return more
-
-
-def _may_expire(db: Database) -> bool:
-    """Return whether anything in a database can expire, or its average TTL has yet to become 0."""
-    return db.volatile > 0 or db.average_ttl > 0 or db.subexpiring > 0

@@ -15,6 +15,7 @@ KEYS_PER_CLOCK_READ: Final = 8
 TTL_AVERAGE_SAMPLES: Final = 1000
 # A slice examines at least this many keys before it stops because few of them are expired.
 MIN_SAMPLES: Final = 400
+NEVER: Final = 1 << 61  # a deadline, in Unix milliseconds
 
 
 class ExpiryScan:
@@ -23,6 +24,19 @@ class ExpiryScan:
     def __init__(self, engine: Engine) -> None:
         self.sampled = self.expired = 0
         self._engine = engine
+
+    def measure_idle_ms(self) -> int:
+        """Return for how long nothing will expire, or NEVER if nothing has a deadline."""
+        keyspace = self._engine.keyspace
+        idle = NEVER
+        for db in keyspace.databases:
+            if db.value_indexes and db.subexpiring:
+                return 0
+            if db.volatile:
+                idle = min(idle, max(0, db.min_deadline - keyspace.now))
+            elif db.average_ttl:
+                return 0  # the next cycle resets it
+        return idle
 
     def expire_slice(self, db: Database, until: int, acceptable: float) -> bool:
         """Delete some expired keys of ``db``. Return whether it is worth continuing at once.
@@ -51,10 +65,14 @@ class ExpiryScan:
                 # Walk downwards, since the last entry takes the place of a deleted one.
                 if not 0 < cursor <= volatile:
                     cursor = volatile
+                    db.min_scanned_deadline = NEVER
                 cursor -= 1
                 position = cursor
             key, deadline, _ = table.expiring_key(position)
             assert deadline is not None
+            db.note_deadline(deadline)
+            if not cursor:
+                db.min_deadline = db.min_scanned_deadline
             if deadline <= now:
                 if db.is_protected(key):
                     sampled -= is_random

@@ -67,6 +67,28 @@ def test_only_expired_keys_are_deleted(server: LocalServer) -> None:
     )
 
 
+def test_expiry_rests_only_until_the_earliest_deadline(server: LocalServer) -> None:
+    expiration, db = expiration_of(server), server.keyspace.databases[0]
+    fill(db, 1, 700, b"last scanned")
+    fill(db, 900, 60_000)
+    for _ in range(5):
+        assert expiration.idle_time() == 0
+        run_slices(server, db, 1)
+    assert expiration.idle_time() == 0.7
+    fill(db, 1, 300, b"behind the cursor")
+    for _ in range(10):
+        assert expiration.idle_time() == 0.3
+        run_slices(server, db, 1)
+    server.advance(1.0)
+    for _ in range(15):
+        assert expiration.idle_time() == 0 or db.volatile == 900
+        run_slices(server, db, 1)
+    assert expiration.idle_time() == 1
+    fill(server.keyspace.databases[1], 1, 300)
+    server.connect()("SWAPDB", 0, 1)
+    assert db.min_deadline <= server.keyspace.now + 300
+
+
 def test_a_slice_ends_when_its_time_is_up(server: LocalServer) -> None:
     db = server.keyspace.databases[0]
     fill(db, 20_000, 10)
