@@ -72,7 +72,7 @@ class Bus:
     """All links of a node.
 
     ``now`` returns the time in Unix milliseconds. The bus calls ``after_event`` each time it has
-    reported an event to the cluster state machine (:class:`Machine`).
+    reported an event to the cluster state machine (:class:`Machine`), except for Pub/Sub traffic.
     """
 
     def __init__(
@@ -325,7 +325,8 @@ class Bus:
                     continue
                 try:
                     machine.receive(link, packet, self._now())
-                    self._after_event()
+                    if machine.must_settle(link, packet):
+                        self._after_event()
                 except Exception:
                     # A bug must not crash the node. Close only this link, which will reconnect.
                     self._log.unexpected_error("the cluster bus", traceback.format_exc())

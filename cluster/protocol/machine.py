@@ -164,6 +164,15 @@ class Machine(MachineCore):
         elif sender is not None:
             self._process(link, sender, packet)
 
+    def must_settle(self, link: ClusterLink, packet: Packet) -> bool:
+        """Return whether a received packet needs :meth:`settle`. Pub/Sub traffic seldom does."""
+        is_interest = packet.type == message.MODULE and (
+            packet.payload_type == message.PAYLOAD_INTEREST
+        )
+        if is_interest or packet.type in (message.PUBLISH, message.PUBLISHSHARD):
+            return not link.open or self._must_recheck or self.manual_failover.in_progress
+        return True
+
     def _process(self, link: ClusterLink, sender: ClusterNode, packet: Packet) -> None:
         """Process the body of a known node's packet, which is not a ping."""
         kind = packet.type

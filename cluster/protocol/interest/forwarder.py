@@ -31,7 +31,7 @@ from sentrio.node.protocol import pattern as glob
 # A lease lets a publisher skip the messages that another node has not subscribed to. The publisher
 # uses only 90% of the lease's duration, to allow for clocks that run at different rates.
 USABLE_LEASE_MS: Final = LEASE_MS * 9 // 10
-RENEWAL_INTERVAL_MS: Final = LEASE_MS * 6 // 10
+RENEWAL_INTERVAL_MS: Final = LEASE_MS * 8 // 10
 MAX_KEPT_BYTES: Final = 256 * 1024  # the limit for buffered messages, per link
 MESSAGE_OVERHEAD_BYTES: Final = 128
 
