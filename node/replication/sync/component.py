@@ -64,6 +64,12 @@ MAX_REVIEW_INTERVAL_SECONDS: Final = 2 * TICK_MS / 1000
 """The maximum interval between ticks of the state machine while replies wait for replicas,
 regardless of ``hz``. The state machine would interpret a long gap as a stall of the process.
 """
+STEADY_REVIEW_INTERVAL_MS: Final = 5 * TICK_MS // 2
+"""The minimum interval between periodic ticks of the state machine in one of ``STEADY_STATES``,
+while no reply has waited for more than ``MAX_PROMPT_MS``. It is too short to look like a stall.
+"""
+STEADY_STATES: Final = (SyncState.SERVING, SyncState.REPLICA)
+MAX_PROMPT_MS: Final = TICK_MS // 10
 LONG_WRITE_MS: Final = 5 * TICK_MS // 2
 """The time spent in commands between two ticks that indicates a long write. Short requests alone
 cannot add up to this much.
@@ -148,6 +154,7 @@ class SyncReplication(Component):
         self.file = StateFile(server)
         self._sentinels = SentinelConnections(server, "SYNC-VOTE", VoteResponse, self._receive)
         self._timer = trio.CancelScope()  # expires at the state machine's next deadline
+        self._review_at = 0  # until this time, a steady node's ticks skip the state machine
         self._depth = 0  # how deeply calls of `event` are nested
         self._is_unsettled = False  # whether an event has occurred since `_settle` last ran
         self._is_loaded = False
@@ -558,6 +565,9 @@ class SyncReplication(Component):
         self._end_promotion_waits(machine)
         for notify in self.on_event:
             notify()
+        self._set_timer(machine, now)
+
+    def _set_timer(self, machine: SyncMachine, now: int) -> None:
         seconds = (machine.deadline - now) / 1000 if machine.deadline else inf
         if self.replies.count_waiting():
             seconds = min(seconds, MAX_REVIEW_INTERVAL_SECONDS)
@@ -677,12 +687,31 @@ class SyncReplication(Component):
     # Ticks and the timer task.
 
     def tick(self, now_ns: int) -> None:
-        self.poke()
+        machine, now = self.machine, self.now()
+        if machine is not None and now < self._review_at and self._is_steady(machine, now):
+            self._note_long_write(machine)
+            self._set_timer(machine, now)
+        else:
+            self._review_at = now + STEADY_REVIEW_INTERVAL_MS
+            self.poke()
         if self.file.is_stale:
             self.save()
         if self.is_enabled and self._control.is_connected and self._is_log_buffer_full():
             self._server.log.warning("Replication stops until the AOF file can be written.")
             self._control.drop_master()
+
+    def _is_steady(self, machine: SyncMachine, now: int) -> bool:
+        """Return whether the shard is settled, and its replicas and disks answer promptly."""
+        for queue in (self.replies.held, self.replies.syncing):
+            if queue and now - queue[0].time > MAX_PROMPT_MS:
+                return False
+        availability, writer = self.availability, self._aof.writer
+        return (
+            availability.state in STEADY_STATES
+            and not (machine.deadline or availability.is_postponing or writer.refusal)
+            and not self.handover.shutdown_at
+            and writer.measure_sync_ms() <= TICK_MS
+        )
 
     def keep_alive(self, now_ns: int) -> None:
         self.tick(now_ns)
