@@ -99,9 +99,10 @@ class Component:
     def idle_time(self) -> float:
         """Return for how many seconds :meth:`tick` may be skipped if no request arrives.
 
-        0 means that it must be called ``hz`` times a second. The server asks before each tick, and
-        ticks the components without urgent work only once a second. If none has any, the server
-        sleeps, and asks again after each batch of requests other than heartbeats.
+        0 means that it must be called ``hz`` times a second. A result below a second must count
+        down to 0. The server asks before each tick, and ticks the components without due work only
+        once a second. If none has any, the server sleeps until one does, and asks again after each
+        batch of requests other than heartbeats. So this must be cheap.
         """
         return 0.0
 

@@ -35,7 +35,7 @@ import trio
 from sentrio.node.config import ConfigError
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.command_log import Reader
-from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.proxies import serves_router
@@ -906,7 +906,7 @@ class AppendOnlyFile(Component):
             self.writer.flush()
 
     def idle_time(self) -> float:
-        return 0.0 if self.writer.has_work else MAX_IDLE_SECONDS
+        return self.writer.measure_idle_ns() / SECOND_NS
 
     def _is_rate_limited(self, now_ns: int) -> bool:
         """Return whether the next rewrite is still delayed because of repeated failures."""

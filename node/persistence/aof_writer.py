@@ -262,11 +262,15 @@ class AofWriter:
         """Whether the buffer has anything besides what :meth:`append_message` lets wait."""
         return len(self.buffer) > self._messages
 
-    @property
-    def has_work(self) -> bool:
-        """Return whether :meth:`flush` must be called again soon."""
-        unsynced = self.policy == EVERY_SECOND and self.synced != self.offset
-        return self.is_open and (bool(self.buffer) or unsynced)
+    def measure_idle_ns(self) -> int:
+        """Return how long the next :meth:`flush` may wait, which is at most a second."""
+        if self.is_open and self.buffer:
+            return 0
+        if self.is_open and self.policy == EVERY_SECOND and self.synced != self.offset:
+            if self.sync_error or self._requested_offset > self._durable_offset:
+                return 0
+            return max(0, self._last_sync_ns + SECOND_NS - self._clock.monotonic_ns())
+        return SECOND_NS
 
     @property
     def logged(self) -> int:

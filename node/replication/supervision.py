@@ -64,7 +64,7 @@ class Supervision(Component):
             self._record(monitored=False)
 
     def idle_time(self) -> float:
-        is_news = self._is_subscribed and not self._is_recorded and not self._role.clustered
+        is_news = not self._role.clustered and not self._is_recorded and self._is_subscribed
         return 0.0 if is_news else MAX_IDLE_SECONDS
 
     def _record(self, *, monitored: bool) -> None:

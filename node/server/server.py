@@ -42,9 +42,12 @@ from sentrio.node.system.network import Network, is_address_unavailable, is_fami
 
 MAX_IDLE_BATCHES: Final = 10
 """A server with no more batches of requests than this between two ticks counts as idle."""
+MAX_IDLE_BATCHES_PER_SECOND: Final = 50
+"""With more, asking the components after each batch costs more than the ticks that it saves."""
 HEARTBEAT_COMMANDS: Final = (b"ping", b"replconf", b"info")
 """What sentinels and replicas send to an idle server. These commands cause no periodic work."""
 MIN_IDLE_WAIT_SECONDS: Final = 0.02
+TIMER_TOLERANCE_SECONDS: Final = 0.002  # components round their deadlines to milliseconds
 SHUTDOWN_FAILED: Final = b"ERR Errors trying to SHUTDOWN. Check logs."
 
 
@@ -198,10 +201,13 @@ class Server:
 
         # Periodic work.
         self._tick_scope = trio.CancelScope()  # its deadline is the time of the next tick
-        self._ticked_cycles = 0  # ``loop.statistics.cycles`` at the last tick
+        self._full_tick_at = 0.0  # when the components without due work are ticked too
+        self._slow_tick_at = 0.0  # when even an undisturbed server ticks every component
+        self._ticked_cycles = 0  # ``loop.statistics.cycles`` at the last tick or end of idling
         self._counts = (0, 0)  # heartbeats and other commands at the last `reconsider_idling`
         self.is_undisturbed = False  # idle since the last tick, with no requests but heartbeats
         self._active_components: tuple[Component, ...] = ()  # those that need every tick
+        self._last_busy: Component | None = None  # the likeliest to have work, so it is asked first
 
         # Callbacks for DEBUG CRASH-AND-RECOVER, called with a delay in seconds. A callback
         # re-executes the process, and returns only if that fails.
@@ -526,48 +532,65 @@ class Server:
     async def _run_ticks(self) -> None:
         """Tick the components with work ``hz`` times a second, and the others once a second."""
         loop = self.loop
-        wait = full_tick_at = slow_tick_at = 0.0
+        wait, counted_cycles, may_idle = 0.0, 0, True
         while True:
             period = 1.0 / self.config.integer("hz")
             with trio.move_on_after(wait or period) as self._tick_scope:
                 await trio.sleep_forever()
             self.stall_watch.note_progress()
-            has_slept, wait, loop.idling = wait > 0, 0.0, False
+            wait, loop.idling = 0.0, False
             if self.engine.cron_paused:
                 continue
+            self.engine.refresh()
             now, cycles = trio.current_time(), loop.statistics.cycles
             is_quiet = cycles - self._ticked_cycles <= MAX_IDLE_BATCHES
             self._ticked_cycles = cycles
-            if not has_slept and now < full_tick_at and (due := self._list_due(period, is_quiet)):
-                self._tick(due)
-                continue
-            full_tick_at = now + MAX_IDLE_SECONDS
-            # Timers and other tasks execute commands too.
-            self.is_undisturbed &= self.engine.statistics.executed == sum(self._counts)
-            components = self._active_components
-            if not self.is_undisturbed or now >= slow_tick_at:
-                components = self._periodic_components
-                slow_tick_at = now + SLOW_TICK_SECONDS - MAX_IDLE_SECONDS / 2
-            self._tick(components)
-            if is_quiet:
-                idle = self._ask_idle_time(components)
+            if now < self._full_tick_at - TIMER_TOLERANCE_SECONDS:
+                idle = self._tick_due(is_quiet)
+                self.is_undisturbed &= idle > period
+            else:
+                may_idle = cycles - counted_cycles <= MAX_IDLE_BATCHES_PER_SECOND
+                counted_cycles = cycles
+                idle = self._tick_all(now, period, is_quiet and may_idle)
+            if may_idle and idle > 0:
                 loop.idling = idle > period
-                # Wake on a whole second, so that all idle servers on the host wake together.
-                # Running on a CPU that is already awake is much cheaper.
-                wait = min(idle, until_whole_second(self.clock.wall())) if loop.idling else 0.0
-            self.is_undisturbed = loop.idling
+                left = max(self._full_tick_at - trio.current_time(), TIMER_TOLERANCE_SECONDS)
+                wait = min(max(idle, period), left)
 
-    def _list_due(self, period: float, is_quiet: bool) -> tuple[Component, ...]:
-        """Return the components whose work cannot wait for another ``period`` seconds."""
+    def _tick_all(self, now: float, period: float, is_quiet: bool) -> float:
+        """Do the work of each second. Return the seconds that the next tick may wait."""
+        # Timers and other tasks execute commands too.
+        self.is_undisturbed &= self.engine.statistics.executed == sum(self._counts)
+        components = self._active_components
+        if not self.is_undisturbed or now >= self._slow_tick_at:
+            components = self._periodic_components
+            self._slow_tick_at = now + SLOW_TICK_SECONDS - MAX_IDLE_SECONDS / 2
+        self._tick(components)
+        idle = self._ask_idle_time(components) if is_quiet else 0.0
+        self.is_undisturbed = idle > period
+        self._full_tick_at = now + MAX_IDLE_SECONDS
+        if self.is_undisturbed:
+            # Wake on a whole second, so that all idle servers on the host wake together. Running on
+            # a CPU that is already awake is much cheaper.
+            self._full_tick_at = trio.current_time() + until_whole_second(self.clock.wall())
+        return idle
+
+    def _tick_due(self, is_quiet: bool) -> float:
+        """Tick the components whose work is due. Return the seconds that the next tick may wait."""
         if self._is_in_transition() or self.engine.suspension.is_active:
-            return self._periodic_components
-        return tuple(
-            [
-                each
-                for each in self._periodic_components
-                if (each.follows_load and not is_quiet) or each.idle_time() <= period
-            ]
-        )
+            self._tick(self._periodic_components)
+            return 0.0
+        due, idle = [], MAX_IDLE_SECONDS
+        for each in self._periodic_components:
+            seconds = each.idle_time() if is_quiet or not each.follows_load else 0.0
+            if seconds < MIN_IDLE_WAIT_SECONDS:
+                due.append(each)
+            elif seconds < idle:
+                idle = seconds
+        if due or self._handshakes.count:
+            self._tick(tuple(due))
+            return self.idle_time() if is_quiet else 0.0
+        return idle if is_quiet else 0.0
 
     def _is_in_transition(self) -> bool:
         return self.loading or self.async_loading or self.shutdown_postponed
@@ -579,8 +602,14 @@ class Server:
         if not many and self._has_served_only_heartbeats():
             return
         self.is_undisturbed = False
-        if many or self.idle_time() * self.config.integer("hz") <= 1.0:
-            self.end_idling()
+        idle = 0.0 if many else self.idle_time()
+        if idle * self.config.integer("hz") <= 1.0:
+            self._ticked_cycles = self.loop.statistics.cycles
+            self._tick_soon()
+        elif self.loop.idling:
+            due = trio.current_time() + idle
+            if due < self._tick_scope.deadline - MIN_IDLE_WAIT_SECONDS:
+                self._tick_scope.deadline = due
 
     def _has_served_only_heartbeats(self) -> bool:
         """Return whether commands have run since the last call, and all were heartbeats."""
@@ -592,9 +621,21 @@ class Server:
 
     def idle_time(self) -> float:
         """Return for how many seconds the periodic work may be skipped if no request arrives."""
-        return self._ask_idle_time(self._periodic_components)
+        if self._is_in_transition() or self._handshakes.count:
+            return 0.0
+        if self._last_busy is not None and not self._last_busy.idle_time():
+            return 0.0
+        idle = MAX_IDLE_SECONDS
+        for each in self._periodic_components:
+            if (seconds := each.idle_time()) < idle:
+                idle = seconds
+                if not idle:
+                    self._last_busy = each
+                    break
+        return idle
 
     def _ask_idle_time(self, components: tuple[Component, ...]) -> float:
+        """Return the shortest idle time, and note which components need a tick every second."""
         if self._is_in_transition() or self._handshakes.count:
             return 0.0
         times = {each: each.idle_time() for each in components}
@@ -602,7 +643,12 @@ class Server:
         return min([MAX_IDLE_SECONDS, *times.values()])
 
     def end_idling(self) -> None:
-        """Return to periodic work ``hz`` times a second, because a component has work to do."""
+        """Make an idle server tick all components soon, since an event has left work to do."""
+        if self.loop.idling:
+            self._full_tick_at = 0.0
+            self._tick_soon()
+
+    def _tick_soon(self) -> None:
         if self.loop.idling:
             self.loop.idling = self.is_undisturbed = False
             due = trio.current_time() + 1.0 / self.config.integer("hz")

@@ -43,6 +43,7 @@ class ManagedMachine(Machine):
     ) -> None:
         super().__init__(state, settings, driver, random)
         self._scan_due = 0
+        self._peers_due = 0  # when the peers need a scan; 0 if now, or unknown since the last event
         manual = self.manual_failover
         view = CatalogView(self, shard_driver)
         self.health = ManagedHealth(self, view)
@@ -115,13 +116,15 @@ class ManagedMachine(Machine):
     def _find_next_scan(self) -> int:
         if self.slots.is_waiting or self.shard.next_master is not None:
             return 0
-        return min(max(super()._find_next_scan(), self._scan_due), self.catalog.deadline)
+        self._peers_due = self._peers_due or super()._find_next_scan()
+        return min(max(self._peers_due, self._scan_due), self.catalog.deadline)
 
     def settle(self, now: int) -> None:
         self.now = now
         self.slots.follow_catalog()
         self.catalog.view.refresh()
         super().settle(now)
+        self._peers_due = 0
 
     def _review_slots(self) -> None:
         self.slot_moves.review()

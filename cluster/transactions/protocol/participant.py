@@ -435,6 +435,16 @@ class Participant(ParticipantState):
 
     # Resolving transactions without the coordinator.
 
+    def idle_time(self, now: int) -> int:
+        """Return how many milliseconds the next :meth:`tick` may wait if no request arrives."""
+        if self.parts or self.retained > MAX_RETAINED_BYTES:
+            return 0
+        oldest = now
+        for outcome in self.outcomes.values():
+            if outcome.is_needed and outcome.since < oldest:
+                oldest = outcome.since
+        return max(0, oldest + COORDINATOR_TIMEOUT_MS - now)
+
     def tick(self, now: int) -> None:
         """Abort abandoned transactions, ask about unresolved ones, and drop obsolete outcomes."""
         if not self.is_active:

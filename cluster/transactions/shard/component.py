@@ -84,6 +84,8 @@ class ShardTransactions(TaskComponent):
     It also logs the participant's state, as a :class:`LoggedState`.
     """
 
+    follows_load = True
+
     def __init__(
         self,
         server: Server,
@@ -167,6 +169,7 @@ class ShardTransactions(TaskComponent):
             self._expirations.restart()
             if participant.parts or participant.outcomes:
                 self._start_guarding()
+                self._server.end_idling()
         elif participant.is_active and not is_master:
             participant.end()
 
@@ -293,7 +296,6 @@ class ShardTransactions(TaskComponent):
             self.engine.guards.add(STAGE_ROUTE, self._guard.guard)
             self.engine.keyspace.is_pinned = self._is_pinned
             self._server.loop.barriers.add(BARRIER_SLOT_LOCKS, self._pass_locks_on)
-            self._server.end_idling()
 
     def _stop_guarding(self) -> None:
         self._is_guarding = False
@@ -354,7 +356,11 @@ class ShardTransactions(TaskComponent):
         self.ask(questions)
 
     def idle_time(self) -> float:
-        return 0.0 if self._is_guarding else MAX_IDLE_SECONDS
+        if not self._is_guarding:
+            return MAX_IDLE_SECONDS
+        if self._guard.waiting or self._cluster.machine.slot_moves.any_in_progress:
+            return 0.0
+        return self.participant.idle_time(self._now()) / 1000
 
     # The driver interface, which :class:`Participant` calls.
 

@@ -116,6 +116,23 @@ async def test_a_component_without_work_ticks_only_once_a_second(
     assert [each.ticks for each in counters] == pytest.approx([100, 10, load_ticks], abs=1)
 
 
+async def test_idle_server_wakes_for_a_new_deadline(
+    server: LocalServer, autojump_clock: trio.testing.MockClock
+) -> None:
+    alarm, bystander = Alarm(server.engine), Counter(server.engine)
+    server.engine.components += [alarm, bystander]
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(server.server._run_ticks)
+        await trio.sleep(0.15)
+        alarm.due = trio.current_time() + 0.4
+        server.server.reconsider_idling()
+        await trio.sleep(0.35)
+        assert (alarm.ticks, bystander.ticks) == (1, 1)
+        await trio.sleep(0.06)
+        assert (alarm.ticks, bystander.ticks) == (2, 1)
+        nursery.cancel_scope.cancel()
+
+
 def test_heartbeats_do_not_hide_a_request_that_leaves_work(server: LocalServer) -> None:
     node, client = server.server, server.connect()
     node.is_undisturbed = True
@@ -140,6 +157,13 @@ class Counter(Component):
 
     def idle_time(self) -> float:
         return 0.0 if self.has_work else MAX_IDLE_SECONDS
+
+
+class Alarm(Counter):
+    due = float("inf")
+
+    def idle_time(self) -> float:
+        return max(0.0, self.due - trio.current_time())
 
 
 class LoadCounter(Counter):

@@ -1,0 +1,57 @@
+"""How much periodic work steady traffic causes on healthy nodes."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+import trio
+
+from sentrio.cluster.managed.protocol.machine import ManagedMachine
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.replication.sync.protocol.machine import SyncMachine
+from sentrio.node.server.server import Server
+from sentrio.node.services.keys.expiration import Expiration
+from tests.simulation.routed import Scene, play
+
+SECONDS = 3
+
+
+@pytest.mark.parametrize(
+    ("request_text", "rate", "limits"),
+    [
+        ("SET {b}k 1 EX 1000", 2, {(Server, "_tick"): 3, (Expiration, "_work"): 1.5}),
+        ("SET {b}k 1", 150, {(SyncMachine, "tick"): 5}),
+        ("PUBLISH room hello", 20, {(ManagedMachine, "settle"): 8}),
+    ],
+)
+def test_steady_traffic_causes_few_calls_per_second(
+    monkeypatch: pytest.MonkeyPatch,
+    request_text: str,
+    rate: int,
+    limits: dict[tuple[type, str], float],
+) -> None:
+    def count_calls(kind: type, name: str) -> Counter[object]:
+        calls: Counter[object] = Counter()
+        method = getattr(kind, name)
+
+        def counted(self: object, *arguments: object) -> object:
+            calls[self] += 1
+            return method(self, *arguments)
+
+        monkeypatch.setattr(kind, name, counted)
+        return calls
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        scene.simulation.set_latency(0.0001)
+        with scene.connect(scene.master) as direct:
+            await direct.call(*request_text.split())
+            await trio.sleep(3)
+            counts = {method: count_calls(*method) for method in limits}
+            for _ in range(SECONDS * rate):
+                await direct.call(*request_text.split())
+                await trio.sleep(1 / rate)
+        for method, calls in counts.items():
+            assert max(calls.values()) <= SECONDS * limits[method], method
+
+    play(scenario)
