@@ -441,8 +441,10 @@ class Participant(ParticipantState):
             return 0
         oldest = now
         for outcome in self.outcomes.values():
-            if outcome.is_needed and outcome.since < oldest:
-                oldest = outcome.since
+            if outcome.is_needed:
+                oldest = min(oldest, outcome.since)
+            elif not outcome.replies:
+                return 0
         return max(0, oldest + COORDINATOR_TIMEOUT_MS - now)
 
     def tick(self, now: int) -> None:

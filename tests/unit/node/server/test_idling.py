@@ -119,17 +119,17 @@ async def test_a_component_without_work_ticks_only_once_a_second(
 async def test_idle_server_wakes_for_a_new_deadline(
     server: LocalServer, autojump_clock: trio.testing.MockClock
 ) -> None:
-    alarm, bystander = Alarm(server.engine), Counter(server.engine)
-    server.engine.components += [alarm, bystander]
+    alarm, other = Alarm(server.engine), Counter(server.engine)
+    server.engine.components += [alarm, other]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(server.server._run_ticks)
         await trio.sleep(0.15)
         alarm.due = trio.current_time() + 0.4
         server.server.reconsider_idling()
         await trio.sleep(0.35)
-        assert (alarm.ticks, bystander.ticks) == (1, 1)
+        assert (alarm.ticks, other.ticks) == (1, 1)
         await trio.sleep(0.06)
-        assert (alarm.ticks, bystander.ticks) == (2, 1)
+        assert (alarm.ticks, other.ticks) == (2, 1)
         nursery.cancel_scope.cancel()
 
 
