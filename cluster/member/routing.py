@@ -80,7 +80,6 @@ class Redirector:
         "_is_granted",
         "_engine",
         "_keyspace",
-        "_kinds",
         "_script_slots",
         "_script_writes",
     )
@@ -112,7 +111,6 @@ class Redirector:
         self._is_granted = is_granted
         self._engine = engine
         self._keyspace: Keyspace = engine.keyspace
-        self._kinds: dict[Command, int] = {}  # cache of find_kind()
         # The bit mask of the slots that were served here when the running script was first
         # suspended, and whether they were served for writes too. The script may keep using these
         # slots, so that it is not stopped halfway.
@@ -143,7 +141,7 @@ class Redirector:
         asking = session.asking
         if asking and _ends_asking(session, command):
             session.asking = False
-        kind = self._find_kind(command)
+        kind = find_kind(command)
         if kind == NO_KEYS:
             if self.state.awaits_replicas and command.flags & (READONLY | WRITE):
                 return None if session.from_master else DOWN
@@ -243,7 +241,7 @@ class Redirector:
         first = -1
         for queued in queue:
             command, argv = queued.command, queued.argv
-            kind = self._find_kind(command)
+            kind = find_kind(command)
             if kind == NO_KEYS:
                 continue
             slot = self._find_common_slot(kind, command, argv)
@@ -257,12 +255,6 @@ class Redirector:
                 return False
         return True
 
-    def _find_kind(self, command: Command) -> int:
-        kind = self._kinds.get(command)
-        if kind is None:
-            kind = self._kinds[command] = find_kind(command)
-        return kind
-
     def _route_transaction(self, session: Session, command: Command, asking: bool) -> Reply:
         """Route an EXEC. If this node cannot serve all queued commands, discard the transaction."""
         transaction = session.transaction
@@ -273,7 +265,7 @@ class Redirector:
             session.watched.fail()
         if session.is_proxy:
             for queued in transaction.queue:
-                if self._find_kind(queued.command) == PATTERNS:
+                if find_kind(queued.command) == PATTERNS:
                     if not self._has_patterns(queued.argv):
                         return self.refuse(session, command, DISTRIBUTED)
         if self._is_queue_settled(session, transaction.queue):
@@ -454,7 +446,7 @@ class Redirector:
 
     def list_keys(self, command: Command, argv: list[bytes]) -> list[bytes]:
         """Return the keys of a request, or its shard channels."""
-        kind = self._find_kind(command)
+        kind = find_kind(command)
         if kind == NO_KEYS:
             return []
         if kind == FIRST:
@@ -468,7 +460,7 @@ class Redirector:
 
     def find_slot(self, command: Command, argv: list[bytes]) -> int:
         """Return the slot of a request's first key, or -1 if it has no keys."""
-        kind = self._kinds.get(command, -1)
+        kind = command.key_kind
         if kind == FIRST or kind >= EACH:
             return key_slot(argv[1])
         keys = self.list_keys(command, argv)
@@ -563,6 +555,12 @@ def _common_slot(words: list[bytes], start: int, step: int) -> int:
 
 def find_kind(command: Command) -> int:
     """Return how the redirector finds the keys of a command."""
+    if command.key_kind < 0:
+        command.key_kind = _derive_kind(command)
+    return command.key_kind
+
+
+def _derive_kind(command: Command) -> int:
     if command.traits & traits.RUNS_QUEUE:
         return TRANSACTION
     if command.has_shard_channels:

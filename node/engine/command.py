@@ -419,8 +419,11 @@ class Command:
         "traits",
         "access",
         "only_key",
+        "key_kind",
+        "is_reserved",
         "handler",
         "subcommands",
+        "lookup",
         "container",
         "word",
         "nanoseconds",
@@ -438,9 +441,12 @@ class Command:
         self.traits = spec.traits
         self.access = _find_access(spec.name, spec.flags)
         self.only_key = _find_only_key(spec)
+        self.key_kind = -1  # how a node of a cluster finds its keys; -1 until the first request
+        self.is_reserved = False  # with `protected-control`, it needs the cluster secret
         self.handler = handler
         self.container: Command | None = None  # the parent of a subcommand
         self.subcommands: dict[bytes, Command] | None = None  # by lower-case name, for containers
+        self.lookup: dict[bytes, Command] | None = None  # the same, by upper-case name
         # ``argv[0]`` of the last request for this command. The parser reuses that object for a
         # repeated name, so an identity check can replace the table lookup.
         self.word: bytes | None = None
@@ -499,6 +505,16 @@ class Command:
         self.histogram = vec[i64]([0] * HISTOGRAM_BUCKETS)
         self.rejected = 0
         self.failed = 0
+
+    def find_subcommand(self, argv: Sequence[bytes]) -> Command | Error:
+        """Return the subcommand that ``argv`` names, an error, or this command if it names none."""
+        if self.lookup is None or len(argv) < 2:
+            return self
+        subcommand = self.lookup.get(argv[1]) or self.lookup.get(argv[1].upper())
+        if subcommand is None:
+            name = argv[1].partition(b"\0")[0][:128]
+            return Error(b"ERR unknown subcommand '%b'. Try %b HELP." % (name, self.name.upper()))
+        return subcommand
 
     def find_strategy(self, argv: list[bytes]) -> Strategy:
         """Return the strategy for a request, which may depend on its first argument."""

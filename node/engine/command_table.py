@@ -88,8 +88,10 @@ class CommandTable:
         container, bar, name = spec.name.partition("|")
         if bar:
             parent = self.commands[container.encode()]
-            if parent.subcommands is None:
+            if parent.subcommands is None or parent.lookup is None:
                 parent.subcommands = {}
+                parent.lookup = {}
+            parent.lookup[name.encode().upper()] = command
             parent.subcommands[name.encode()] = command
             command.container = parent
             command.traits |= parent.traits
@@ -141,17 +143,7 @@ class CommandTable:
             command = self.lookup.get(argv[0].lower())
             if command is None:
                 return unknown_command(argv)
-        if command.subcommands is None:
-            return command
-        if len(argv) < 2:
-            return command
-        subcommand = command.subcommands.get(argv[1].lower())
-        if subcommand is None:
-            name = argv[1].partition(b"\0")[0][:128]
-            return Error(
-                b"ERR unknown subcommand '%b'. Try %b HELP." % (name, command.name.upper())
-            )
-        return subcommand
+        return command.find_subcommand(argv)
 
     def find_logged(self, argv: Sequence[bytes]) -> Command | Error:
         """Like :meth:`find`, for an entry of this server's own command log.

@@ -20,6 +20,7 @@ import traceback
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET
 from sentrio.node.acl.users import Users
 from sentrio.node.config import Config
 from sentrio.node.engine.admission import admit, passes_acl_fast_path, refuse
@@ -44,6 +45,7 @@ from sentrio.node.engine.output_limits import OutputLimits
 from sentrio.node.engine.propagation import Propagation
 from sentrio.node.engine.proxies import CROWDED, is_shared
 from sentrio.node.engine.recording import Recorder
+from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.engine.reply_marks import ACCESS_READ
 from sentrio.node.engine.session import (
     GATE_CACHING,
@@ -137,6 +139,7 @@ class Engine:
         self.config = config
         self.clock = clock
         self._monotonic = clock.monotonic
+        self._wall = clock.wall
         self.log = log
         self.keyspace = keyspace
 
@@ -259,8 +262,11 @@ class Engine:
 
     def refresh(self) -> None:
         """Read the clocks, and update the time that commands see."""
-        self.keyspace.now = int(self.clock.wall() * 1000)
         self.ended_ns = self.clock.monotonic_ns()
+        self._update_keyspace_time()
+
+    def _update_keyspace_time(self) -> None:
+        self.keyspace.now = int(self._wall() * 1000)
         self._refresh_ns = self.ended_ns + TIME_REFRESH_INTERVAL_NS
 
     def begin_batch(self) -> None:
@@ -269,11 +275,9 @@ class Engine:
         Otherwise the idle time since the last command would count towards the next one's duration.
         The time that commands see (``Keyspace.now``) is updated only if it is over 1 ms old.
         """
-        now = int(self._monotonic() * 1e9 + 0.5)
-        if now > self._refresh_ns:
-            self.refresh()
-        else:
-            self.ended_ns = now
+        self.ended_ns = int(self._monotonic() * 1e9 + 0.5)
+        if self.ended_ns > self._refresh_ns:
+            self._update_keyspace_time()
 
     def measure_lap(self) -> int:
         """Return the nanoseconds since ``ended_ns``, and set that to the current time."""
@@ -298,7 +302,7 @@ class Engine:
         if command is None or command.word is not argv[0]:
             command = self.table.lookup.get(argv[0])
             if command is None or command.subcommands is not None:
-                found = self.table.find(argv)
+                found = self.table.find(argv) if command is None else command.find_subcommand(argv)
                 if type(found) is not Command:
                     if argv[0].lower() in CROSS_PROTOCOL:
                         self._disconnect_http_client(session)
@@ -420,6 +424,8 @@ class Engine:
         if self.keyspace.undo_log is not None:
             keep_written_keys(session.db, command, argv)
         try:
+            if command.is_reserved and session.is_application:
+                raise _refuse_application(command, argv)
             reply = command.handler(session, argv)
         except ReplyError as error:
             command.failed += 1
@@ -644,6 +650,13 @@ class Engine:
             f"Replica generated a reply to command '{name.decode(errors='replace')}', "
             f"disconnecting it: id={session.id} addr={address}"
         )
+
+
+def _refuse_application(command: Command, argv: list[bytes]) -> ReplyError:
+    if command.name == b"migrate":
+        # Redact the password here, because the handler that would do so does not run.
+        argv[6:] = [REDACTED] * len(argv[6:])
+    return ReplyError(NEEDS_CLUSTER_SECRET % (b"The command '%b'" % command.name))
 
 
 def _removes_data(command: Command) -> bool:

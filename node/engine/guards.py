@@ -88,7 +88,7 @@ class Guards:
 
     def has_stage(self, stage: int) -> bool:
         """Return whether a guard is installed at this stage."""
-        return any(guarded == stage for guarded, _ in self._staged)
+        return stage <= self._last_stage and any(guarded == stage for guarded, _ in self._staged)
 
     def ask(
         self, first: int, last: int, session: Session, command: Command, argv: list[bytes]

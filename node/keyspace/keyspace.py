@@ -203,8 +203,9 @@ class Keyspace:
         `boxed_now` holds it as a Python object, so that compiled code need not allocate one for
         each call into a key table.
         """
-        self._now = now
-        self.boxed_now = now
+        if now != self._now:
+            self._now = now
+            self.boxed_now = now
 
     @property
     def clock(self) -> int:
