@@ -89,6 +89,7 @@ class Scripts(Component):
         # The scripts and their texts, by SHA1 in lower case.
         self.scripts: dict[bytes, Script] = {}
         self.texts: dict[bytes, bytes] = {}
+        self._by_text: dict[bytes, Script] = {}  # saves computing the SHA1 for each EVAL
         self._evaluated: dict[bytes, None] = {}  # scripts from EVAL, in LRU order
         self.evicted = 0  # the number of scripts evicted from `_evaluated`
         self._suspended = trio.Event()
@@ -187,8 +188,9 @@ class Scripts(Component):
 
     def find(self, text: bytes) -> Script:
         """Return the script with this source, compiling it if it is new. Raises ReplyError."""
-        digest = hashlib.sha1(text).hexdigest().encode()
-        script = self.scripts.get(digest)
+        known = self._by_text.get(text)
+        digest = hashlib.sha1(text).hexdigest().encode() if known is None else known.name
+        script = known or self.scripts.get(digest)
         if script is None:
             script = self._compile(text, digest)
             self._evaluated[digest] = None
@@ -205,6 +207,7 @@ class Scripts(Component):
         self.interpreter = None
         self.scripts = {}
         self.texts = {}
+        self._by_text = {}
         self._evaluated = {}
 
     def find_source(self, word: bytes, is_digest: bool) -> bytes:
@@ -233,12 +236,13 @@ class Scripts(Component):
             raise ReplyError(b"ERR Error compiling script (new function): " + error.text) from None
         script = self.scripts[digest] = Script(self.interpreter, number, digest, flags)
         self.texts[digest] = text
+        self._by_text[text] = script
         return script
 
     def _remove(self, digest: bytes) -> None:
         script = self.scripts.pop(digest)
         script.interpreter.forget(script.number)
-        del self.texts[digest]
+        del self._by_text[self.texts.pop(digest)]
         del self._evaluated[digest]
 
     # Commands.
