@@ -5,7 +5,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.protocol.replies import ReplySplitter
+from sentrio.node.protocol.number import convert_integer
+from sentrio.node.protocol.replies import split_aggregate
 
 NULLS: Final = (b"*-1\r\n", b"$-1\r\n", b"_\r\n")
 # The reply to ROLE. A router presents itself as a master without replicas.
@@ -18,8 +19,7 @@ def read_items(wire: bytes) -> list[bytes]:
     >>> [read_text(item) for item in read_items(write_items([b":1\\r\\n", b"+OK\\r\\n"]))]
     [b'1', b'OK']
     """
-    head = wire.find(b"\n") + 1
-    return ReplySplitter().feed(wire[head:]) if wire not in (b"*-1\r\n", b"_\r\n") else []
+    return split_aggregate(wire)
 
 
 def read_text(wire: bytes) -> bytes:
@@ -45,7 +45,7 @@ def write_items(items: list[bytes], model: bytes = b"*") -> bytes:
 
 
 def read_number(wire: bytes) -> int:
-    return int(read_text(wire))
+    return convert_integer(read_text(wire))
 
 
 def write_number(number: int) -> bytes:

@@ -10,9 +10,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from mypy_extensions import mypyc_attr
+
 from sentrio.node.engine.meter import request_size
 from sentrio.node.engine.redaction import redact_request
-from sentrio.node.protocol.replies import ERROR, ReplySplitter
+from sentrio.node.protocol.replies import ERROR, split_aggregate
 from sentrio.node.protocol.resp import ARRAY, NO_REPLY, Encoded, Reply, encode
 
 if TYPE_CHECKING:
@@ -26,6 +28,7 @@ REJECTIONS: Final = (
 )
 
 
+@mypyc_attr(free_list_len=1)
 class ForwardedCall:
     """A client's command, from its arrival at a router until its reply.
 
@@ -96,6 +99,6 @@ def _finish_queued(queued: list[ForwardedCall], wire: bytes) -> None:
         for call in queued:
             call.finish(b"", 0)
     elif wire[0] == ARRAY:
-        replies = ReplySplitter().feed(wire[wire.find(b"\n") + 1 :])
+        replies = split_aggregate(wire)
         for call, reply in zip(queued, replies, strict=False):
             call.finish(reply, len(reply))

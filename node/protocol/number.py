@@ -45,6 +45,11 @@ def parse_integer(text: bytes) -> int | None:
     return to_integer(text) if is_integer(text) else None
 
 
+def convert_integer(text: bytes) -> int:
+    """Return ``int(text)``, but faster in compiled code. Raises ValueError."""
+    return to_integer(text) if is_integer(text) else int(text)
+
+
 def to_integer(text: bytes) -> int:
     """Convert ``text`` to an integer. `is_integer` must have accepted it."""
     length: i64 = len(text)

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from mypy_extensions import i64
+from mypy_extensions import i64, mypyc_attr
+
+from sentrio.node.protocol.words import find_byte
 
 PUSH: Final = 62  # b">"
 ERROR: Final = 45  # b"-"
@@ -23,6 +25,7 @@ class MalformedReply(ValueError):
     """The data are not RESP."""
 
 
+@mypyc_attr(free_list_len=1)
 class ReplySplitter:
     r"""Splits the RESP2 or RESP3 output of one connection into replies.
 
@@ -83,7 +86,7 @@ class ReplySplitter:
             if missing == 0:
                 # A reply ends here, or the first one begins.
                 if at > begin or self._parts:
-                    reply = data[begin:at]
+                    reply = data if at - begin == end else data[begin:at]
                     if self._parts:
                         self._parts.append(reply)
                         if self.keeps_chunks and self.size > MAX_JOINED_REPLY_BYTES:
@@ -109,7 +112,7 @@ class ReplySplitter:
                 # feed can be.
                 line: i64 = start + 3
                 if line >= end or data[line] != 10:
-                    line = data.find(b"\n", start)
+                    line = find_byte(data, ord("\n"), start)
                     if line < 0:
                         break
                 at = line + 1
@@ -155,6 +158,11 @@ class ReplySplitter:
             return replies
         if begin < at:
             self._parts.append(data[begin:at])
-        self._rest = data[at:]
+        self._rest = data[at:] if at < end else b""
         self.size += end - begin
         return replies
+
+
+def split_aggregate(wire: bytes) -> list[bytes]:
+    """Return the encoded elements of an encoded aggregate. A null has none."""
+    return ReplySplitter().feed(wire[find_byte(wire, ord("\n"), 0) + 1 :])

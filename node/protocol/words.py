@@ -14,6 +14,10 @@ A closing quote ends the word, so a blank or the end of the line must follow. Be
 import re
 from typing import Final
 
+from mypy_extensions import i64
+
+MAX_SCANNED_BYTES: Final = 24  # for longer distances, the call of `bytes.find` pays off
+
 _BLANKS: Final = b" \t\n\r\v\f"
 _ENDS_WORD: Final = b" \t\n\r"
 _QUOTED_ESCAPES: Final = {
@@ -39,6 +43,20 @@ _QUOTED: Final = [
 _UNESCAPED: Final = bytes([byte for byte in range(256) if len(_QUOTED[byte]) == 1])
 _PLAIN: Final = re.compile(rb"[!#-&(-~]+")  # printable ASCII without blanks and quotes
 _HEX_DIGITS: Final = b"0123456789abcdefABCDEF"
+
+
+def find_byte(data: bytes, byte: i64, start: i64) -> i64:
+    """Return ``data.find(byte, start)``, but faster in compiled code if the byte is near.
+
+    >>> [find_byte(data, ord(":"), 1) for data in (b":a:", b":a", b"a" * 30 + b":")]
+    [2, -1, 30]
+    """
+    at = start
+    while at < len(data) and at < start + MAX_SCANNED_BYTES:
+        if data[at] == byte:
+            return at
+        at += 1
+    return data.find(byte, at)
 
 
 def split_words(line: bytes) -> list[bytes] | None:

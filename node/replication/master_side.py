@@ -358,8 +358,9 @@ class MasterSide(Component):
             offset = integer(argv[2])
         except ReplyError:
             return
-        logged = parse_integer(argv[4]) if len(argv) > 4 and argv[3].lower() == b"fack" else None
-        replica.has_diverged = b"FAILED" in argv[3::2]
+        has_fack = len(argv) > 4 and ArgumentCursor(argv, 3).take_keyword() == b"fack"
+        logged = parse_integer(argv[4]) if has_fack else None
+        replica.has_diverged = any(argv[at] == b"FAILED" for at in range(3, len(argv), 2))
         if replica.offset < 0:
             self._tune_for_outages(replica)
         if replica.state != ONLINE:

@@ -21,6 +21,7 @@ from sentrio.node.engine.impersonation import NO_LOGIN, Impersonation
 from sentrio.node.engine.session import GATE_RESTRICTED, GATE_UNAUTHENTICATED, Session
 from sentrio.node.keyspace.watches import WatchedKeys
 from sentrio.node.protocol import refusals
+from sentrio.node.protocol.number import convert_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 from sentrio.node.services.tracking.commands import Tracking
 
@@ -98,7 +99,7 @@ class SessionCommands(Component):
     def _switch(self, ctx: Session, impersonation: Impersonation, argv: list[bytes]) -> None:
         impersonation.name, impersonation.proof = argv[2], argv[3]
         databases = self.engine.keyspace.databases
-        index = int(argv[4])
+        index = convert_integer(argv[4])
         if 0 <= index < len(databases):
             ctx.db = databases[index]
             impersonation.database_error = b""

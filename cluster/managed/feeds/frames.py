@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from sentrio.node.protocol.number import convert_integer
 from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_request, take_requests
 
 # The arguments are a channel and a message. In a prepared transaction, the transaction's ID and the
@@ -56,4 +57,4 @@ def format_positions(positions: Positions) -> bytes:
 def parse_positions(text: bytes) -> Positions:
     """Reverse :func:`format_positions`. Raises ValueError."""
     words = text.split()
-    return {words[at - 1]: int(words[at]) for at in range(1, len(words), 2)}
+    return {words[at - 1]: convert_integer(words[at]) for at in range(1, len(words), 2)}

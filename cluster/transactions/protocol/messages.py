@@ -22,8 +22,8 @@ from librt.strings import BytesWriter
 
 from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, Locks
 from sentrio.node.protocol import retries
-from sentrio.node.protocol.number import parse_integer
-from sentrio.node.protocol.replies import ReplySplitter
+from sentrio.node.protocol.number import convert_integer, parse_integer
+from sentrio.node.protocol.replies import split_aggregate
 
 # A request's mode, which says how its locks are acquired.
 TRY: Final = b"TRY"  # takes the transaction's first locks at a shard; fails if one is not free
@@ -248,11 +248,11 @@ class TransactionRequest:
 
     def _read_option(self, kind: bytes, words: list[bytes]) -> bool:
         if kind == TIME:
-            self.time, self.clock = int(words[0]), int(words[-1])
+            self.time, self.clock = convert_integer(words[0]), convert_integer(words[-1])
             if not 0 < self.time < 1 << 62:
                 raise ValueError("the time is invalid")
         elif kind == TOKEN:
-            self.token = int(words[0])
+            self.token = convert_integer(words[0])
         elif kind == TICKET:
             self.ticket = _parse_natural(words[0])
         elif kind == GRACE:
@@ -311,7 +311,7 @@ def split_response(wire: bytes) -> list[bytes]:
     >>> split_response(encode_response(DONE, 7, 1000, [b"_\r\n"]))
     [b'+DONE\r\n', b':7\r\n', b':1000\r\n', b'_\r\n']
     """
-    return ReplySplitter().feed(wire[wire.find(b"\n") + 1 :])
+    return split_aggregate(wire)
 
 
 def format_locks(locks: Locks) -> tuple[bytes, bytes]:
@@ -336,10 +336,7 @@ def parse_locks(shared: bytes, exclusive: bytes) -> Locks:
 
 def format_numbers(numbers: list[int]) -> bytes:
     """Return slots or locks as text."""
-    out = BytesWriter()
-    for number in numbers:
-        _write_number(out, number)
-    return out.getvalue()
+    return b" ".join([b"%d" % number for number in numbers])
 
 
 def _write_number(out: BytesWriter, number: int) -> None:

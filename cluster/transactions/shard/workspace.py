@@ -85,6 +85,7 @@ from sentrio.node.engine.session import GATE_NO_TOUCH, GATE_READS, GATE_RESTRICT
 from sentrio.node.engine.strategy import Strategy
 from sentrio.node.keyspace.database import EVENT_TYPE_CHANGED, Database
 from sentrio.node.protocol import refusals, traits
+from sentrio.node.protocol.number import convert_integer
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError, encode, encode_error
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.scripting.runner import OOM
@@ -178,7 +179,7 @@ class Workspace:
                     self._set_context(part, words)
                     self._allows_oom = kind == OOM_CONTEXT
                     continue
-                rank = int(ranks.pop()) if ranks else 0
+                rank = convert_integer(ranks.pop()) if ranks else 0
                 request = rank // RANKS_PER_REQUEST
                 for observer in self.observers:
                     observer.before_step(part, request, kind, words, not self._is_checked)
@@ -379,7 +380,7 @@ class Workspace:
 
     def _find_database(self, word: bytes) -> Database:
         databases = self._engine.keyspace.databases
-        index = int(word)
+        index = convert_integer(word)
         if not 0 <= index < len(databases):
             raise _refuse(NO_DATABASE)
         return databases[index]
@@ -578,7 +579,7 @@ class Workspace:
             for at in order_changes(part):
                 change = part.changes[at]
                 if at < applied and change[0] == EFFECT:
-                    db = 0 if change[1] == b"0" else int(change[1])
+                    db = convert_integer(change[1])
                     engine.propagation.add_to_unit(db, change[3:])
                 elif change[0] != COMPLETION:
                     self._routed.is_muted = len(part.slots) > 0 and change[0] in (

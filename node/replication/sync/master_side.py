@@ -121,7 +121,7 @@ class SyncMasterSide:
     def acknowledge(self, replica: Replica, argv: list[bytes]) -> None:
         """Process REPLCONF ACK from a replica that takes part in synchronous replication."""
         sync = self._sync
-        if replica is sync.handover.successor and argv[-2] != LEASE:
+        if argv[-2] != LEASE and replica is sync.handover.successor:
             # This replica was asked to take over, and now sends ACKs without LEASE. Ignore them:
             # they would remove the replica from the in-sync set, and its promotion would fail.
             return

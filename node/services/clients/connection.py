@@ -43,6 +43,7 @@ from sentrio.node.protocol.resp import (
     encode,
     encode_error,
 )
+from sentrio.node.protocol.words import find_byte
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -406,10 +407,10 @@ class Connections(Component):
         than keys (``Keyspace.logged_states``). That change is then replayed.
         """
         if ctx.is_replaying and ctx.caller is None:
-            name, _, entry = argv[1].partition(b":")
-            state = self.engine.keyspace.logged_states.get(name)
+            colon = find_byte(argv[1], ord(":"), 0)
+            state = ctx.engine.keyspace.logged_states.get(argv[1][:colon]) if colon > 0 else None
             if state is not None:
-                state.replay(entry)
+                state.replay(argv[1][colon + 1 :])
                 ctx.propagate(argv)
         return argv[1]
 

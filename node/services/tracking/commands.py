@@ -185,9 +185,13 @@ class Tracking(Component):
 
         :mod:`sentrio.node.engine.impersonation` defines the format.
         """
-        flags, _, client = modes.partition(b":")
-        session.set_gate(GATE_READS, TRACKS_READS in flags)
-        session.set_gate(GATE_NO_TOUCH, NO_TOUCH in flags)
+        client = b""
+        if modes:
+            flags, _, client = modes.partition(b":")
+            session.set_gate(GATE_READS, TRACKS_READS in flags)
+            session.set_gate(GATE_NO_TOUCH, NO_TOUCH in flags)
+        else:
+            session.set_gate(GATE_READS | GATE_NO_TOUCH, False)
         session.tracker = self._track_for_router(link) if client else link.tracker
         if session.tracker is not None:
             session.tracker.client = client
