@@ -49,6 +49,9 @@ if TYPE_CHECKING:
 # How long the recorded replies of a closed router connection are kept.
 RETENTION_NS: Final = 600_000_000_000
 MAX_DROPS_PER_TICK: Final = 1000
+# A replica applies entries in batches of this size. One at a time, each would cost several times as
+# much, because the code and the table leave the processor's caches in between.
+MAX_UNAPPLIED_BYTES: Final = 8 * 1024
 
 
 class CompletionLog(Component):
@@ -65,7 +68,9 @@ class CompletionLog(Component):
         participant: ParticipantState,
     ) -> None:
         super().__init__(engine)
-        self.table = CompletionTable()
+        self._table = CompletionTable()
+        self._unapplied: list[bytes] = []  # replayed entries, which `table` applies before any use
+        self._unapplied_bytes = 0
         self._state = cluster.state
         self._shard_log = shard_log
         self._participant = participant
@@ -97,6 +102,13 @@ class CompletionLog(Component):
 
     # Saving, loading and logging the table of recorded replies.
 
+    @property
+    def table(self) -> CompletionTable:
+        """The records, with all entries so far."""
+        if self._unapplied:
+            self._catch_up()
+        return self._table
+
     def dump(self) -> bytes:
         return self.table.encode()
 
@@ -108,11 +120,22 @@ class CompletionLog(Component):
     def replay(self, entry: bytes) -> None:
         if self._is_serving:
             return  # a serving master replays its own log only for DEBUG LOADAOF
-        try:
-            self.table.apply(entry)
-        except ValueError as error:
-            self.table.clear()
-            self.engine.log.warning(f"The completion records are malformed, and ignored: {error}")
+        self._unapplied.append(entry)
+        self._unapplied_bytes += len(entry) + 1
+        if self._unapplied_bytes > MAX_UNAPPLIED_BYTES:
+            self._catch_up()
+
+    def _catch_up(self) -> None:
+        entries, self._unapplied = self._unapplied, []
+        self._unapplied_bytes = 0
+        for entry in entries:
+            try:
+                self._table.apply(entry)
+            except ValueError as error:
+                self._table.clear()
+                self.engine.log.warning(
+                    f"The completion records are malformed, and ignored: {error}"
+                )
 
     def _log(self, entry: bytes) -> None:
         self.table.apply(entry)
@@ -121,7 +144,8 @@ class CompletionLog(Component):
     def _make_entry(self, stream: RecordedStream) -> list[bytes]:
         last = stream.last_index
         records = stream.take_records()
-        self._acknowledged.pop(stream, None)
+        if self._acknowledged:
+            self._acknowledged.pop(stream, None)
         self.table.add(stream.name, stream.floor, last, records)
         entry = encode_add(stream.name, stream.floor, last, records)
         return encode_entry(COMPLETIONS, entry)

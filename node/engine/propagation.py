@@ -85,8 +85,10 @@ class Propagation(KeyspaceObserver):
             if keyspace.ready:
                 self._blocking.serve()
             return
-        changes = self._deletions
-        self._deletions = []
+        changes = [] if self._unit is None else self._unit
+        if self._deletions:
+            changes.extend(self._deletions)
+            self._deletions = []
         # A command may be logged although it has changed nothing (FLUSHALL without data).
         if keyspace.dirty != self._dirty_seen or session.effects:
             self._dirty_seen = keyspace.dirty
@@ -99,7 +101,6 @@ class Propagation(KeyspaceObserver):
                     changes.append((db, effect))
         session.effects = None
         if self._unit is not None:
-            self._unit.extend(changes)
             return
         if changes:
             # Do not wrap the deletions of expired keys by SCAN or RANDOMKEY in MULTI/EXEC.

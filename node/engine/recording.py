@@ -74,6 +74,7 @@ class RecordedStream:
         "size",
         "_replies",
         "_wanted",
+        "_has_kept",
         "_early",
     )
 
@@ -86,6 +87,7 @@ class RecordedStream:
         self.size = 0
         self._replies: list[bytes] = []
         self._wanted: list[int] = []  # indices of the replies for the next log entry
+        self._has_kept = False  # `_wanted` may have duplicates, and indices of future replies
         # The reply to log for a request whose reply has not been queued yet (:meth:`add_early`).
         self._early: bytes | None = None
 
@@ -133,6 +135,7 @@ class RecordedStream:
         """Include the reply with this index in the next log entry, even if it answers a read."""
         if self.name and index >= self.floor and len(self._wanted) < MAX_WANTED:
             self._wanted.append(index)
+            self._has_kept = True
 
     def acknowledge(self, count: int) -> None:
         """Forget the first ``count`` replies of the stream."""
@@ -152,19 +155,20 @@ class RecordedStream:
         parts: list[bytes] = []
         wanted = self._wanted
         # Skip duplicates: a client may ask to keep the same index any number of times.
-        for index in wanted if len(wanted) < 2 else list(dict.fromkeys(wanted)):
+        for index in list(dict.fromkeys(wanted)) if self._has_kept else wanted:
             if index < end:
                 wire = self._replies[index - self.floor]
                 parts.append(b"%d %d %b" % (index, len(wire), wire))
         if self._early is not None:
             parts.append(b"%d %d %b" % (end, len(self._early), self._early))
-        return b"".join(parts)
+        return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def take_records(self) -> bytes:
         """Return the result of :meth:`encode_records`, and mark those records as logged."""
         records = self.encode_records()
         end = self.next_index
         self._wanted = [index for index in self._wanted if index >= end]
+        self._has_kept = len(self._wanted) > 0
         self._early = None
         return records
 
@@ -189,7 +193,6 @@ class Recorder:
         "_depth",
         "_writers",
         "_is_due",
-        "_joins",
     )
 
     def __init__(self, log: CommandLog) -> None:
@@ -202,7 +205,6 @@ class Recorder:
         # last logged.
         self._writers: list[RecordedStream] = []
         self._is_due = False  # replies must be logged even if the data have not changed
-        self._joins: dict[Command, bool] = {}  # cache of _may_join()
 
     def begin(self) -> None:
         """Buffer new commands instead of logging them, until the matching :meth:`end`."""
@@ -223,10 +225,7 @@ class Recorder:
         lags behind the data.
         """
         if self._writers or self._log.held:
-            joins = self._joins.get(command)
-            if joins is None:
-                joins = self._joins[command] = _may_join(command)
-            if not joins or not self.joins_requests:
+            if not _may_join(command) or not self.joins_requests:
                 self._release()
         self._depth += 1
         # Buffer changes only for data commands and transactions. Other commands may take snapshots
@@ -315,8 +314,8 @@ def _may_join(command: Command) -> bool:
     That is safe if it works only on its keys, and so cannot notice that the log lags behind the
     data.
     """
-    if command.name in (b"multi", b"cluster|impersonate"):
-        return True
-    if not command.access or command.flags & NO_MANDATORY_KEYS or command.name == b"migrate":
+    if not command.access:
+        return command.name in (b"multi", b"cluster|impersonate")
+    if command.flags & NO_MANDATORY_KEYS:
         return False
-    return len(command.spec.keys) > 0
+    return command.only_key > 0 or (len(command.spec.keys) > 0 and command.name != b"migrate")

@@ -38,6 +38,9 @@ MULTI: Final = b"multi"
 # the master fails.
 IGNORE: Final = "ignore"
 RESYNC: Final = "resync"
+MIN_PREFETCHED: Final = 8
+"""Fewer requests have too few keys to prefetch, since a router's write alone takes four."""
+
 DISK_WARNING_INTERVAL_NS: Final = 10_000_000_000
 """Shortest time between two log lines about a failing disk."""
 
@@ -156,7 +159,7 @@ class StreamExecutor:
         count: i64 = 0
         try:
             for argv in requests:
-                if not count % PREFETCH_BATCH:
+                if not count % PREFETCH_BATCH and len(requests) >= MIN_PREFETCHED:
                     self.session.db.table.prefetch_requests(requests, count)
                 count += 1
                 if argv:
@@ -177,15 +180,15 @@ class StreamExecutor:
     def _execute(self, argv: list[bytes]) -> None:
         engine = self._engine
         session = self.session
+        if argv[0] == FRAME and session.transaction is None:
+            self.frames.append(argv)
+            if len(argv) > 2 and argv[1] == SCRUB:
+                self.halted = self._compare(argv)
+            return
         command = engine.table.prefer_foreign(argv, engine.table.find(argv))
         if type(command) is not Command:
             assert type(command) is Error
-            if argv[0] == FRAME and session.transaction is None:
-                self.frames.append(argv)
-                if len(argv) > 2 and argv[1] == SCRUB:
-                    self.halted = self._compare(argv)
-            else:
-                self._handle_error(command, argv[0])
+            self._handle_error(command, argv[0])
             return
         if not command.accepts(len(argv)):
             self._handle_error(wrong_arity(command), argv[0])

@@ -162,7 +162,7 @@ class Transactions(Component):
         replies are discarded and the result is the error OVERSIZED. ``has_any_keys`` means that
         some commands may access keys that are not among their arguments.
         """
-        engine = self.engine
+        engine = ctx.engine
         running = ctx.running
         began = engine.ended_ns
         replies: list[Reply] = []

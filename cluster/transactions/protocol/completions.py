@@ -84,6 +84,8 @@ class StreamRecords:
         if records:
             chunks.append((last, records))
             self.size += len(records) + CHUNK_OVERHEAD_BYTES
+        if floor <= self.floor <= last and self.size <= MAX_STREAM_BYTES:
+            return
         self.floor = max(self.floor, floor)
         while chunks and (chunks[0][0] < self.floor or self.size > MAX_STREAM_BYTES):
             last, records = chunks.popleft()
