@@ -11,9 +11,10 @@ Synchronous replication holds replies in the same way, until they are confirmed.
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
 from typing import Final
+
+from mypy_extensions import mypyc_attr
 
 from sentrio.node.engine.forwarded import ForwardedCall
 from sentrio.node.engine.session import LARGE_REPLY, Session
@@ -21,10 +22,11 @@ from sentrio.node.engine.session import LARGE_REPLY, Session
 SUPPRESSED: Final = -1  # the index of a reply that the client has turned off
 
 
+@mypyc_attr(free_list_len=1)
 class ReplyBatch:
     """Consecutive replies of one client, of which ``missing`` are still placeholders."""
 
-    __slots__ = ("promises", "replies", "missing", "size", "chunks", "calls")
+    __slots__ = ("promises", "replies", "missing", "size", "chunks", "first_call", "calls")
 
     def __init__(self, promises: Promises, replies: list[bytes]) -> None:
         self.promises = promises
@@ -34,7 +36,9 @@ class ReplyBatch:
         # For replies that are split into chunks: all chunks but the first, by reply index. The
         # first chunk is in `replies`. None if no reply of the batch is split.
         self.chunks: dict[int, list[bytes]] | None = None
-        # On a router, the command of each reserved reply, by index.
+        # On a router, the command of each reserved reply, by index. Most batches have only index 0,
+        # which needs no dictionary.
+        self.first_call: ForwardedCall | None = None
         self.calls: dict[int, ForwardedCall] | None = None
 
     def fulfill_chunks(self, index: int, chunks: list[bytes]) -> None:
@@ -52,10 +56,11 @@ class ReplyBatch:
         self.fulfill(index, chunks[0])
 
     def _count(self, index: int, wire: bytes, size: int) -> None:
-        if self.calls is not None:
-            call = self.calls.get(index)
-            if call is not None:
-                call.finish(wire, size)
+        call = self.first_call
+        if index != 0:
+            call = None if self.calls is None else self.calls.get(index)
+        if call is not None:
+            call.finish(wire, size)
 
     def insert_chunks(self) -> None:
         """Insert the remaining chunks of each split reply after its first one, before sending."""
@@ -114,7 +119,7 @@ class Promises:
         self.on_all_fulfilled: Callable[[], None] | None = None  # called when `count` has become 0
         self.call: ForwardedCall | None = None  # on a router, the command that was routed last
         # The batches that still lack a reply, or that follow such a batch.
-        self.batches: deque[ReplyBatch] = deque()
+        self.batches: list[ReplyBatch] = []
         # The batch whose list of replies is ``session.out``, if that list is waiting for a reply.
         self._current: ReplyBatch | None = None
 
@@ -137,9 +142,12 @@ class Promises:
         call = self.call
         if call is not None:
             call.is_awaited = True
-            if batch.calls is None:
-                batch.calls = {}
-            batch.calls[len(out)] = call
+            if not out:
+                batch.first_call = call
+            elif batch.calls is None:
+                batch.calls = {len(out): call}
+            else:
+                batch.calls[len(out)] = call
         out.append(b"")
         return batch, len(out) - 1
 
@@ -194,8 +202,11 @@ class Promises:
         elif session.out:
             batches.append(ReplyBatch(self, session.out))
             session.out = []
-        while batches and not batches[0].missing:
-            batch = batches.popleft()
+        ready = 0
+        for batch in batches:
+            if batch.missing:
+                break
+            ready += 1
             self.reply_size -= batch.size
             batch.insert_chunks()
             replies = batch.replies
@@ -203,3 +214,7 @@ class Promises:
                 session.out += replies
             else:
                 session.out = replies
+        if ready == len(batches):
+            batches.clear()
+        elif ready:
+            del batches[:ready]
