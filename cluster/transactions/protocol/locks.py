@@ -29,6 +29,8 @@ SLOT_MASK: Final = (1 << SLOT_BITS) - 1
 # An exclusive lock adds this to a counter, and a shared lock adds 1.
 EXCLUSIVE_WEIGHT: Final = 1 << 32
 
+FILTER_BITS: Final = 61  # with more, compiled code would need integer objects
+
 Locks = dict[int, bool]
 """Maps each lock to whether it is exclusive."""
 
@@ -67,11 +69,13 @@ def share_a_lock(one: Locks, other: Locks) -> bool:
 class _LockCounts:
     """A multiset of locks, which tells in constant time whether another lock conflicts."""
 
-    __slots__ = ("total", "by_lock", "_coarse", "_by_slot")
+    __slots__ = ("total", "by_lock", "slot_filter", "_coarse", "_by_slot")
 
     def __init__(self) -> None:
         self.total = 0
         self.by_lock: dict[int, int] = {}
+        # Bit `slot % FILTER_BITS` is set if a lock has ever covered any key of that slot.
+        self.slot_filter = 0
         self._coarse = 0  # how many of the locks are on slots or on the shard
         self._by_slot: dict[int, int] | None = None
 
@@ -89,6 +93,7 @@ class _LockCounts:
         change = weight if sign > 0 else -weight
         self.total += change
         _count(self.by_lock, lock, change)
+        self.slot_filter |= -1 if lock == WHOLE_SHARD else 1 << (lock & SLOT_MASK) % FILTER_BITS
         if lock <= SLOT_MASK:
             self._coarse += sign
         if self._by_slot is not None:
@@ -155,6 +160,12 @@ class LockTable:
             if txid != asker and _has_conflict(locks, lock, is_exclusive):
                 return txid
         return b""
+
+    def find_key_holder(self, key: bytes, is_exclusive: bool, asker: bytes = b"") -> bytes:
+        """Like :meth:`find_holder`, for a key. Most free keys need no checksum."""
+        if not self._taken.slot_filter >> key_slot(key) % FILTER_BITS & 1:
+            return b""
+        return self.find_holder(key_lock(key), is_exclusive, asker)
 
     def has_holders(self) -> bool:
         """Return whether any transaction holds a lock."""

@@ -101,6 +101,13 @@ class ShardTransactions(TaskComponent):
         self._migration = migration
         self._node = node
         self._routed = node.pubsub.routed
+        # Each request needs these, and their owners' attributes are slow to read, since those are
+        # not compiled. The collections only change in place.
+        self._state = cluster.state
+        self._keyspace = engine.keyspace
+        self._moves = cluster.machine.slot_moves.all
+        self._migrating_keys = node.migration.migrating_keys
+        self._flushing_slots = cluster.contents.flushing_slots
         self.workspace = Workspace(
             engine, DATA_GROUPS, node.tracking, self._check_script, self._routed
         )
@@ -307,7 +314,7 @@ class ShardTransactions(TaskComponent):
         if self._may_be_committing and key.startswith(STAGED_PREFIX):
             return True
         writer = self.workspace.in_place.writer
-        return bool(self.participant.locks.find_holder(key_lock(key), True, writer))
+        return bool(self.participant.locks.find_key_holder(key, True, writer))
 
     def _pass_locks_on(self) -> None:
         """Resume the requests and transactions for which slots have become free."""
@@ -365,16 +372,14 @@ class ShardTransactions(TaskComponent):
     # The driver interface, which :class:`Participant` calls.
 
     def may_lock(self, locks: Locks) -> bool:
-        cluster = self._cluster
-        state = cluster.state
-        moves = cluster.machine.slot_moves
-        leaving = moves.leaving if moves.all else 0
-        is_shrinking = self._node.migration.migrating_keys or cluster.contents.flushing_slots
+        state = self._state
+        leaving = self._cluster.machine.slot_moves.leaving if self._moves else 0
+        is_shrinking = len(self._migrating_keys) > 0 or len(self._flushing_slots) > 0
         shrinking = self._migration.list_shrinking_slots() if is_shrinking else []
         return state.up and owns_all(state, locks, leaving, shrinking)
 
     def read_clock(self) -> int:
-        return self.engine.keyspace.now
+        return self._keyspace.now
 
     def has_expired_keys(self, locks: Locks, time: int) -> bool:
         return self._expirations.has_any_after(locks, time)
@@ -394,7 +399,7 @@ class ShardTransactions(TaskComponent):
         self, part: TransactionPart, steps: list[tuple[bytes, list[bytes]]], replies: list[bytes]
     ) -> bool:
         if steps[0][0] == SLOT_COUNT:
-            if int(steps.pop(0)[1][0]) != self._cluster.state.myself.slot_count:
+            if int(steps.pop(0)[1][0]) != self._state.myself.slot_count:
                 return False
         try:
             self.workspace.execute(part, steps, replies)
@@ -436,7 +441,7 @@ class ShardTransactions(TaskComponent):
     def ask(self, questions: list[tuple[int, bytes]]) -> None:
         by_owner: dict[ClusterNode, list[tuple[int, bytes]]] = {}
         for slot, txid in questions:
-            owner = self._cluster.state.owners[slot]
+            owner = self._state.owners[slot]
             if owner is not None and owner not in self._asked:
                 by_owner.setdefault(owner, []).append((slot, txid))
         for owner, asked in by_owner.items():

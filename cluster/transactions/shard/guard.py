@@ -101,7 +101,7 @@ class LockGuard:
             # BUSY.
             if argv[ENDING_INDEX] == RELEASE:
                 self._participant.note_release(argv[2])
-        if self._participant.parts or self._participant.outcomes:
+        if self._may_conflict(command):
             for each, words in list_requests(session, command, argv):
                 lock = self._find_conflict(session, each, words)
                 if lock != NOTHING:
@@ -117,6 +117,11 @@ class LockGuard:
         if self.waiting:
             self.forget(session)
         return None
+
+    def _may_conflict(self, command: Command) -> bool:
+        if command.traits & (traits.CHANGES_SLOT | traits.RUNS_QUEUE):
+            return len(self._participant.parts) > 0 or len(self._participant.outcomes) > 0
+        return self._locks.has_holders() and not command.traits & traits.IGNORES_LOCKS
 
     def _find_conflict(self, session: Session, command: Command, argv: list[bytes]) -> int:
         """Return the lock that a command must wait for, or one of the negative constants."""
@@ -134,11 +139,14 @@ class LockGuard:
         is_exclusive = not command.flags & READONLY
         keys = self._redirector.list_keys(command, argv)
         needs_slot = _may_use_whole_slot(session, command)
+        # A module's function may use the keys that its own transaction has locked.
+        writer = self._in_place.writer
         for key in keys:
-            lock = key_slot(key) if needs_slot else key_lock(key)
-            # A module's function may use the keys that its own transaction has locked.
-            if self._locks.find_holder(lock, is_exclusive, self._in_place.writer):
-                return lock
+            if needs_slot:
+                if self._locks.find_holder(key_slot(key), is_exclusive, writer):
+                    return key_slot(key)
+            elif self._locks.find_key_holder(key, is_exclusive, writer):
+                return key_lock(key)
         if keys:
             return LISTINGS if is_exclusive and self._would_overtake(session) else NOTHING
         if command.traits & traits.STATISTICS:

@@ -118,7 +118,7 @@ class ShardReads:
         if not participant.is_active or self._state.moved or not self._may_lock(slots):
             return UNAVAILABLE
         locks = participant.locks
-        if locks.has_holders() and any(locks.find_holder(key_lock(key), False) for key in keys):
+        if locks.has_holders() and any(locks.find_key_holder(key, False) for key in keys):
             return UNAVAILABLE
         is_changed = epoch != participant.token or participant.stamps.has_changed(slots, position)
         if mode == READ:
