@@ -5,6 +5,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from mypy_extensions import mypyc_attr
+
 from sentrio.node.engine.command import MAY_REPLICATE, Command
 from sentrio.node.protocol import traits
 from sentrio.node.protocol.slots import key_slot
@@ -14,6 +16,7 @@ NO_SLOT: Final = -1
 MULTI_SLOT: Final = -2
 
 
+@mypyc_attr(free_list_len=1)
 class Call:
     """A client's request, with what the router has found out about it.
 
@@ -53,6 +56,8 @@ def find_slot(command: Command, argv: list[bytes]) -> int:
     """Return the slot of all keys of a request, NO_SLOT if it has no keys, or MULTI_SLOT."""
     if command.has_shard_channels and command.flags & MAY_REPLICATE:
         return key_slot(argv[1])
+    if 0 < command.only_key < len(argv):
+        return key_slot(argv[command.only_key])
     try:
         positions = command.key_positions(argv)
     except ValueError:

@@ -260,6 +260,10 @@ class Engine:
 
     # Time.
 
+    def read_clock_ns(self) -> int:
+        """Return the monotonic time, faster than ``clock.monotonic_ns``."""
+        return int(self._monotonic() * 1e9 + 0.5)
+
     def refresh(self) -> None:
         """Read the clocks, and update the time that commands see."""
         self.ended_ns = self.clock.monotonic_ns()
@@ -275,14 +279,14 @@ class Engine:
         Otherwise the idle time since the last command would count towards the next one's duration.
         The time that commands see (``Keyspace.now``) is updated only if it is over 1 ms old.
         """
-        self.ended_ns = int(self._monotonic() * 1e9 + 0.5)
+        self.ended_ns = self.read_clock_ns()
         if self.ended_ns > self._refresh_ns:
             self._update_keyspace_time()
 
     def measure_lap(self) -> int:
         """Return the nanoseconds since ``ended_ns``, and set that to the current time."""
         began_ns = self.ended_ns
-        self.ended_ns = int(self._monotonic() * 1e9 + 0.5)
+        self.ended_ns = self.read_clock_ns()
         return self.ended_ns - began_ns
 
     # Execution.

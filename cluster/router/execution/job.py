@@ -8,7 +8,12 @@ from functools import partial
 from typing import Final
 
 from sentrio.cluster.router.client import Client
-from sentrio.cluster.router.planning.planner import choose_lock, find_accesses, is_script
+from sentrio.cluster.router.planning.planner import (
+    choose_lock,
+    find_accesses,
+    is_script,
+    plan_unlocked_read,
+)
 from sentrio.cluster.router.upstream.errors import DISCARDED
 from sentrio.cluster.router.upstream.request import SCRIPT_ERROR, Request
 from sentrio.cluster.transactions.protocol.locks import Locks, add_lock, key_lock
@@ -71,6 +76,7 @@ class PipelinedRequest:
 class Job:
     """A request, and the function that makes its plan for each attempt.
 
+    - ``command``: the request's command, if the plan is that of this command alone.
     - ``is_read``: the request is a single command that changes nothing.
     - ``may_be_slow``: it is a read that a node may want to offload to a child process.
     - ``is_script``: it is a single script or function.
@@ -86,6 +92,7 @@ class Job:
         "client",
         "request",
         "make_plan",
+        "command",
         "context",
         "is_read",
         "may_be_slow",
@@ -107,6 +114,7 @@ class Job:
         self.client = client
         self.request = request
         self.make_plan = make_plan
+        self.command: Command | None = None
         self.context: StepContext = request.identity.context
         self.is_read = False
         self.may_be_slow = False
@@ -128,8 +136,20 @@ class Job:
         plan = time_plan(self.request.call, self.make_plan(execution))
         return self._plan_followers(execution, plan) if self.followers else plan
 
+    def plan_read(self, execution: Execution, command: Command) -> Finish:
+        """Like :meth:`plan`, for an optimistic read, whose planning needs no locks or rounds."""
+        call, engine = self.request.call, self.client.session.engine
+        began_ns = engine.read_clock_ns()
+        finish = plan_unlocked_read(execution, command, self.request.argv)
+        if call is not None:
+            call.spent_ns += engine.read_clock_ns() - began_ns
+        return self._defer_followers(execution, finish) if self.followers else finish
+
     def _plan_followers(self, execution: Execution, plan: Plan) -> Plan:
         finish = yield from plan
+        return self._defer_followers(execution, finish)
+
+    def _defer_followers(self, execution: Execution, finish: Finish) -> Finish:
         steps: list[Step] = []
         for follower in self.followers:
             request = follower.request

@@ -13,6 +13,8 @@ from typing import Final
 from sentrio.node.engine.information import Fields
 
 SAMPLE_INTERVAL_NS: Final = 10_000_000
+# Samples are examined in batches, which takes a fraction of the time, since the code stays cached.
+MAX_PENDING_SAMPLES: Final = 8
 MAX_ENTRIES: Final = 64
 MAX_SHOWN: Final = 10
 MAX_SAMPLED_KEYS: Final = 64  # how many of a request's keys are examined
@@ -60,6 +62,7 @@ class KeyPatterns:
 
     def __init__(self) -> None:
         self._counts: PatternCounts = {}
+        self._pending: list[tuple[list[bytes], int]] = []  # keys and weights, not yet counted
         self._skipped = 0  # requests since the last sample
         self._next_ns = 0
 
@@ -77,9 +80,15 @@ class KeyPatterns:
 
     def add(self, keys: list[bytes], weight: int) -> None:
         """Record the keys of a sampled request that has used several shards."""
-        keys = [key[:MAX_KEY_BYTES] for key in keys[:MAX_SAMPLED_KEYS]]
-        patterns = sorted({_generalize(key) for key in keys})[:MAX_PATTERNS]
-        self.add_counts({(b"|".join(patterns), suggest_hash_tag(keys)): weight})
+        self._pending.append(([key[:MAX_KEY_BYTES] for key in keys[:MAX_SAMPLED_KEYS]], weight))
+        if len(self._pending) == MAX_PENDING_SAMPLES:
+            self._count_pending()
+
+    def _count_pending(self) -> None:
+        pending, self._pending = self._pending, []
+        for keys, weight in pending:
+            patterns = sorted({_generalize(key) for key in keys})[:MAX_PATTERNS]
+            self.add_counts({(b"|".join(patterns), suggest_hash_tag(keys)): weight})
 
     def add_counts(self, added: PatternCounts) -> None:
         """Add counts. If the table is full, a new entry replaces the rarest and takes its count."""
@@ -91,15 +100,18 @@ class KeyPatterns:
 
     def take_counts(self) -> PatternCounts:
         """Return the counts, and start over."""
+        self._count_pending()
         counts, self._counts = self._counts, {}
         return counts
 
     def clear(self) -> None:
         """Forget all patterns (CONFIG RESETSTAT)."""
+        self._pending = []
         self._counts = {}
 
     def collect(self) -> Fields:
         """Return the fields of INFO, with the most frequent patterns first."""
+        self._count_pending()
         counts = self._counts
         fields: Fields = []
         for number, entry in enumerate(sorted(counts, key=counts.__getitem__)[::-1][:MAX_SHOWN]):

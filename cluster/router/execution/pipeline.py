@@ -34,6 +34,7 @@ class JobFactory:
         command = client.dispatcher.engine.table.find(request.argv)
         assert type(command) is Command
         job = Job(client, request, self.planner.bind(command, request.argv))
+        job.command = command
         if is_script(command):
             job.is_script = True
             job.is_optimistic = self.cautious.admit(request.argv)

@@ -48,7 +48,10 @@ def run_reads(
     for job in jobs:
         keys.append([])
         read.context, read.used_keys = job.context, keys[-1]
-        finish = yield from job.plan(read)
+        if job.command is None:
+            finish = yield from job.plan(read)
+        else:
+            finish = job.plan_read(read, job.command)
         finishes.append(finish)
     yield from read.commit()
     return [each() for each in finishes]

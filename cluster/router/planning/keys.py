@@ -70,8 +70,11 @@ def split(
         if spec.keynum is not None:
             words.append(b"%d" % len(numbers))
         for number in numbers:
-            words += argv[positions[number] : positions[number] + spec.step]
-        step = execution.make(WRITE if is_write else READ, words + argv[end:], 0)
+            for at in range(positions[number], min(positions[number] + spec.step, len(argv))):
+                words.append(argv[at])
+        if end < len(argv):
+            words += argv[end:]
+        step = execution.make(WRITE if is_write else READ, words, 0)
         step.slots = [slots[number] for number in numbers]
         step.traits = command.traits
         steps.append(step)
@@ -93,12 +96,13 @@ class _KeyOrder:
 
     def merge(self, parts: list[bytes]) -> bytes:
         items: list[bytes] = [b""] * sum([len(each) for each in self.places])
-        for places, part in zip(self.places, parts, strict=True):
+        for number, places in enumerate(self.places):
+            part = parts[number]
             found = read_items(part) if part[0] == ARRAY else []
             if len(found) != len(places):
                 return encode_error(refusals.NOT_ONE_PER_KEY)
-            for place, item in zip(places, found, strict=True):
-                items[place] = item
+            for at, place in enumerate(places):
+                items[place] = found[at]
         return write_items(items)
 
 

@@ -271,6 +271,16 @@ def _defer(execution: Execution, command: Command, argv: list[bytes], slot: int)
     return lambda: step.reply
 
 
+def plan_unlocked_read(execution: Execution, command: Command, argv: list[bytes]) -> Finish:
+    """Defer the steps of a read that has one key, or can be split by key. Take no locks."""
+    positions = find_positions(command, argv)
+    if execution.used_keys is not None:
+        execution.used_keys += [argv[at] for at in positions]
+    if len(positions) == 1:
+        return _defer(execution, command, argv, key_slot(argv[positions[0]]))
+    return keys.divide(execution, command, argv, positions)
+
+
 def _plan_scan(execution: Execution, argv: list[bytes]) -> Finish:
     slot = find_cursor_slot(argv[1])
     execution.lock(intention_lock(slot), False)
