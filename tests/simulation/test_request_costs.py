@@ -23,6 +23,7 @@ from tests.simulation.disk import _SyncThread
 from tests.simulation.everything import Node
 from tests.simulation.network import End, Network
 from tests.simulation.routed import Scene, play
+from tests.simulation.transaction_steps import read_counter
 from tests.simulation.two_shards import SLOT, get_participant
 from tests.support.checkout.compiled import is_compiled
 
@@ -103,6 +104,28 @@ def test_other_clients_do_not_wait_for_the_sync_of_a_prepare(request_text: str) 
                     await trio.sleep(0.005)
                     with trio.fail_after(0.005):
                         await send(other, request_text)
+
+    play(scenario)
+
+
+def test_a_read_that_waits_for_a_lock_does_not_fail_the_next_transaction() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        scene.simulation.set_latency(0.0001)
+        set_sync_time(scene, 0.005)
+        participant = get_participant(scene.master)
+        with scene.connect(scene.router) as second, scene.connect(scene.router) as reader:
+            for each in (client, second, reader):
+                await send(each, CHECKOUT)
+                await each.call("ZSCORE", "{b}top", "ada")
+            retries = await read_counter(scene, "retries")
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(send, client, CHECKOUT)
+                await scene.cluster.when(
+                    scene.master, participant.locks.has_holders, lambda: None
+                ).wait()
+                nursery.start_soon(send, second, CHECKOUT)
+                assert float(await reader.call("ZSCORE", "{b}top", "ada")) == 20
+        assert await read_counter(scene, "retries") == retries
 
     play(scenario)
 

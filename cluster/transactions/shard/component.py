@@ -277,8 +277,8 @@ class ShardTransactions(TaskComponent):
         return writes[:limit]
 
     def session_closed(self, session: Session) -> None:
+        self._guard.forget(session)
         if self._is_guarding:
-            self._guard.forget(session)
             self.participant.disconnect(session.id)
 
     # Locks.

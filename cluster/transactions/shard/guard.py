@@ -8,7 +8,14 @@ from typing import Final
 from sentrio.cluster.member.migration.grant_guard import list_requests
 from sentrio.cluster.member.routing import Redirector
 from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, key_lock
-from sentrio.cluster.transactions.protocol.messages import ENDING_INDEX, FIRST_STEP, RELEASE
+from sentrio.cluster.transactions.protocol.messages import (
+    ENDING_INDEX,
+    FIRST_STEP,
+    MODE_INDEX,
+    RELEASE,
+    TRY,
+    WAIT,
+)
 from sentrio.cluster.transactions.protocol.participant import Participant
 from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.in_place import InPlaceWrites
@@ -86,6 +93,8 @@ class LockGuard:
         self.waiting: dict[Session, _Reservation] = {}
         self.is_due = False
         self._listings: dict[Session, int] = {}  # the serials of waiting SNAPSHOT commands
+        # The coordinators whose next request has let waiting requests go first, as it may once.
+        self._yielded: dict[Session, Wait] = {}
         self._engine = engine
         self._redirector = redirector
         self._participant = participant
@@ -114,9 +123,35 @@ class LockGuard:
                 and (lock := self._find_watched_lock(session)) != NOTHING
             ):
                 return self._postpone(session, command, argv, lock, False)
-        if self.waiting:
+        if self.waiting and self._should_yield(session, command, argv):
+            return self._yield(session, command, argv)
+        if self.waiting or self._yielded:
             self.forget(session)
         return None
+
+    def _should_yield(self, session: Session, command: Command, argv: list[bytes]) -> bool:
+        """Return whether a transaction asks for a free lock that a waiting request has reserved.
+
+        That is usual for a hot key, whose next transaction arrives with the previous one's commit.
+        """
+        if not command.traits & traits.IGNORES_LOCKS or len(argv) < FIRST_STEP:
+            return False
+        if argv[MODE_INDEX] not in (TRY, WAIT) or session in self._yielded:
+            return False
+        if session.retry is None or self._engine.suspension.is_active:
+            return False
+        wanted = set(b" ".join(argv[MODE_INDEX + 1 : ENDING_INDEX]).split())
+        return any(
+            b"%d" % each.lock in wanted and not self._locks.find_holder(each.lock, True)
+            for each in self.waiting.values()
+        )
+
+    def _yield(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
+        """Run a transaction's request right after the waiting ones, so that it need not fail."""
+        self.resume()
+        self._yielded[session] = self._engine.blocking.postpone(session, command, argv)
+        self.is_due = True
+        return NO_REPLY
 
     def _may_conflict(self, command: Command) -> bool:
         if command.traits & (traits.CHANGES_SLOT | traits.RUNS_QUEUE):
@@ -277,6 +312,7 @@ class LockGuard:
 
     def forget(self, session: Session) -> None:
         """Drop a client's reservation, if it has one."""
+        self._yielded.pop(session, None)
         reservation = self.waiting.pop(session, None)
         if reservation is not None:
             self._listings.pop(session, None)
@@ -299,6 +335,8 @@ class LockGuard:
                     self._retry(reservation.wait)
             elif not self._locks.find_holder(reservation.lock, reservation.is_exclusive):
                 self._retry(reservation.wait)
+        for wait in self._yielded.values():
+            self._retry(wait)
 
     def tick(self) -> None:
         """Retry all waiting requests, and drop the reservations of those that no longer wait."""
