@@ -46,7 +46,11 @@ def parse_integer(text: bytes) -> int | None:
 
 
 def convert_integer(text: bytes) -> int:
-    """Return ``int(text)``, but faster in compiled code. Raises ValueError."""
+    """Return ``int(text)``, but faster in compiled code. Raises ValueError.
+
+    >>> convert_integer(b"-12"), convert_integer(b"012")
+    (-12, 12)
+    """
     return to_integer(text) if is_integer(text) else int(text)
 
 

@@ -98,7 +98,7 @@ class SessionCommands(Component):
 
     def _switch(self, ctx: Session, impersonation: Impersonation, argv: list[bytes]) -> None:
         impersonation.name, impersonation.proof = argv[2], argv[3]
-        databases = self.engine.keyspace.databases
+        databases = ctx.engine.keyspace.databases
         index = convert_integer(argv[4])
         if 0 <= index < len(databases):
             ctx.db = databases[index]
@@ -106,7 +106,7 @@ class SessionCommands(Component):
         else:
             has_one = len(databases) == 1
             impersonation.database_error = refusals.NODES_LACK_DATABASES if has_one else NO_DATABASE
-        ctx.user = impersonation.find_user(self.engine.users)
+        ctx.user = impersonation.find_user(ctx.engine.users)
         ctx.set_gate(GATE_RESTRICTED, not ctx.user.unlimited)
         ctx.protocol = 3 if argv[5] == b"3" else 2
         self._tracking.apply_modes(ctx, ctx, argv[6])

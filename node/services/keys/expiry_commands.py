@@ -47,7 +47,9 @@ def _parse_conditions(argv: list[bytes]) -> int:
 def _expire(ctx: Session, argv: list[bytes], base: int, scale: int) -> Reply:
     """Set the expiry of the key ``argv[1]`` to ``base + argv[2] * scale``, in Unix milliseconds."""
     flags = _parse_conditions(argv) if len(argv) > 3 else 0
-    deadline = integer(argv[2]) * scale
+    deadline = integer(argv[2])
+    if scale != 1:
+        deadline *= scale  # compiled code is slow at multiplying a number as large as a timestamp
     if not fits_integer(deadline) or not fits_integer(deadline + base):
         raise expiry_error(ctx)
     deadline += base
