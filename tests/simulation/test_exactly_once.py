@@ -240,16 +240,18 @@ def test_the_table_stays_small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(completion_log, "RETENTION_NS", 500_000_000)
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        table = get_log(scene.replica).table
+        log = get_log(scene.replica)
         for _ in range(2):
             await client.call("GET", KEY)
             await client.call("SET", KEY, "value")
-        replies = [each for stream in table.open.values() for each in stream.parse().values()]
+        replies = [each for stream in log.table.open.values() for each in stream.parse().values()]
         assert replies.count(b"+OK\r\n") == 2
         assert b"$5\r\nvalue\r\n" not in replies
-        await scene.cluster.wait_until(lambda: not any(each.chunks for each in table.open.values()))
+        await scene.cluster.wait_until(
+            lambda: not any(each.chunks for each in log.table.open.values())
+        )
         scene.router.crash(power=False)
-        await scene.cluster.wait_until(lambda: table.size == 0)
+        await scene.cluster.wait_until(lambda: log.table.size == 0)
 
     play(scenario)
 
