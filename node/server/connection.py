@@ -39,6 +39,8 @@ class Connection:
         "is_pending",
         "is_runnable",
         "is_throttled",
+        "has_quota",
+        "has_hung_up",
         "unparsed",
         "ignores_input",
         "input_ended",
@@ -74,6 +76,8 @@ class Connection:
         self.is_pending = False  # the connection is in `EventLoop.pending`
         self.is_runnable = False  # the connection is in `EventLoop.runnable`
         self.is_throttled = False  # reading is paused for backpressure (`EventLoop._is_saturated`)
+        self.has_quota = False  # it is among the clients that divide a router's input budget
+        self.has_hung_up = False  # it closed its side while throttled, and gets no quota again
         # On a router: data that followed a login, and are parsed once a node has answered it.
         self.unparsed = b""
         self.ignores_input = False  # further requests are read, but not executed

@@ -21,6 +21,10 @@ begins with the preferred connections (:meth:`EventLoop.prefer`) and the master'
 are preferred, because they would consider a slow server to be down, and replicas are preferred as
 well.
 
+A router can read requests faster than its nodes answer them, so it applies *backpressure*. Clients
+with much unanswered input divide a budget into equal *quotas*, and input beyond a quota stays in
+the kernel. A client waits only for its own replies, so stuck requests never stop another client.
+
 A connection is closed only when its work is done. Requests that a client sent before it closed its
 side are executed unless CLIENT PAUSE or a similar pause holds them, and replies are sent as long as
 the client reads them.
@@ -50,7 +54,7 @@ from sentrio.node.server.connection import Connection
 from sentrio.node.server.limits import MIN_LINK_INPUT_BYTES, ConnectionLimits, NetworkStatistics
 from sentrio.node.server.read_handlers import ReadHandlers
 from sentrio.node.system.network import Network
-from sentrio.node.system.poller import READABLE, WRITABLE
+from sentrio.node.system.poller import HANGUP, READABLE, WRITABLE
 from sentrio.node.system.task_watch import IS_SUPPORTED, TaskWatch
 from sentrio.node.system.wire import SocketWire, Wire
 
@@ -66,6 +70,10 @@ UNAUTHENTICATED_READ_SIZE: Final = 1024
 # A router stops reading from a client while the client's requests that were forwarded to nodes, and
 # are still unanswered, exceed this many bytes.
 MAX_FORWARDED_BYTES: Final = 1024 * 1024
+# The clients with at least MIN_QUOTA_BYTES of such requests also divide this budget. A short
+# request takes about twenty times its size in memory.
+INPUT_BUDGET_BYTES: Final = 2 * MAX_FORWARDED_BYTES
+MIN_QUOTA_BYTES: Final = 1024
 # How much is sent to one client before other clients are served (Redis's NET_MAX_WRITES_PER_EVENT).
 MAX_WRITE_BYTES: Final = 64 * 1024
 MAX_SEPARATE_PARTS: Final = 6  # unsent reply parts beyond this number are joined
@@ -153,6 +161,10 @@ class EventLoop:
         # Callbacks for sockets other than clients, by descriptor. Each is called with the events
         # that the poller reports.
         self.event_handlers: dict[int, Callable[[int], None]] = {}
+
+        # Backpressure on a router.
+        self._quota_count = 0  # the number of connections with `has_quota`
+        self._quota_bytes = MAX_FORWARDED_BYTES  # for each of them
 
         # Work of the current turn.
         self._serving = False  # a batch is running, and will flush `pending`
@@ -501,6 +513,8 @@ class EventLoop:
         try:
             if events & WRITABLE and connection.unsent:
                 self._send_unsent(connection)
+            if events & HANGUP and connection.has_quota:
+                self._note_hangup(connection)
             if events != WRITABLE:
                 self._receive(connection)
         except Exception:
@@ -568,6 +582,9 @@ class EventLoop:
             return
         if connection.backlog and session.blocked is None:
             return  # the backlog must be executed first
+        if connection.has_quota and self._is_saturated(connection):
+            self._throttle(connection)
+            return
         size = READ_SIZE if session.stream is None else ROUTER_READ_SIZE
         if parser.unauthenticated:
             size = UNAUTHENTICATED_READ_SIZE
@@ -579,6 +596,8 @@ class EventLoop:
                 session.set_gate(GATE_LARGE, True)
         elif parser.sends_large:
             size = FIRST_READ_SIZE
+        elif size > self._quota_bytes:
+            size = max(self._quota_bytes, parser.size)
         data = b""
         argument = parser.argument
         if argument is not None and not connection.wire.can_fill:
@@ -610,14 +629,16 @@ class EventLoop:
         if promises is not None:
             if promises.is_routed and connection.is_at_rest:
                 connection.pipeline_length = 0
-            # Check for backpressure only after the read, so that an EOF right after a request is
-            # still detected.
+            # A client without a quota is checked only after the read, so that an EOF right after a
+            # request is still detected.
             if self._is_saturated(connection):
                 self._throttle(connection)
                 if parser.unauthenticated:
                     connection.unparsed += data
                     return
             promises.request_size += size + (0 if promises.count else parser.size)
+            if promises.request_size + connection.backlog_size >= MIN_QUOTA_BYTES:
+                self._set_quota(connection, promises.is_routed and not connection.has_hung_up)
         if argument is not None:
             requests = parser.advance(size)
         elif parser.unauthenticated:
@@ -659,12 +680,33 @@ class EventLoop:
             return session.is_congested
         if connection.parser.unauthenticated and promises.is_routed:
             return session.blocked is not None or len(connection.backlog) > 0
-        if promises.request_size + connection.backlog_size <= MAX_FORWARDED_BYTES:
+        limit = self._quota_bytes if connection.has_quota else MAX_FORWARDED_BYTES
+        if promises.request_size + connection.backlog_size < limit:
             return False
         wait = session.blocked
         if wait is not None and not wait.unblockable and session.on_drained is None:
             return True  # the router is waiting for a node on this client's behalf
         return promises.count > 0
+
+    def _set_quota(self, connection: Connection, has_quota: bool) -> None:
+        """Add a client to those that divide INPUT_BUDGET_BYTES, or remove it."""
+        if connection.has_quota != has_quota:
+            connection.has_quota = has_quota
+            self._quota_count += 1 if has_quota else -1
+            quota = INPUT_BUDGET_BYTES // max(1, self._quota_count)
+            self._quota_bytes = max(MIN_QUOTA_BYTES, min(quota, MAX_FORWARDED_BYTES))
+            self._watch(connection, connection.watched)
+
+    def _note_hangup(self, connection: Connection) -> None:
+        """Read past a client's quota, to reach the end of its input.
+
+        The client may resend its requests on another connection. The router must see that it has
+        left, in order to drop those that wait for an outage or a pause to end.
+        """
+        connection.has_hung_up = True
+        self._set_quota(connection, False)
+        if not connection.unparsed:
+            self._unthrottle(connection)
 
     def _throttle(self, connection: Connection) -> None:
         """Stop reading from a client. TCP flow control then stops it from sending."""
@@ -699,6 +741,7 @@ class EventLoop:
         request that is postponed for a short time, by a script for example, is still executed.
         """
         session = connection.session
+        self._set_quota(connection, False)
         connection.input_ended = True
         connection.input_ended_ms = self.engine.keyspace.now
         waits = connection.backlog or connection.unsent or session.out or session.blocked
@@ -736,9 +779,15 @@ class EventLoop:
             session.on_drained()  # the client's next request was waiting for its output to drain
 
     def _watch(self, connection: Connection, events: int) -> None:
-        """Make the poller report only ``events``. With 0 it reports nothing, not even errors."""
+        """Make the poller report only ``events``. With 0 it reports nothing, not even errors.
+
+        A throttled client is never watched for input. If it has a quota, it is watched for HANGUP.
+        """
+        events &= ~HANGUP
         if connection.is_throttled:
             events &= ~READABLE
+            if connection.has_quota:
+                events |= HANGUP
         if events == connection.watched:
             return
         if not events:
@@ -911,7 +960,9 @@ class EventLoop:
                     session.is_congested = False
                 if connection.is_throttled and not connection.closed:
                     if not self._is_saturated(connection):
-                        self._unthrottle(connection)
+                        self._unthrottle(connection)  # it keeps its quota, since more input waits
+                elif connection.has_quota and session.no_pending_replies and not connection.backlog:
+                    self._set_quota(connection, False)
                 if session.killed or (
                     session.closing and not connection.unsent and session.no_pending_replies
                 ):
@@ -1127,6 +1178,7 @@ class EventLoop:
             self._socketless -= 1
         self._half_closed.pop(connection, None)
         self._preferred.pop(connection.fd, None)
+        self._set_quota(connection, False)
         self._watch(connection, 0)
         connection.close_socket()
         connection.backlog.clear()

@@ -16,6 +16,8 @@ from sentrio.node.system.compilation import USE_C
 
 READABLE: Final = 1  # select.EPOLLIN
 WRITABLE: Final = 4  # select.EPOLLOUT
+# The peer has closed its side, perhaps behind unread data. Only epoll reports this.
+HANGUP: Final = 0x2000  # select.EPOLLRDHUP
 
 
 class Poller(Protocol):

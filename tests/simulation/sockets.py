@@ -16,7 +16,7 @@ from typing import Any, cast
 import trio
 
 from sentrio.node.system.network import Network as NodeNetwork
-from sentrio.node.system.poller import READABLE, WRITABLE, Poller
+from sentrio.node.system.poller import HANGUP, READABLE, WRITABLE, Poller
 from sentrio.node.system.wire import SocketWire, Wire
 from tests.simulation.clockwork import Processor
 from tests.simulation.network import End, Listener, Network
@@ -191,6 +191,8 @@ class _Poller:
                     ready = READABLE
                 if wanted & WRITABLE and isinstance(what, End) and what.writable:
                     ready |= WRITABLE
+                if wanted & HANGUP and isinstance(what, End) and (what.ended or what.broken):
+                    ready |= HANGUP
             if ready:
                 found.append((fd, ready))
         self._candidates = dict(found)
