@@ -392,7 +392,7 @@ class TransactionBatch(ScheduledBatch):
     def _is_last_chance(self) -> bool:
         """Return whether a long job would miss its deadline if the next attempt failed too."""
         duration_ns = self._measure_attempt()
-        left_ns = self.jobs[0].request.deadline - self._dispatcher.engine.ended_ns
+        left_ns = self.jobs[0].request.retry.deadline - self._dispatcher.engine.ended_ns
         return duration_ns > COORDINATOR_TIMEOUT_NS and left_ns < 2 * duration_ns
 
     def _begin_attempt(self) -> Coordinator:

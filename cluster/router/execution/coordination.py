@@ -130,6 +130,7 @@ class Coordination(BatchDriver):
             follower.request.may_share = may_share
         job.drop_followers()
         if not request.is_distributed or request.find_earlier() is not None:
+            request.retry.script_state = job.script_state  # for the request's next job
             job.client.proceed(request)
         elif may_share or not self._try_to_regroup(job):
             self._enqueue(job)

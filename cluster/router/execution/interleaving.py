@@ -81,8 +81,7 @@ class RunningPlan:
         attempt.rank = self.turn * RANKS_PER_REQUEST + attempt.rank % RANKS_PER_REQUEST
         attempt.is_ending = False
         attempt.is_abandoned = job.is_abandoned
-        state = job.request.script_state
-        assert state is not None
+        state = job.script_state
         attempt.script_state = state
         attempt.used_keys = self.keys
         if attempt.turns is not None:

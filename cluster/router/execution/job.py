@@ -106,6 +106,7 @@ class Job:
         "_replies",
         "commits",
         "_locks",
+        "script_state",
     )
 
     def __init__(
@@ -127,9 +128,10 @@ class Job:
         self._replies: list[Step] = []  # the steps of the followers, once they are committed
         self.commits: list[Request] | None = None
         self._locks: Locks | None = None
-        if request.script_state is None:  # an earlier job for this request may have set it
-            seed = client.session.engine.keyspace.random.getrandbits(30)
-            request.script_state = ScriptState(seed)
+        state = request.retry.script_state if request.has_retry_state else None
+        if state is None:
+            state = ScriptState(client.session.engine.keyspace.random.getrandbits(30))
+        self.script_state: ScriptState = state
 
     def plan(self, execution: Execution) -> Plan:
         """Return the plan of the request and its followers."""

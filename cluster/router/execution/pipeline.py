@@ -29,8 +29,8 @@ class JobFactory:
         """Return a job without followers."""
         client = request.sender
         assert isinstance(client, Client)
-        if request.make_plan is not None:
-            return Job(client, request, request.make_plan)
+        if request.group is not None and request.group.make_plan is not None:
+            return Job(client, request, request.group.make_plan)
         command = client.dispatcher.engine.table.find(request.argv)
         assert type(command) is Command
         job = Job(client, request, self.planner.bind(command, request.argv))

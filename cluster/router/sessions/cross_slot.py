@@ -12,6 +12,7 @@ from sentrio.cluster.router.planning.keys import is_divisible
 from sentrio.cluster.router.planning.planner import find_positions, is_script
 from sentrio.cluster.router.planning.scripts import ScriptPlans
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
+from sentrio.cluster.router.upstream.request import Callback
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.strategy import Strategy
 from sentrio.node.protocol import traits
@@ -66,9 +67,13 @@ class CrossSlotRequests:
         is_delegable = call.slot >= 0 and is_script(command)
         request.may_share = request.is_distributed or is_delegable or is_divisible(command)
         if command.traits & traits.RUNS_TEXT and not self.scripts.knows(call.argv[1]):
-            request.on_success = partial(self.scripts.remember, call.argv[1])
+            request.receiver = Callback(partial(self._remember_script, call.argv[1]))
         client.send(request)
         return NO_REPLY
+
+    def _remember_script(self, text: bytes, wire: bytes) -> None:
+        if wire[0] != ERROR:
+            self.scripts.remember(text)
 
     def route_barrier(self, client: Client, call: Call) -> Reply:
         """Route a command that all masters execute at one instant."""

@@ -199,7 +199,6 @@ class TransactionRouter:
         if watch is not None:
             request.identity = client.make_identity(watch.name, len(watch.keys))
         plan = _TransactionPlan(self._cross_slot, client, queue, watch)
-        request.make_plan = plan.make
         request.receiver = _ExecReceiver(self, client, plan)
         requests = [MULTI]
         for queued in queue:
@@ -208,6 +207,7 @@ class TransactionRouter:
             requests.append(queued.argv)
         requests.append(EXEC)
         request.group = RequestGroup(requests)
+        request.group.make_plan = plan.make
         client.send(request)
 
 

@@ -148,7 +148,7 @@ class Dispatcher(PoolDriver):
                 if hold.due or request.pinned:
                     self.delay(pool, request, UNBOUND, hold.is_outage)
                 else:
-                    request.is_stalled = request.is_stalled or hold.is_outage
+                    request.retry.is_stalled |= hold.is_outage
                     hold.requests.append(request)
                 return
         target = self.slots.owners[request.slot]
@@ -263,12 +263,12 @@ class Dispatcher(PoolDriver):
             self._choose_node(pool, request)  # later keyless requests will choose the same node
         hold = pool.hold(request.slot)
         if not hold.due:
-            hold.due = request.failed_ns + RETRY_DELAY_NS
+            hold.due = request.retry.failed_ns + RETRY_DELAY_NS
             hold.reasons += 1
             self._delayed.append(hold)
             self.retry_needed.set()
         if is_outage:
-            hold.is_outage = request.is_stalled = True
+            hold.is_outage = request.retry.is_stalled = True
         hold.requests.append(request)
         self.slots.refresh_soon()
 
@@ -278,15 +278,19 @@ class Dispatcher(PoolDriver):
         A request is dropped if its client has disconnected during an outage, if it was cancelled,
         or if it has already hung a master.
         """
-        if request.is_runaway or request.is_cancelled:
-            request.answer(RUNAWAY if request.is_runaway else DROPPED)
-            return True
+        is_stalled = False
+        if request.has_retry_state:
+            retry = request.retry
+            if retry.is_runaway or retry.is_cancelled:
+                request.answer(RUNAWAY if retry.is_runaway else DROPPED)
+                return True
+            is_stalled = retry.is_stalled
         sender = request.sender
         if sender is None:
             return False
         if not sender.dropped or request.serial < sender.dropped:
             connection = sender.connection
-            if not request.is_stalled or not (connection.input_ended or connection.closed):
+            if not is_stalled or not (connection.input_ended or connection.closed):
                 return False
             sender.drop_from(request)
         request.answer(DROPPED)
@@ -314,12 +318,12 @@ class Dispatcher(PoolDriver):
 
         The first failure sets the deadline (:meth:`find_deadline`), and nothing renews it.
         """
-        now = self.engine.clock.monotonic_ns()
-        if not request.failed_ns:
-            if not request.deadline or now - request.deadline > SHARED_TIMEOUT_NS:
-                request.deadline = self.find_deadline(since_ns)
-        request.failed_ns = now
-        return now > request.deadline
+        retry, now = request.retry, self.engine.clock.monotonic_ns()
+        if not retry.failed_ns:
+            if not retry.deadline or now - retry.deadline > SHARED_TIMEOUT_NS:
+                retry.deadline = self.find_deadline(since_ns)
+        retry.failed_ns = now
+        return now > retry.deadline
 
     def release_due(self) -> bool:
         """Resend the requests whose retry time has come. Return whether any are still waiting."""

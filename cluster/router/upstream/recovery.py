@@ -227,9 +227,9 @@ class Recovery(RecordFetch):
             if not hold.is_outage:
                 hold.is_outage = True
                 for request in hold.requests:
-                    request.is_stalled = True
+                    request.retry.is_stalled = True
         for _, request in self._sent:
-            request.is_stalled = True
+            request.retry.is_stalled = True
 
     def _end(self, floor: int | None, records: dict[int, bytes], is_same_server: bool) -> None:
         """Answer or resend each request, according to the replies that the shard has recorded."""
@@ -253,10 +253,10 @@ class Recovery(RecordFetch):
                 request.answer(UNBOUND)
             elif request in overtaken:
                 request.answer(UNCERTAIN if request.is_retryable else OVERTAKEN)
-            elif request.connection_losses >= MAX_CONNECTION_LOSSES:
+            elif request.retry.connection_losses >= MAX_CONNECTION_LOSSES:
                 request.answer(CONNECTION_KEEPS_CLOSING)
             else:
-                request.connection_losses += is_same_server
+                request.retry.connection_losses += is_same_server
                 self._holds[request.slot].requests.append(request)
         for hold in self._holds.values():
             hold.recoveries -= 1

@@ -75,7 +75,7 @@ class Sender(Promises):
 
 
 class Receiver:
-    """Handles the reply to a request, instead of passing it straight to a client."""
+    """Handles the reply to a request inside the router."""
 
     def take(self, request: Request, wire: bytes) -> None:
         """Take the encoded reply. The base class ignores it."""
@@ -120,14 +120,16 @@ class RequestGroup:
     """Requests that are sent together and yield one reply, such as a transaction.
 
     With ``is_lenient``, the group's reply is always the last request's reply, even if earlier
-    requests have failed.
+    requests have failed. A client's transaction has ``make_plan``, which makes the :class:`Plan`
+    for running it across shards.
     """
 
-    __slots__ = ("requests", "is_lenient", "replies")
+    __slots__ = ("requests", "is_lenient", "make_plan", "replies")
 
     def __init__(self, requests: list[list[bytes]], is_lenient: bool = False) -> None:
         self.requests = requests
         self.is_lenient = is_lenient
+        self.make_plan: Callable[[Execution], Plan] | None = None
         self.replies: list[bytes] = []
 
     def encode(self) -> bytes:
@@ -158,103 +160,90 @@ class RequestGroup:
         return errors[0] if errors else wire
 
 
-class Request:
-    """A request on its way to the owner of a slot.
+class RetryState:
+    """What a request keeps between its attempts. Times are monotonic nanoseconds.
 
-    - ``slot``: selects the node, whether or not the request has a key in that slot.
-    - ``any_node``: it has no keys, so another node may execute it instead.
-    - ``is_optional``: it is answered with SKIPPED instead of waiting for a failed owner.
-    - ``is_retryable``: it changes nothing, so it may be resent even if it was executed.
-    - ``pinned``: it is valid only on one connection, and fails instead of being retried.
-    - ``group``: if not None, the requests to send instead of ``argv``.
-    - ``serial``: increases with every request of the router.
-    - ``sender``: the client that it is sent for; None for internal requests.
-    - ``identity``: as whom it is executed: by default its ``sender``, or else the router.
-    - ``call``: the client's command that it serves, or None.
+    - ``failed_ns``: the time of the last failed attempt, or 0.
+    - ``deadline``: when retries stop, or 0 if that is not decided yet.
+    - ``connection_losses``: how many connections broke while carrying the request.
     - ``is_stalled``: it has waited for a shard without a master, or for the end of a pause.
     - ``is_runaway``: it is a script that has made its node reply BUSY to other requests. Sentinels
       replace such a master, and the script is not resent to the successor.
-    - ``is_cancelled``: it is dropped instead of being sent or retried (:meth:`cancel`).
-    - ``is_kept``: the node has been asked to record its reply, although it may be a read.
-    - ``failed_ns``: the time of the last failed attempt, in monotonic nanoseconds.
-    - ``connection_losses``: connections that broke while carrying it, since the first failure.
-    - ``deadline``: when retries stop, in monotonic nanoseconds; 0 before the first failure.
-    - ``is_distributed``: it is not sent to a node, but runs as a distributed transaction.
-    - ``may_share``: it may run in one distributed transaction together with other requests.
-    - ``make_plan``: makes its :class:`Plan` for a distributed transaction, if the plan does not
-      follow from ``argv``.
-    - ``script_state``: what its scripts keep between attempts; None until it joins a transaction.
-    - ``earlier``: a request of its client that must take effect first, or None.
-    - ``later``: the request that waits for this request, or None.
-    - ``connection``: the connection on which it is queued or in flight, or None.
+    - ``is_cancelled``: it is dropped instead of being sent or retried (:meth:`Request.cancel`).
+    - ``script_state``: that of its job in a batch that ended without executing it, or None.
     """
 
     __slots__ = (
-        "argv",
-        "slot",
-        "any_node",
-        "is_optional",
-        "is_retryable",
-        "pinned",
-        "group",
-        "serial",
-        "sender",
-        "identity",
-        "call",
-        "is_stalled",
-        "is_runaway",
-        "is_cancelled",
-        "is_kept",
-        "failed_ns",
-        "connection_losses",
-        "deadline",
-        "is_distributed",
-        "may_share",
-        "make_plan",
-        "script_state",
-        "earlier",
-        "later",
-        "connection",
-        "is_answered",
-        "receiver",
-        "on_success",
-        "batch",
-        "index",
+        *("failed_ns", "deadline", "connection_losses"),
+        *("is_stalled", "is_runaway", "is_cancelled", "script_state"),
     )
 
-    def __init__(self, argv: list[bytes], slot: int, is_retryable: bool, serial: int) -> None:
-        self.argv = argv
-        self.slot = slot
-        self.any_node = False
-        self.is_optional = False
-        self.is_retryable = is_retryable
-        self.pinned = False
-        self.group: RequestGroup | None = None
-        self.serial = serial
-        self.sender: Sender | None = None
-        self.identity: Identity = ROUTER
-        self.call: ForwardedCall | None = None
+    def __init__(self) -> None:
+        self.failed_ns = 0
+        self.deadline = 0
+        self.connection_losses = 0
         self.is_stalled = False
         self.is_runaway = False
         self.is_cancelled = False
-        self.is_kept = False
-        self.failed_ns = 0
-        self.connection_losses = 0
-        self.deadline = 0
-        self.is_distributed = False
-        self.may_share = False
-        self.make_plan: Callable[[Execution], Plan] | None = None
         self.script_state: ScriptState | None = None
-        self.earlier: Request | None = None
-        self.later: Request | None = None
-        self.connection: object = None
+
+
+class Request:
+    """A request on its way to the owner of a slot."""
+
+    __slots__ = (
+        *("argv", "group", "sender", "identity", "call"),
+        *("slot", "any_node", "is_optional", "pinned", "is_distributed", "may_share"),
+        *("serial", "earlier", "later", "connection", "is_answered"),
+        *("is_retryable", "is_kept", "_retry"),
+        *("receiver", "batch", "index"),
+    )
+
+    def __init__(self, argv: list[bytes], slot: int, is_retryable: bool, serial: int) -> None:
+        # What is executed, and for whom.
+        self.argv = argv
+        self.group: RequestGroup | None = None  # the requests to send instead of `argv`
+        self.sender: Sender | None = None  # None for the router's own requests
+        self.identity: Identity = ROUTER  # as whom it is executed
+        self.call: ForwardedCall | None = None  # the client's command that it serves
+
+        # Where it is executed.
+        self.slot = slot  # selects the node, whether or not the request has a key in that slot
+        self.any_node = False  # it has no keys, so another node may execute it instead
+        self.is_optional = False  # it gets SKIPPED instead of waiting for a failed owner
+        self.pinned = False  # it is valid only on one connection, and is never retried
+        self.is_distributed = False  # it runs as a distributed transaction, not at one node
+        self.may_share = False  # it may share a distributed transaction with other requests
+
+        # Its place among its client's requests (`sequence.py`).
+        self.serial = serial  # increases with every request of the router
+        self.earlier: Request | None = None  # must take effect first
+        self.later: Request | None = None  # waits for this request
+        self.connection: object = None  # on which it is queued or in flight
         self.is_answered = False
-        # The reply goes to `receiver`, or to the client's reserved place (`batch`, `index`).
+
+        # What happens after a failure.
+        self.is_retryable = is_retryable  # it changes nothing, so it may be executed twice
+        self.is_kept = False  # the node was asked to record its reply, although it may be a read
+        self._retry: RetryState | None = None
+
+        # The reply goes to `receiver`, and to the client's reserved place (`batch`, `index`). If
+        # there are both, a reply in chunks goes only to the client.
         self.receiver: Receiver | None = None
-        # Called before a successful reply is passed on, unless the reply arrives in chunks.
-        self.on_success: Callable[[], None] | None = None
         self.batch: ReplyBatch | None = None
         self.index = 0
+
+    @property
+    def has_retry_state(self) -> bool:
+        """True if ``retry`` exists. Code that runs for every request checks this first."""
+        return self._retry is not None
+
+    @property
+    def retry(self) -> RetryState:
+        """The state of its retries. It is created on first use, since few requests ever fail."""
+        if self._retry is None:
+            self._retry = RetryState()
+        return self._retry
 
     @property
     def reply_count(self) -> int:
@@ -275,13 +264,13 @@ class Request:
 
     def cancel(self) -> bool:
         """Stop retrying an unanswered request. Return True if it is certain to have no effect."""
-        self.is_cancelled = True
+        self.retry.is_cancelled = True
         return self.connection is None
 
     def note_pause(self) -> None:
         """Note a wait for CLIENT PAUSE. As in Redis, it has no deadline, but needs its client."""
-        self.is_stalled = True
-        self.failed_ns = self.deadline = 0
+        self.retry.is_stalled = True
+        self.retry.failed_ns = self.retry.deadline = 0
 
     def may_fake_errors(self, table: CommandTable) -> bool:
         """Return whether the request's command can return any error, even a redirect."""
@@ -323,12 +312,10 @@ class Request:
         self._leave_sequence()
         if wire[0] == ERROR and wire.startswith(SCRIPT_ERROR):
             wire = b"-" + wire[len(SCRIPT_ERROR) :]
-        if self.on_success is not None and wire[0] != ERROR:
-            self.on_success()
+        if self.receiver is not None:
+            self.receiver.take(self, wire)
         if self.batch is not None:
             self.batch.fulfill(self.index, wire)
-        elif self.receiver is not None:
-            self.receiver.take(self, wire)
         if self.later is not None:
             self.release_later()
 
@@ -354,9 +341,9 @@ class Request:
         """Resume the later request that has been waiting for this request, if there is one."""
         later, self.later = self.later, None
         if later is not None and self.sender is not None:
-            clock = self.sender.session.engine.clock
-            if self.is_answered and 0 < self.deadline <= clock.monotonic_ns():
+            retry, clock = self._retry, self.sender.session.engine.clock
+            if retry is not None and self.is_answered and 0 < retry.deadline <= clock.monotonic_ns():
                 # The later request inherits the timeout, since it has waited just as long. A whole
                 # pipeline thus fails after one `router-timeout`.
-                later.deadline = later.deadline or max(self.deadline, self.failed_ns)
+                later.retry.deadline = later.retry.deadline or max(retry.deadline, retry.failed_ns)
             self.sender.proceed(later)

@@ -113,9 +113,9 @@ class TicketClaim:
             request.answer(UNCERTAIN)
         elif (
             not dispatcher.record_failure(request)
-            and request.connection_losses >= MAX_CONNECTION_LOSSES
+            and request.retry.connection_losses >= MAX_CONNECTION_LOSSES
         ):
             request.answer(CONNECTION_KEEPS_CLOSING)
         else:
-            request.connection_losses += 1
+            request.retry.connection_losses += 1
             dispatcher.delay(pool, request, UNBOUND, self._upstream.target.is_failed)

@@ -169,7 +169,8 @@ class ConnectionSupervisor(ConnectionEvents):
         dispatcher = self._dispatcher
         if request.pinned or request.sender is None or dispatcher.record_failure(request):
             return False
-        return request.deadline - request.failed_ns < dispatcher.timeout_ns - MAX_SLOT_HOLD_NS
+        left_ns = request.retry.deadline - request.retry.failed_ns
+        return left_ns < dispatcher.timeout_ns - MAX_SLOT_HOLD_NS
 
     def _repeat(self, upstream: Upstream, request: Request, wire: bytes) -> None:
         """Resend a request that was refused with the error ``wire``, or never sent (b"")."""
@@ -183,7 +184,7 @@ class ConnectionSupervisor(ConnectionEvents):
         ):
             self._dispatcher.send(pool, request)
         elif wire == NEEDS_TRANSACTION:
-            if request.batch is None and request.make_plan is None:
+            if request.batch is None and (request.group is None or request.group.make_plan is None):
                 request.answer(wire)  # `request.receiver` handles this refusal itself
             else:
                 request.is_distributed = True
@@ -216,7 +217,7 @@ class ConnectionSupervisor(ConnectionEvents):
             if self._slots.owners[request.slot] is upstream.target:
                 self._slots.move(request.slot, self._slots.find_target(host, port))
             self._slots.refresh_soon()
-            if request.failed_ns:
+            if request.retry.failed_ns:
                 # This is not the first failure, so wait. Two nodes may redirect to each other until
                 # both know of a change.
                 self._dispatcher.delay(pool, request, UNBOUND)
@@ -293,11 +294,11 @@ class ConnectionSupervisor(ConnectionEvents):
                 request.answer(UNCERTAIN)
             elif (
                 not self._dispatcher.record_failure(request)
-                and request.connection_losses >= MAX_CONNECTION_LOSSES
+                and request.retry.connection_losses >= MAX_CONNECTION_LOSSES
             ):
                 request.answer(UNCERTAIN if may_write(table, request) else CONNECTION_KEEPS_CLOSING)
             else:
-                request.connection_losses += 1
+                request.retry.connection_losses += 1
                 self._dispatcher.delay(pool, request, UNBOUND, is_outage)
         for request in upstream.take_queue():
             self._dispatcher.delay(pool, request, UNBOUND, is_outage)

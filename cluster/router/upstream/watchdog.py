@@ -86,7 +86,7 @@ class Watchdog:
             if request is not None:
                 requests = [request.argv] if request.group is None else request.group.requests
                 table = self._dispatcher.engine.table
-                request.is_runaway = any(
+                request.retry.is_runaway = any(
                     table.find_traits(argv) & traits.RUNS_SCRIPT for argv in requests
                 )
 
