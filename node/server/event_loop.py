@@ -70,10 +70,9 @@ UNAUTHENTICATED_READ_SIZE: Final = 1024
 # A router stops reading from a client while the client's requests that were forwarded to nodes, and
 # are still unanswered, exceed this many bytes.
 MAX_FORWARDED_BYTES: Final = 1024 * 1024
-# The clients with at least MIN_QUOTA_BYTES of such requests also divide this budget. A short
-# request takes about twenty times its size in memory.
-INPUT_BUDGET_BYTES: Final = 2 * MAX_FORWARDED_BYTES
-MIN_QUOTA_BYTES: Final = 1024
+# The clients with at least MIN_QUOTA_BYTES of such requests divide that budget equally, because a
+# short request takes many times its size in memory.
+MIN_QUOTA_BYTES: Final = 512
 # How much is sent to one client before other clients are served (Redis's NET_MAX_WRITES_PER_EVENT).
 MAX_WRITE_BYTES: Final = 64 * 1024
 MAX_SEPARATE_PARTS: Final = 6  # unsent reply parts beyond this number are joined
@@ -165,6 +164,8 @@ class EventLoop:
         # Backpressure on a router.
         self._quota_count = 0  # the number of connections with `has_quota`
         self._quota_bytes = MAX_FORWARDED_BYTES  # for each of them
+        # Throttled clients that are below their quota again, in the order in which they are read.
+        self._resumable: dict[Connection, None] = {}
 
         # Work of the current turn.
         self._serving = False  # a batch is running, and will flush `pending`
@@ -580,11 +581,11 @@ class EventLoop:
         if session.is_congested or connection.is_throttled:
             self._throttle(connection)
             return
-        if connection.backlog and session.blocked is None:
-            return  # the backlog must be executed first
         if connection.has_quota and self._is_saturated(connection):
             self._throttle(connection)
             return
+        if connection.backlog and session.blocked is None:
+            return  # the backlog must be executed first
         size = READ_SIZE if session.stream is None else ROUTER_READ_SIZE
         if parser.unauthenticated:
             size = UNAUTHENTICATED_READ_SIZE
@@ -680,6 +681,9 @@ class EventLoop:
             return session.is_congested
         if connection.parser.unauthenticated and promises.is_routed:
             return session.blocked is not None or len(connection.backlog) > 0
+        if connection.has_quota and connection.backlog and session.blocked is None:
+            # The poller would report the socket in every batch until the backlog is executed.
+            return not session.closing
         limit = self._quota_bytes if connection.has_quota else MAX_FORWARDED_BYTES
         if promises.request_size + connection.backlog_size < limit:
             return False
@@ -689,13 +693,35 @@ class EventLoop:
         return promises.count > 0
 
     def _set_quota(self, connection: Connection, has_quota: bool) -> None:
-        """Add a client to those that divide INPUT_BUDGET_BYTES, or remove it."""
+        """Add a client to those that divide MAX_FORWARDED_BYTES, or remove it."""
         if connection.has_quota != has_quota:
             connection.has_quota = has_quota
+            self._resumable.pop(connection, None)
             self._quota_count += 1 if has_quota else -1
-            quota = INPUT_BUDGET_BYTES // max(1, self._quota_count)
-            self._quota_bytes = max(MIN_QUOTA_BYTES, min(quota, MAX_FORWARDED_BYTES))
+            quota = MAX_FORWARDED_BYTES // max(1, self._quota_count)
+            self._quota_bytes = max(MIN_QUOTA_BYTES, quota)
             self._watch(connection, connection.watched)
+
+    def _resume_reading(self) -> None:
+        """Read from the clients in ``_resumable`` for a turn, or from one if backlogs wait.
+
+        If all were returned to the poller at once, the nodes' replies and every other client's
+        request would wait until thousands of pipelines had been read.
+        """
+        engine = self.engine
+        engine.begin_batch()
+        until = engine.ended_ns + TURN_NS
+        while self._resumable and engine.ended_ns <= until:
+            connection = next(iter(self._resumable))
+            del self._resumable[connection]
+            connection.wake()  # so that another batch follows, even if there is no input
+            try:
+                self._unthrottle(connection)
+                self._receive(connection)
+            except Exception:
+                self._drop_after_bug(connection)
+            if self.runnable:
+                return
 
     def _note_hangup(self, connection: Connection) -> None:
         """Read past a client's quota, to reach the end of its input.
@@ -938,9 +964,11 @@ class EventLoop:
             if self.runnable:
                 self._execute_runnable()
             if not self.pending and not self.runnable:
-                return
+                break
             if self.engine.ended_ns > self._turn_end:
-                return
+                break
+        if self._resumable:
+            self._resume_reading()
 
     def _send_pending(self) -> None:
         """Run the :mod:`.barriers`, such as the AOF sync, and then send the batch's replies."""
@@ -960,7 +988,10 @@ class EventLoop:
                     session.is_congested = False
                 if connection.is_throttled and not connection.closed:
                     if not self._is_saturated(connection):
-                        self._unthrottle(connection)  # it keeps its quota, since more input waits
+                        if connection.has_quota:
+                            self._resumable[connection] = None
+                        else:
+                            self._unthrottle(connection)
                 elif connection.has_quota and session.no_pending_replies and not connection.backlog:
                     self._set_quota(connection, False)
                 if session.killed or (
@@ -998,6 +1029,11 @@ class EventLoop:
     def _execute_runnable(self) -> None:
         """Execute the clients' leftover requests, client by client, until other tasks must run."""
         runnable = self.runnable
+        until = self._turn_end
+        if self._quota_count:
+            # An overloaded router has used up its turn by now, and would serve only one client.
+            self.engine.begin_batch()
+            until = self.engine.ended_ns + TURN_NS
         for _ in range(len(runnable)):
             connection = runnable.popleft()
             connection.is_runnable = False
@@ -1014,7 +1050,7 @@ class EventLoop:
                 self._add_pending(connection)
             # While a script is suspended, continue past the end of the turn. The backlogs' requests
             # are then only postponed, not executed, and so stay ahead of new requests.
-            if self.engine.ended_ns > self._turn_end and not self.engine.suspension.is_active:
+            if self.engine.ended_ns > until and not self.engine.suspension.is_active:
                 return
 
     def _drop_after_bug(self, connection: Connection) -> None:

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.node.server.event_loop import INPUT_BUDGET_BYTES, MAX_FORWARDED_BYTES, READ_SIZE, EventLoop
+from sentrio.node.server.event_loop import MAX_FORWARDED_BYTES, READ_SIZE, EventLoop
 from tests.simulation.everything import Helper
 from tests.simulation.routed import KEY, Pipeline, Scene, play
 from tests.workload.clients import Link
@@ -16,7 +16,7 @@ from tests.workload.clients import Link
 CLIENTS: Final = 64
 VALUE: Final = bytes(8000)
 # The part of this pipeline that exceeds a quota fits into the buffer of a simulated socket.
-WRITES: Final[Pipeline] = [("SET", KEY, VALUE)] * 10
+WRITES: Final[Pipeline] = [("SET", KEY, VALUE)] * 8
 HEALTHY_KEY: Final = "a"  # on the second shard
 
 
@@ -54,7 +54,7 @@ def test_input_beyond_the_budget_is_read_later() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         statistics = get_loop(scene).statistics
         links = await exhaust_budget(scene, "paused")
-        assert statistics.input < INPUT_BUDGET_BYTES + CLIENTS * READ_SIZE
+        assert statistics.input < MAX_FORWARDED_BYTES + CLIENTS * READ_SIZE
         await scene.cluster.call(scene.master, "CLIENT", "UNPAUSE")
         for link in links:
             assert [await link.read() for _ in WRITES] == [b"OK"] * len(WRITES)

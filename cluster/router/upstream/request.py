@@ -342,7 +342,11 @@ class Request:
         later, self.later = self.later, None
         if later is not None and self.sender is not None:
             retry, clock = self._retry, self.sender.session.engine.clock
-            if retry is not None and self.is_answered and 0 < retry.deadline <= clock.monotonic_ns():
+            if (
+                retry is not None
+                and self.is_answered
+                and 0 < retry.deadline <= clock.monotonic_ns()
+            ):
                 # The later request inherits the timeout, since it has waited just as long. A whole
                 # pipeline thus fails after one `router-timeout`.
                 later.retry.deadline = later.retry.deadline or max(retry.deadline, retry.failed_ns)
