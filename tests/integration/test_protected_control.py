@@ -56,8 +56,14 @@ class Deployment:
         )
         assert done.returncode == 0, done.stdout + done.stderr
         with log_in(self.base, PASSWORD) as client:
-            slots: Any = client("CLUSTER", "SLOTS")
-        low, high = sorted(slots, key=lambda row: row[0])
+
+            def list_slots() -> list[Any]:
+                slots: Any = client("CLUSTER", "SLOTS")
+                return sorted(slots, key=lambda row: row[0])
+
+            # A replica is listed only once it has announced an offset over the bus.
+            wait_until(lambda: len(list_slots()[0]) > 3, "the first shard's replica")
+            low, high = list_slots()
         self.first, self.second, self.replica = low[2][1], high[2][1], low[3][1]
 
     @property
