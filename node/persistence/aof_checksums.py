@@ -20,8 +20,6 @@ import re
 from typing import Final
 from zlib import crc32
 
-from sentrio.node.system.checksums import format_crc
-
 BATCH_TAG: Final = b"#CRC:"
 MAX_COMMENT_BYTES: Final = 1024
 """The maximum length of a comment line. Redis reads comments into a buffer of this size."""
@@ -55,7 +53,7 @@ def seal_batch(batch: bytes) -> bytes:
     b'#CRC:7:7:'
     """
     size = len(batch)
-    return b"#CRC:%d:%d:%b\r\n%b" % (size, size, format_crc(batch), batch)
+    return b"#CRC:%d:%d:%08x\r\n" % (size, size, crc32(batch)) + batch
 
 
 def encode_timestamp(seconds: int) -> bytes:

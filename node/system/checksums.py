@@ -11,25 +11,7 @@ import zlib
 from dataclasses import dataclass
 from typing import Final
 
-from librt.strings import BytesWriter
-from mypy_extensions import i64
-
 DIGITS: Final = 8
-_HEX_DIGITS: Final = b"0123456789abcdef"
-_crc32: Final = zlib.crc32
-
-
-def format_crc(content: bytes) -> bytes:
-    """Return the CRC-32 in hexadecimal. mypyc has no fast path for the format ``%08x``.
-
-    >>> format_crc(b"123456789"), format_crc(b"")
-    (b'cbf43926', b'00000000')
-    """
-    crc: i64 = _crc32(content)
-    digits = BytesWriter()
-    for shift in range(i64(28), -4, -4):
-        digits.append(_HEX_DIGITS[crc >> shift & 15])
-    return digits.getvalue()
 
 
 class ChecksumError(ValueError):
@@ -52,7 +34,7 @@ class Seal:
 
     def add(self, content: bytes) -> bytes:
         """Return the content with its checksum in front. The content must not have a zero byte."""
-        return b"%b%b%b%b" % (self.opening, format_crc(content), self.closing, content)
+        return b"%b%08x%b%b" % (self.opening, zlib.crc32(content), self.closing, content)
 
     def is_on(self, found: bytes) -> bool:
         """Return whether a file begins with a checksum, even one with a damaged byte."""
