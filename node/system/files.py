@@ -23,7 +23,7 @@ import trio
 
 from sentrio.node.system.compilation import USE_C
 from sentrio.node.system.sync_thread import SyncListener, SyncThread, SystemSyncThread, serve_syncs
-from sentrio.node.system.task_watch import poll_often, watch_descriptor
+from sentrio.node.system.task_watch import check_unread, poll_often, watch_descriptor
 
 if USE_C:
     from sentrio.node.native import sockets
@@ -198,6 +198,7 @@ class Files:
     async def wait_readable(self, descriptor: int) -> None:
         """Wait until the pipe has data or has reached its end."""
         watch_descriptor(descriptor)
+        check_unread(descriptor)
         await trio.lowlevel.wait_readable(descriptor)
 
     # Operations on paths.

@@ -19,7 +19,12 @@ import trio
 
 from sentrio.node.system.poller import Poller, open_poller
 from sentrio.node.system.stall_watch import StallWatch, open_stall_watch
-from sentrio.node.system.task_watch import poll_often, unwatch_descriptor, watch_descriptor
+from sentrio.node.system.task_watch import (
+    check_unread,
+    poll_often,
+    unwatch_descriptor,
+    watch_descriptor,
+)
 from sentrio.node.system.tls import SecureSocket, encrypt
 from sentrio.node.system.wire import SocketWire, Wire, open_wire
 
@@ -384,12 +389,13 @@ async def receive_when_ready(stream: trio.abc.Stream, size: int) -> bytes:
     """Receive at most ``size`` bytes from a mostly idle stream. Return b"" at EOF.
 
     This waits first and reads afterwards. trio's ``receive_some`` reads first and waits only if
-    there was nothing, so on an idle stream it makes twice as many system calls. Raises
+    there was nothing, so on an idle stream it pays for a failed read each time. Raises
     BrokenResourceError and ClosedResourceError.
     """
     if not isinstance(stream, trio.SocketStream):
         return bytes(await stream.receive_some(size))
     while True:
+        check_unread(stream.socket.fileno())
         await trio.lowlevel.wait_readable(stream.socket)
         try:
             return os.read(stream.socket.fileno(), size)

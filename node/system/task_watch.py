@@ -8,7 +8,8 @@ of four ways:
 2. Its deadline passes. trio's statistics have the next one, and :func:`move_deadline` reports
    changes.
 3. Its socket or pipe becomes ready. trio does not expose its own poller, so the watch polls the
-   descriptors given to :func:`watch_descriptor` too.
+   descriptors given to :func:`watch_descriptor` too. That reveals only new input, and
+   :func:`check_unread` covers the rest.
 4. A thread ends, or a connection is established. :func:`poll_often` covers such waits.
 
 All of these are hints. Whatever the watch misses is at most MAX_SPARE_MS late. The functions do
@@ -45,6 +46,7 @@ class TaskWatch:
         self.descriptors = open_poller()
         self.fd = self.descriptors.fileno()
         self.has_news = False  # a descriptor has become ready, or a deadline has moved
+        self.has_unread = False  # a task has begun to wait for input that had already arrived
         self.unwatched_waits = 0  # the number of tasks inside `poll_often`
         self._runnable: set[object] = set()
         self._poller = poller
@@ -69,7 +71,8 @@ class TaskWatch:
     def start(self) -> int:
         """Begin to watch. Return for how many milliseconds no other task needs to run."""
         self.has_news = False
-        if self._runnable or self.unwatched_waits:
+        if self._runnable or self.unwatched_waits or self.has_unread:
+            self.has_unread = False
             return 0
         if not self._is_polled:
             self._is_polled = True
@@ -103,6 +106,16 @@ def unwatch_descriptor(fd: int) -> None:
     if watch is not None:
         with contextlib.suppress(OSError):
             watch.descriptors.unregister(fd)
+
+
+def check_unread(fd: int) -> None:
+    """Report that a task is going to wait for input without having tried to read first."""
+    watch: TaskWatch | None = _CURRENT.get()
+    if watch is not None and fd >= 0:
+        probe: Any = select.poll()
+        probe.register(fd, READABLE)
+        if probe.poll(0):
+            watch.has_unread = True
 
 
 def move_deadline(scope: trio.CancelScope, deadline: float) -> None:

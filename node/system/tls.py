@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple
 import trio
 
 from sentrio.node.system.certificates import read_validities, read_versions
+from sentrio.node.system.task_watch import check_unread
 from sentrio.node.system.tls_wire import TlsWire, describe_tls_error
 from sentrio.node.system.version import IS_TESTED_PYTHON
 from sentrio.node.system.wire import DescriptorWire
@@ -282,6 +283,7 @@ class TlsStream(trio.abc.Stream):
         await trio.lowlevel.checkpoint_if_cancelled()
         while True:
             if self._begun:
+                check_unread(self.socket.fileno())
                 await trio.lowlevel.wait_readable(self.socket)
             self._begun = True
             try:

@@ -14,7 +14,8 @@ from sentrio.node.engine.command import Command
 from sentrio.node.engine.guards import STAGE_ACL
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Reply
-from sentrio.node.system.network import SystemNetwork
+from sentrio.node.system.files import SYSTEM_FILES
+from sentrio.node.system.network import SystemNetwork, receive_when_ready
 from sentrio.node.system.poller import Poller, open_poller
 from sentrio.node.system.task_watch import (
     IS_SUPPORTED,
@@ -81,6 +82,23 @@ async def test_a_stream_is_watched_until_the_event_loop_reads_it(poller: Poller)
         watch.stop()
         await outbound.send_all(b"x")
         assert not poller.poll(0)
+
+
+@pytest.mark.parametrize("kind", ["stream", "descriptor"])
+@pytest.mark.parametrize(("unread", "spare_ms"), [(b"", MAX_SPARE_MS), (b"x", 0)])
+async def test_a_wait_for_input_that_has_already_arrived_leaves_no_spare_time(
+    poller: Poller, kind: str, unread: bytes, spare_ms: int
+) -> None:
+    watch = TaskWatch(poller)
+    ours, theirs = trio.socket.socketpair()
+    with ours, theirs:
+        await theirs.send(unread)
+        with trio.move_on_after(0):
+            if kind == "stream":
+                await receive_when_ready(trio.SocketStream(ours), 1)
+            else:
+                await SYSTEM_FILES.wait_readable(ours.fileno())
+        assert [watch.start(), watch.start()] == [spare_ms, MAX_SPARE_MS]
 
 
 @pytest.mark.parametrize(("waking_request", "pause_ms"), [(0, MAX_SPARE_MS), (10, 10)])
