@@ -22,6 +22,7 @@ from tests.simulation.blocked_clients import (
     play_with_workers,
     send,
 )
+from tests.simulation.process import Process
 from tests.simulation.routed import Scene
 from tests.simulation.two_shards import get_participant
 
@@ -34,6 +35,13 @@ ADD: Final = "XADD {b}q 1-1 text first"
 CREATE_GROUP: Final = "XGROUP CREATE {b}q g $ MKSTREAM"
 WARM_UP: Final = "MSET {a}x 0 {b}x 0"  # afterwards, a transaction prepares in its first round
 TRANSACTION: Final = f"MULTI; INCR {{a}}x; {PUSH}; EXEC"
+
+
+async def freeze_other_master(scene: Scene, client: AsyncConnection) -> Process:
+    # The next MULTI would otherwise wait while the router asks the frozen node for the ACL rules.
+    await client.call("PING")
+    scene.cluster.second[0].freeze(True)
+    return scene.cluster.second[0]
 
 
 def parse(text: str) -> list[list[str]]:
@@ -130,8 +138,7 @@ def test_a_signal_that_expires_during_a_slow_commit_is_delivered(fails_over: boo
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         await send(client, WARM_UP)
         await workers.add(POP, 2)
-        other = scene.cluster.second[0]
-        other.freeze(True)
+        other = await freeze_other_master(scene, client)
         async with trio.open_nursery() as nursery:
             release = TRANSACTION.replace("EXEC", "PEXPIRE {b}q 10; EXEC")
             nursery.start_soon(client.pipeline, parse(release))
@@ -210,8 +217,7 @@ def test_a_push_does_not_wait_for_the_locked_destination_of_a_move() -> None:
         await send(client, WARM_UP)
         await workers.add(MOVE)
         await workers.add("BLPOP {c}taken {b}other 0")
-        other = scene.cluster.second[0]
-        other.freeze(True)
+        other = await freeze_other_master(scene, client)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(client.pipeline, parse("MULTI; INCR {a}x; DEL {c}taken; EXEC"))
             await trio.sleep(0.02)

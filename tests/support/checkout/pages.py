@@ -234,7 +234,8 @@ def run_in_sandbox(
 def matches(shown: str, printed: str) -> bool:
     """Return whether a command has printed what its page shows.
 
-    Numbers, IDs and the width of columns may differ. A line `...` stands for any lines.
+    Numbers, IDs and the width of columns may differ. A line `...` stands for any lines. A slow
+    machine may also print the progress of a node's start.
     """
     pattern = ""
     for line in shown.splitlines():
@@ -243,7 +244,8 @@ def matches(shown: str, printed: str) -> bool:
         else:
             words = [_NUMBER.sub(_NUMBER.pattern, re.escape(word)) for word in line.split()]
             pattern += r" *" + r" +".join(words) + r" *\n"
-    return re.fullmatch(pattern, printed) is not None
+    quiet = re.sub(r"(?m)^.* is (loading|receiving|writing|catching up)\b.*: \d.*\n", "", printed)
+    return any(re.fullmatch(pattern, text) for text in (printed, quiet))
 
 
 def change(line: CommandLine, old: str, new: str) -> CommandLine:
