@@ -63,7 +63,7 @@ PUSHES_RIGHT: Final = 1 << 41
 SHORTENS_LIST: Final = 1 << 42
 
 # What a command without keys waits for while transactions hold locks at its node.
-IGNORES_LOCKS: Final = 1 << 43  # it belongs to the commit protocol, so it never waits
+IGNORES_LOCKS: Final = 1 << 43  # it belongs to the commit protocol, so it waits for no lock
 RELEASES_LOCKS: Final = 1 << 44  # it can end a transaction, and is never resent
 CHANGES_SLOT: Final = 1 << 45  # its first argument is a slot, which must be unused
 INSPECTS: Final = 1 << 46  # it sees data, although it is not flagged as a read

@@ -1,8 +1,8 @@
 """The connections over which a router's transaction coordinators reach the masters.
 
 All transactions share one connection to each master, on which the router logs in with its own
-credentials. A node never blocks on this connection, so a request that waits for a lock cannot delay
-the request that releases the lock.
+credentials. A node never waits for a lock on this connection, because that would delay the request
+that releases the lock.
 """
 
 # Compiled by mypyc with -O2.
