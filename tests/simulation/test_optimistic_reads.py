@@ -49,7 +49,7 @@ class Validator:
 
 
 def test_reads_take_one_round_and_two_after_a_write(monkeypatch: pytest.MonkeyPatch) -> None:
-    # A pipeline that arrives in pieces is forwarded request by request.
+    # A pipeline that arrives in chunks is forwarded request by request.
     monkeypatch.setattr("tests.simulation.network.MAX_CHUNKS", 1)
     reads: list[tuple[Pipeline, Reply]] = [
         ([MGET], [b"1", b"2"]),

@@ -22,9 +22,9 @@ from tests.simulation.blocked_clients import (
     play_with_workers,
     send,
 )
-from tests.simulation.process import Process
 from tests.simulation.routed import Scene
 from tests.simulation.two_shards import get_participant
+from tests.workload.platform import Process
 
 POP: Final = "BLPOP {b}q 0"
 MOVE: Final = "BLMOVE {b}q {c}taken LEFT RIGHT 0"
