@@ -15,7 +15,7 @@ import redis
 from bench.benchmark import SizeOption, benchmark, count_option, report_progress
 from bench.programs import Servers
 from bench.results import Measurement, Table, max_value
-from sentrio.cluster.operator.deployment.local.plan import DOWN_AFTER_MS
+from sentrio.cluster.operator.model.local.plan import DOWN_AFTER_MS
 from tests.production.machines import SYSTEM_PYTHON, find_obstacle
 from tests.production.site import LIMIT_SECONDS, IoredisWriter, Site, Writer, open_site, read_writes
 from tests.production.wheels import build_wheels, write_wheels

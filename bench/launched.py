@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import psutil
 
-from sentrio.cluster.operator.deployment.local.plan import NODE_TIMEOUT_MS
+from sentrio.cluster.operator.model.local.plan import NODE_TIMEOUT_MS
 from sentrio.testing import SENTRIO, Cluster
 
 UNIT: Final = "% of a core"

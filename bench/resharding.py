@@ -34,7 +34,7 @@ from bench.results import (
 )
 from bench.rounds import run_rounds
 from bench.shards import TIMEOUT
-from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY, Dialect
+from sentrio.cluster.operator.model.slot_jobs import REDIS, VALKEY, Dialect
 from sentrio.node.protocol.slots import SLOTS
 from sentrio.testing import SENTRIO, Cluster, ClusterNode, ServerProcess, wait_until
 from tests.support.clients.wire import Client

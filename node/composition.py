@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 from sentrio.node.config import Config
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
+from sentrio.node.key_transfer.component import Migration
 from sentrio.node.keyspace.data_type import DataType
-from sentrio.node.migration.migration import Migration
 from sentrio.node.module_api import Module
 from sentrio.node.module_api.component import Modules
 from sentrio.node.modules.json.declaration import module as json_module

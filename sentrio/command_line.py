@@ -97,7 +97,7 @@ class _Programs(CliGroup):
             "Stop the cluster that `sentrio up` runs, in the background or in a terminal.",
         ),
         "migrate": (
-            "sentrio.cluster.operator.migration.command",
+            "sentrio.cluster.operator.migrate.command",
             "migrate",
             "Move the data of a running Redis or Valkey deployment here, and cut over.",
         ),

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.managed.protocol.open_slots import MoveStep, Obstacle, choose_step, find_target
-from sentrio.cluster.member.migration.dialer import MigrationDialer, Rejected
-from sentrio.cluster.member.migration.other_databases import make_migrate
+from sentrio.cluster.member.slot_moves.dialer import MigrationDialer, Rejected
+from sentrio.cluster.member.slot_moves.other_databases import make_migrate
 from sentrio.cluster.transactions.protocol.locks import SLOT_MASK, WHOLE_SHARD, Locks
 from sentrio.node.client.codec import Word, encode_requests
 from sentrio.node.client.errors import ErrorReply
@@ -29,8 +29,8 @@ from sentrio.node.server.waiting import wait_for_script
 if TYPE_CHECKING:
     from sentrio.cluster.managed.context import ManagedContext
     from sentrio.cluster.protocol.state import ClusterNode
+    from sentrio.node.key_transfer.component import Migration
     from sentrio.node.keyspace.database import Database
-    from sentrio.node.migration.migration import Migration
     from sentrio.node.server.server import Server
 
 RETRY_SECONDS: Final = 0.5

@@ -16,9 +16,9 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.member.migration.grant_guard import list_requests
-from sentrio.cluster.member.migration.other_databases import make_migrate
 from sentrio.cluster.member.slot_contents import BATCH_KEYS
+from sentrio.cluster.member.slot_moves.grant_guard import list_requests
+from sentrio.cluster.member.slot_moves.other_databases import make_migrate
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ROUTE
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from sentrio.cluster.member.slot_keys import DepartingKeys
     from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.session import Session
-    from sentrio.node.migration.key_transfer import KeyTransfer
-    from sentrio.node.migration.migration import Migration
+    from sentrio.node.key_transfer.component import Migration
+    from sentrio.node.key_transfer.transfer import KeyTransfer
     from sentrio.node.services.routed_subscribers import RoutedSubscribers
 
 RESEND_INTERVAL_NS: Final = 200_000_000
@@ -49,7 +49,7 @@ FENCED: Final = b"TRYAGAIN A later MIGRATE of the source's shard has replaced th
 class SentKeys(Component):
     """Records the keys that MIGRATE sends, and checks fencing tokens at the target.
 
-    Implements :class:`sentrio.node.migration.migration.TransferLog`.
+    Implements :class:`sentrio.node.key_transfer.component.TransferLog`.
     """
 
     def __init__(

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.cluster.member.migration.dialer import MigrationDialer, Rejected
 from sentrio.cluster.member.slot_keys import slot_index
+from sentrio.cluster.member.slot_moves.dialer import MigrationDialer, Rejected
 from sentrio.cluster.placement.colocation import (
     CROWDED_BELOW,
     EXPORT_INTERVAL_SECONDS_PER_GB,

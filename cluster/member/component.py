@@ -24,11 +24,11 @@ from sentrio.cluster.member.config_file import (
     parse_state,
 )
 from sentrio.cluster.member.endpoints import find_replication_port
-from sentrio.cluster.member.migration.component import SlotMigration
 from sentrio.cluster.member.routing import Redirector
 from sentrio.cluster.member.saving import Saver
 from sentrio.cluster.member.slot_contents import SlotContents
 from sentrio.cluster.member.slot_keys import DepartingKeys, ForeignSlots, HiddenSlots, SlotIndex
+from sentrio.cluster.member.slot_moves.component import SlotMigration
 from sentrio.cluster.protocol.driver import ClusterDriver
 from sentrio.cluster.protocol.machine import TICKS_PER_SECOND, Machine
 from sentrio.cluster.protocol.state import (

@@ -13,8 +13,8 @@ from sentrio.cluster.member.commands.slot_stats import SlotStatsCommand
 from sentrio.cluster.member.commands.slots import SlotCommands
 from sentrio.cluster.member.component import ClusterMode
 from sentrio.cluster.member.config_file import SEAL
-from sentrio.cluster.member.migration.other_databases import OtherDatabases
 from sentrio.cluster.member.node_view import NodeView
+from sentrio.cluster.member.slot_moves.other_databases import OtherDatabases
 from sentrio.cluster.member.subscriptions import AnnouncedSubscriptions
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import STAGE_ROUTE

@@ -16,7 +16,7 @@ from sentrio.cluster.router.workers.siblings import Siblings
 from sentrio.node.composition import BUNDLED_MODULES, DATA_GROUPS
 from sentrio.node.engine.component import Component, find_component
 from sentrio.node.engine.guards import STAGE_ROUTE
-from sentrio.node.migration import migration
+from sentrio.node.key_transfer import component as key_transfer
 from sentrio.node.module_api.component import Modules
 from sentrio.node.persistence import aof, snapshots
 from sentrio.node.replication import acknowledgements, failover, master_side, replication
@@ -66,7 +66,7 @@ REMOTE: Final[Sequence[Group]] = (
     failover.GROUP,
     master_side.GROUP,
     replication.GROUP,
-    migration.GROUP,
+    key_transfer.GROUP,
 )
 
 

@@ -8,8 +8,8 @@ The servers load them by themselves.
 import sys
 from pathlib import Path
 
-from sentrio.cluster.operator.deployment import authority
-from sentrio.cluster.operator.deployment.local.certificates import LOCAL_HOSTS
+from sentrio.cluster.operator.model import authority
+from sentrio.cluster.operator.model.local.certificates import LOCAL_HOSTS
 
 
 def main(folder: Path, hosts: list[str]) -> None:

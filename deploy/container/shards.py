@@ -32,8 +32,8 @@ from form import (
 )
 from membership import Layout, Views, list_owners, make_plan
 
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.versions import check_version
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.versions import check_version
 from sentrio.node.client.address import Address
 from sentrio.node.client.blocking import BlockingConnection
 from sentrio.node.client.errors import ErrorReply

@@ -213,7 +213,7 @@ class ServerGroup(FaultTarget, Generic[N]):
             launcher.preload()
         self._folder = Path(tempfile.mkdtemp(prefix="group-", dir=launcher.folder))
         if self.tls:
-            from sentrio.cluster.operator.deployment.local import certificates
+            from sentrio.cluster.operator.model.local import certificates
 
             certificates.prepare(self._folder)
             authority = self._folder / certificates.FOLDER / certificates.AUTHORITY

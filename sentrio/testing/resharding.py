@@ -8,8 +8,8 @@ from collections.abc import Collection
 import trio
 
 from sentrio.cluster.operator.cli.display import EventDisplay
-from sentrio.cluster.operator.deployment.encryption import open_network
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.encryption import open_network
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.mover import execute_moves
 from sentrio.cluster.placement.balancing import Move

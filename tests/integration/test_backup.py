@@ -17,8 +17,8 @@ from sentrio.cluster.operator.backup import saving
 from sentrio.cluster.operator.backup.attempts import Unavailable
 from sentrio.cluster.operator.backup.servers import Servers
 from sentrio.cluster.operator.backup.write_pause import WritePause
-from sentrio.cluster.operator.deployment.errors import find_failure
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import find_failure
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.transactions.protocol import messages
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials

@@ -12,7 +12,7 @@ from redis.cluster import RedisCluster
 
 from sentrio.cluster.operator.admin import forming
 from sentrio.cluster.operator.cli.display import EventDisplay
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials

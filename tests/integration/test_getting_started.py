@@ -7,7 +7,7 @@ import re
 import subprocess
 from typing import Any
 
-from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT, SENTINEL_PORT_OFFSET
+from sentrio.cluster.operator.model.local.plan import FIRST_PORT, SENTINEL_PORT_OFFSET
 from sentrio.testing import SENTRIO, Cluster, scale_timeout, wait_until
 from tests.support.checkout.installation import ROOT
 from tests.support.checkout.pages import list_command_lines

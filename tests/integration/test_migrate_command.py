@@ -15,7 +15,7 @@ import trio
 from sentrio.cluster.operator.backup.loader import Loader
 from sentrio.cluster.operator.backup.servers import Servers
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import encode_requests
 from sentrio.node.client.info import count_keys

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from sentrio.cluster.operator.admin.commands import cluster as tool
-from sentrio.cluster.operator.deployment.errors import EXIT_REFUSED
+from sentrio.cluster.operator.model.errors import EXIT_REFUSED
 from sentrio.node.protocol import refusals
 from sentrio.testing import Cluster, ClusterNode
 from tests.conftest import require_newest

@@ -16,7 +16,7 @@ import psutil
 import pytest
 import trio
 
-from sentrio.cluster.operator.deployment.local.control import ask
+from sentrio.cluster.operator.model.local.control import ask
 from sentrio.cluster.transactions.protocol.locks import key_lock
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import SENTRIO, free_port, free_port_range, scale_timeout, wait_until

@@ -19,7 +19,7 @@ import trustme
 from cryptography import x509
 
 from sentrio.cluster.operator.console.server import _ReloadingConfig
-from sentrio.cluster.operator.deployment.encryption import open_network
+from sentrio.cluster.operator.model.encryption import open_network
 from sentrio.node.client.address import Address
 from sentrio.node.client.blocking import BlockingConnection
 from sentrio.node.client.connection import AsyncConnection

@@ -22,8 +22,8 @@ import psutil
 import pytest
 from redis.cluster import RedisCluster
 
-from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Failed
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.up import processes
 from sentrio.cluster.operator.up.readiness import await_answers
 from sentrio.node.client.address import Address

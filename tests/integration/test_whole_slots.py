@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY
+from sentrio.cluster.operator.model.slot_jobs import REDIS, VALKEY
 from sentrio.node.protocol.slots import key_slot
 from sentrio.testing import SENTRIO, ClusterNode, scale_timeout, wait_until
 from tests.conftest import require_newest, require_valkey

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import trio
 
 from sentrio.cluster.operator.chaos.schedule import KILL, STOP
-from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.model.errors import Failed
 from sentrio.node.client.address import Address
 from sentrio.testing import Cluster, SentinelProcess, Sentinels, ServerProcess
 from sentrio.testing.group import SERVICE

@@ -12,8 +12,8 @@ from sentrio.cluster.operator.chaos.history import MasterChange
 from sentrio.cluster.operator.chaos.master_client import MasterClient
 from sentrio.cluster.operator.chaos.schedule import MASTER, SENTINEL, Victim
 from sentrio.cluster.operator.chaos.target import ChaosTarget
-from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Failed
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import parse_pairs, raise_if_error
 from sentrio.node.client.connection import AsyncConnection

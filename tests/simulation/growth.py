@@ -32,7 +32,7 @@ from sentrio.catalog.topology import (
     ShardEntry,
     TopologyDraft,
 )
-from sentrio.cluster.operator.deployment.local.plan import (
+from sentrio.cluster.operator.model.local.plan import (
     DOWN_AFTER_MS,
     FAILOVER_TIMEOUT_MS,
     NODE_TIMEOUT_MS,

@@ -6,7 +6,7 @@ from typing import Final
 
 import pytest
 
-from sentrio.cluster.operator.deployment.guarantees import (
+from sentrio.cluster.operator.model.guarantees import (
     LOSS,
     NO_LOG,
     NO_SPARE,

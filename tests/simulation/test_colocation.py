@@ -12,8 +12,8 @@ from contextlib import closing
 import pytest
 import trio
 
-from sentrio.cluster.operator.deployment.colocation import LEASE_MS, suspend_colocation
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.colocation import LEASE_MS, suspend_colocation
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.info import parse_info

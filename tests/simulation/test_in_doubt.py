@@ -11,8 +11,8 @@ import trio
 
 from sentrio.cluster.operator.admin.membership import add_node, del_node, fail_over
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.resharding.fixing import fix
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.transactions.protocol import messages

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.up.readiness import await_router
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection

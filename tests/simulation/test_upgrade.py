@@ -16,8 +16,8 @@ import pytest
 import trio
 
 from sentrio.cluster.managed.component import ManagedCluster
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.router.upstream import connector
 from sentrio.node.client.address import Address
 from sentrio.node.consensus.codec import encode

@@ -16,8 +16,8 @@ from sentrio.cluster.operator.backup.instant import Snapshotter
 from sentrio.cluster.operator.backup.servers import Servers
 from sentrio.cluster.operator.backup.snapshot import Snapshot
 from sentrio.cluster.operator.backup.verification import TYPES
-from sentrio.cluster.operator.deployment.errors import Refused, find_failure
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Refused, find_failure
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot

@@ -11,10 +11,10 @@ from rich.console import Console
 from sentrio.cluster.operator.admin.membership import del_node
 from sentrio.cluster.operator.admin.recovery import recover
 from sentrio.cluster.operator.cli.display import PLAIN_WIDTH, Display
-from sentrio.cluster.operator.deployment.errors import EXPECTED_ERRORS, find_failure
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.slot_jobs import SlotJob
-from sentrio.cluster.operator.deployment.topology import Member
+from sentrio.cluster.operator.model.errors import EXPECTED_ERRORS, find_failure
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.slot_jobs import SlotJob
+from sentrio.cluster.operator.model.topology import Member
 from sentrio.cluster.operator.resharding.fixing import fix
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.reshaping import (

@@ -17,8 +17,8 @@ from sentrio.cluster.operator.backup.loader import Loader
 from sentrio.cluster.operator.backup.servers import Servers
 from sentrio.cluster.operator.backup.verification import TYPES
 from sentrio.cluster.operator.cli.display import EventDisplay, ProgressMeter
-from sentrio.cluster.operator.deployment.errors import Failed, find_failure
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Failed, find_failure
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import SLOTS

@@ -31,7 +31,7 @@ from sentrio.node.services.keys.commands import choose_keys
 
 if TYPE_CHECKING:
     from sentrio.cluster.member.component import ClusterMode
-    from sentrio.cluster.member.migration.other_databases import OtherDatabases
+    from sentrio.cluster.member.slot_moves.other_databases import OtherDatabases
     from sentrio.node.engine.blocking import Wait
     from sentrio.node.engine.engine import Engine
 
@@ -96,7 +96,7 @@ class SlotCommands(ClusterFamily):
 
         A resharding tool that handles only database 0 takes an empty reply to mean that the slot
         has been migrated. So the keys of the other databases are migrated before that reply is sent
-        (:mod:`..migration.other_databases`).
+        (:mod:`..slot_moves.other_databases`).
         """
         cluster = self._mode
         slot = integer(argv[2])

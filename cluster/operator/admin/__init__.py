@@ -7,5 +7,5 @@
 - :mod:`.forming` makes a cluster match a list of nodes, with :mod:`.placement` and :mod:`.quorum`.
 - :mod:`.inspection` checks a cluster, and :mod:`.passwords` changes its credentials.
 
-Each command asks every node for its view (`deployment/`), and shows its plan before it acts.
+Each command asks every node for its view (`model/`), and shows its plan before it acts.
 """

@@ -7,9 +7,9 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.node_pool import NodePool, pause_polling
-from sentrio.cluster.operator.deployment.topology import Member
+from sentrio.cluster.operator.model.errors import Failed
+from sentrio.cluster.operator.model.node_pool import NodePool, pause_polling
+from sentrio.cluster.operator.model.topology import Member
 from sentrio.node.client.codec import Word
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.protocol.slots import format_slots

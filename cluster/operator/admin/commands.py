@@ -64,7 +64,7 @@ RISKS = (
     "certificate",
     "scrub",
 )
-"""The kinds of risk that `check --ignore` accepts, as defined in `deployment/risks.py`. They are
+"""The kinds of risk that `check --ignore` accepts, as defined in `model/risks.py`. They are
 repeated here because that module is too slow to import for shell completion.
 """
 

@@ -32,11 +32,11 @@ from sentrio.cluster.operator.admin.placement import (
     plan_attachments,
 )
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, find_failure
-from sentrio.cluster.operator.deployment.names import resolve_host
-from sentrio.cluster.operator.deployment.node_pool import PROGRESS_TIMEOUT_SECONDS, NodePool
-from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.cluster.operator.model.deadline import ProgressDeadline
+from sentrio.cluster.operator.model.errors import Failed, Refused, find_failure
+from sentrio.cluster.operator.model.names import resolve_host
+from sentrio.cluster.operator.model.node_pool import PROGRESS_TIMEOUT_SECONDS, NodePool
+from sentrio.cluster.operator.model.topology import Member, Topology
 from sentrio.cluster.operator.resharding.journal import ReshardJournal
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.reshaping import RebalanceRequest, rebalance

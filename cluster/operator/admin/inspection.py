@@ -12,25 +12,25 @@ from typing import Any, Final
 from sentrio.cluster.operator.admin.membership import describe_line, describe_members
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.cli.replies import format_reply
-from sentrio.cluster.operator.deployment.diagnosis import (
+from sentrio.cluster.operator.model.diagnosis import (
     blocking,
     diagnose,
     diagnose_guarantees,
     diagnose_replicas,
 )
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.inventory import take_inventory
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.ranges import format_ranges
-from sentrio.cluster.operator.deployment.risks import diagnose_risks
-from sentrio.cluster.operator.deployment.routers import diagnose_routers, fetch_routers
-from sentrio.cluster.operator.deployment.sentinels import (
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.inventory import take_inventory
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.ranges import format_ranges
+from sentrio.cluster.operator.model.risks import diagnose_risks
+from sentrio.cluster.operator.model.routers import diagnose_routers, fetch_routers
+from sentrio.cluster.operator.model.sentinels import (
     ReportedCluster,
     diagnose_sentinel,
     fetch_sentinel_view,
     list_shards,
 )
-from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.model.topology import Topology
 from sentrio.cluster.operator.observer.health import HEALTHY, assess
 from sentrio.cluster.operator.observer.observer import DeploymentObserver, observe_once
 from sentrio.cluster.operator.observer.survey import Severity

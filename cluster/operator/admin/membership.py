@@ -17,30 +17,30 @@ from sentrio.cluster.operator.admin.layout import (
 )
 from sentrio.cluster.operator.admin.quorum import check_majority_without
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.balance import plan_evacuation, plan_promotions
-from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
-from sentrio.cluster.operator.deployment.diagnosis import (
+from sentrio.cluster.operator.model.balance import plan_evacuation, plan_promotions
+from sentrio.cluster.operator.model.deadline import ProgressDeadline
+from sentrio.cluster.operator.model.diagnosis import (
     DIVERGED,
     blocking,
     describe_broken_link,
     diagnose,
     diagnose_replicas,
 )
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.names import (
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.names import (
     find_master,
     find_member,
     find_node,
     resolve_host,
 )
-from sentrio.cluster.operator.deployment.node_pool import (
+from sentrio.cluster.operator.model.node_pool import (
     NodePool,
     is_stable,
     knows_all,
     pause_polling,
 )
-from sentrio.cluster.operator.deployment.ranges import format_ranges
-from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.cluster.operator.model.ranges import format_ranges
+from sentrio.cluster.operator.model.topology import Member, Topology
 from sentrio.cluster.operator.resharding.data_types import check_replica
 from sentrio.cluster.operator.resharding.memory import keep_within_memory
 from sentrio.cluster.operator.resharding.move_options import MoveOptions

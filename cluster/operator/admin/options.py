@@ -8,7 +8,7 @@ import click
 
 from sentrio.cluster.operator.backup import DEFAULT_STALL_TIMEOUT_SECONDS
 from sentrio.cluster.operator.cli.options import ADDRESS, F, ParsedType, add_options
-from sentrio.cluster.operator.deployment.ranges import parse_ranges
+from sentrio.cluster.operator.model.ranges import parse_ranges
 from sentrio.cluster.operator.resharding.batches import MAX_KEYS, ROUND_BYTES
 from sentrio.cluster.operator.resharding.move_options import STALL_TIMEOUT_SECONDS, MoveOptions
 

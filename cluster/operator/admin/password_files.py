@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.local.plan import SECRET_NAME
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.local.plan import SECRET_NAME
 from sentrio.node.config.credentials import PASSWORD, SECRET
 from sentrio.node.protocol.words import split_words
 from sentrio.node.system.replacement import replace_file

@@ -21,9 +21,9 @@ from typing import Any, Final
 
 from sentrio.cluster.operator.admin.password_files import CredentialFiles, find_files
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.routers import RouterReport, fetch_routers
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.routers import RouterReport, fetch_routers
 from sentrio.node.client.address import Address, parse_address
 from sentrio.node.client.codec import parse_pairs
 from sentrio.node.client.connection import AsyncConnection

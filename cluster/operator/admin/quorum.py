@@ -17,10 +17,10 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool, pause_polling
-from sentrio.cluster.operator.deployment.sentinels import ReportedCluster, fetch_sentinel_view
-from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.node_pool import NodePool, pause_polling
+from sentrio.cluster.operator.model.sentinels import ReportedCluster, fetch_sentinel_view
+from sentrio.cluster.operator.model.topology import Member, Topology
 from sentrio.node.client.address import Address, parse_address
 from sentrio.node.client.codec import parse_pairs
 from sentrio.node.client.errors import ErrorReply, Unreachable

@@ -14,10 +14,10 @@ import trio
 from sentrio.cluster.operator.admin import quorum
 from sentrio.cluster.operator.admin.bootstrap import write_catalog
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.guarantees import ACTING_STATES, find_newest
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.topology import Member
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.guarantees import ACTING_STATES, find_newest
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.topology import Member
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import parse_info
 from sentrio.node.protocol.slots import format_slots, parse_slots

@@ -35,14 +35,14 @@ from sentrio.cluster.operator.archive.times import format_time, read_clock
 from sentrio.cluster.operator.backup.attempts import Unavailable, gather
 from sentrio.cluster.operator.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.clocks import CLOCK_REMEDY, ClockSample, sample_clock
-from sentrio.cluster.operator.deployment.errors import (
+from sentrio.cluster.operator.model.clocks import CLOCK_REMEDY, ClockSample, sample_clock
+from sentrio.cluster.operator.model.errors import (
     EXPECTED_ERRORS,
     Failed,
     Refused,
     find_failure,
 )
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import trio
 
 from sentrio.cluster.operator.archive.times import read_clock
-from sentrio.cluster.operator.deployment.clocks import ClockSample
+from sentrio.cluster.operator.model.clocks import ClockSample
 
 
 class MajorityClock:

@@ -18,7 +18,7 @@ from sentrio.cluster.operator.archive.spool import Spool, has_room
 from sentrio.cluster.operator.backup.attempts import Unavailable
 from sentrio.cluster.operator.backup.servers import ShardMaster
 from sentrio.cluster.operator.backup.snapshot import MAX_SILENCE_SECONDS, Snapshot
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.codec import Request
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.info import parse_info

@@ -17,7 +17,7 @@ from sentrio.cluster.operator.backup.attempts import Unavailable, gather
 from sentrio.cluster.operator.backup.instant import COOLDOWN_FACTOR
 from sentrio.cluster.operator.backup.servers import ShardMaster
 from sentrio.cluster.operator.backup.write_pause import WritePause
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.codec import Reply, Request, raise_if_error
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import parse_view

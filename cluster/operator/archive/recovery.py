@@ -38,7 +38,7 @@ from sentrio.cluster.operator.backup.manifest import (
     ManifestEntry,
 )
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.node.protocol.slots import parse_slots
 from sentrio.node.rdb.omissions import Omissions
 

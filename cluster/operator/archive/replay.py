@@ -15,7 +15,7 @@ from typing import IO, Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.node.client.progress import StallTimer, measure_bytes
 from sentrio.node.composition import NodeComponents, compose
 from sentrio.node.config import ConfigFileError, make_config

@@ -25,7 +25,7 @@ from sentrio.cluster.operator.archive.segments import (
     encode_trailer,
 )
 from sentrio.cluster.operator.archive.times import read_clock
-from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.model.errors import Failed
 
 SEGMENT_BYTES: Final = 8 << 20
 MAX_SEGMENT_POINTS: Final = 300

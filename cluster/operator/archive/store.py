@@ -22,7 +22,7 @@ import trio
 
 from sentrio.cluster.operator.archive import S3_SCHEME
 from sentrio.cluster.operator.backup.saving import FOLDER_MODE, PARTIAL_SUFFIX
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.node.system.files import SYSTEM_FILES
 
 T = TypeVar("T")

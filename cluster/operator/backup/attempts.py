@@ -8,9 +8,9 @@ from typing import TypeVar
 import trio
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.errors import Failed, find_failure
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.retries import (
+from sentrio.cluster.operator.model.errors import Failed, find_failure
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.retries import (
     TOPOLOGY_CHANGED,
     TRANSIENT,
     Backoff,

@@ -13,7 +13,7 @@ from typing import Final
 from sentrio.cluster.operator.backup.attempts import Unavailable, gather, is_transient
 from sentrio.cluster.operator.backup.batching import KeyFilter
 from sentrio.cluster.operator.backup.loader import Loader
-from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.model.errors import Failed
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request, encode_requests
 from sentrio.node.client.errors import ErrorReply

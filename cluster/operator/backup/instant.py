@@ -15,7 +15,7 @@ from sentrio.cluster.operator.backup.attempts import Unavailable, gather
 from sentrio.cluster.operator.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.backup.snapshot import Snapshot
 from sentrio.cluster.operator.backup.write_pause import WritePause
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.node.client.codec import raise_if_error
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import parse_view

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.model.errors import Failed
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 

@@ -14,7 +14,7 @@ from sentrio.cluster.operator.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.backup.verification import TYPES
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.cli.replies import format_key
-from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.model.errors import Failed
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request
 from sentrio.node.client.connection import AsyncConnection

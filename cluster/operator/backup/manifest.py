@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.node.protocol.slots import find_ranges, parse_range
 
 MANIFEST_NAME: Final = "manifest.json"

@@ -11,8 +11,8 @@ from sentrio.cluster.operator.backup.limits import MIN_REQUEST_LIMIT_BYTES, lift
 from sentrio.cluster.operator.backup.servers import ShardMaster, format_slots
 from sentrio.cluster.operator.backup.verification import Contents
 from sentrio.cluster.operator.cli.replies import format_key
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.rdb.format import HASH_METADATA, STREAM_5
 

@@ -24,9 +24,9 @@ from sentrio.cluster.operator.backup.unsupported import (
 from sentrio.cluster.operator.backup.users import restore_users
 from sentrio.cluster.operator.backup.verification import TYPES, Contents, verify
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
-from sentrio.cluster.operator.deployment.colocation import suspend_colocation
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, find_failure
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.colocation import suspend_colocation
+from sentrio.cluster.operator.model.errors import Failed, Refused, find_failure
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.codec import Word, encode_requests
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.progress import format_seconds

@@ -33,10 +33,10 @@ from sentrio.cluster.operator.backup.servers import Servers
 from sentrio.cluster.operator.backup.snapshot import Snapshot
 from sentrio.cluster.operator.backup.users import collect_users, format_users
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.colocation import suspend_colocation
-from sentrio.cluster.operator.deployment.deadline import report_progress
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.colocation import suspend_colocation
+from sentrio.cluster.operator.model.deadline import report_progress
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.progress import format_seconds
 from sentrio.node.system.files import SYSTEM_FILES, FileWriter

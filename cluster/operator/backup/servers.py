@@ -8,17 +8,17 @@ from dataclasses import dataclass
 from typing import Final
 
 from sentrio.cluster.operator.backup.attempts import Unavailable, gather
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.guarantees import (
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.guarantees import (
     DISK,
     MEMORY,
     REPLICAS,
     UNAVAILABLE_STATES,
     read_sync_report,
 )
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.ranges import format_ranges
-from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.ranges import format_ranges
+from sentrio.cluster.operator.model.topology import Member, Topology
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
 from sentrio.node.client.info import count_keys, list_replicas, parse_info, parse_subfields

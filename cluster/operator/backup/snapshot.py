@@ -6,8 +6,8 @@ from typing import Final
 
 from sentrio.cluster.operator.backup.attempts import Unavailable
 from sentrio.cluster.operator.backup.servers import ShardMaster
-from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Failed
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.codec import Request
 from sentrio.node.rdb.format import END, MAGIC, VALKEY_MAGIC
 from sentrio.node.replication.payload import Payload, PayloadError

@@ -11,8 +11,8 @@ from sentrio.cluster.operator.backup.limits import exchange_any_size
 from sentrio.cluster.operator.backup.servers import ShardMaster
 from sentrio.cluster.operator.backup.verification import TYPES, Contents
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import key_slot

@@ -14,8 +14,8 @@ from typing import TypeAlias
 from sentrio.cluster.operator.backup.attempts import gather, is_transient
 from sentrio.cluster.operator.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Request
 from sentrio.node.client.errors import ErrorReply, Unreachable

@@ -30,7 +30,7 @@ from sentrio.cluster.operator.backup.module_values import make_registry
 from sentrio.cluster.operator.backup.users import Users, parse_users
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.cli.replies import format_key
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.node.composition import BUNDLED_MODULES, DATA_TYPES
 from sentrio.node.module_api.foreign import Translations
 from sentrio.node.module_api.metadata import (

@@ -27,7 +27,7 @@ import trio
 
 from sentrio.cluster.operator.backup.attempts import Unavailable, gather
 from sentrio.cluster.operator.backup.servers import ShardMaster
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD
 from sentrio.cluster.transactions.protocol.messages import (
     KEEP,

@@ -20,7 +20,7 @@ from sentrio.cluster.operator.cli.options import (
     take_network,
     tls_options,
 )
-from sentrio.cluster.operator.deployment.errors import (
+from sentrio.cluster.operator.model.errors import (
     EXIT_DONE,
     EXIT_PROBLEMS,
     Refused,
@@ -251,7 +251,7 @@ def chaos(
         run,
     )
     from sentrio.cluster.operator.cli.entry import adopt_url
-    from sentrio.cluster.operator.deployment.local import certificates, control
+    from sentrio.cluster.operator.model.local import certificates, control
     from sentrio.node.client.login import Credentials
 
     if length[0] > length[1]:

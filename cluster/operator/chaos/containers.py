@@ -16,7 +16,7 @@ from sentrio.cluster.operator.chaos.processes import (
 )
 from sentrio.cluster.operator.chaos.schedule import CLOCK, FULL, PARTITION, SLOW, ClusterSize
 from sentrio.cluster.operator.chaos.target import run
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.system.clock import SHIFT_VARIABLE
 

@@ -10,9 +10,9 @@ from sentrio.cluster.operator.chaos.master_client import MasterClient
 from sentrio.cluster.operator.chaos.schedule import Victim
 from sentrio.cluster.operator.chaos.shard_client import ShardClient
 from sentrio.cluster.operator.chaos.target import ChaosTarget
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.topology import Topology
 from sentrio.node.client.address import Address
 
 VIEW_TIMEOUT_SECONDS: Final = 1.0

@@ -11,9 +11,9 @@ import trio
 
 from sentrio.cluster.operator.chaos.health import SURVEY_TIMEOUT_SECONDS, HealthChecker
 from sentrio.cluster.operator.chaos.schedule import ClusterSize
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.routers import find_answering, find_entry, find_router
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.routers import find_answering, find_entry, find_router
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.login import Credentials

@@ -8,11 +8,11 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.chaos.schedule import MASTER, SENTINEL, ClusterSize, Victim
-from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.sentinels import ReportedCluster, fetch_monitored_clusters
-from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.model.deadline import ProgressDeadline
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.sentinels import ReportedCluster, fetch_monitored_clusters
+from sentrio.cluster.operator.model.topology import Topology
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info

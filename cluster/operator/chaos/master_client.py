@@ -9,7 +9,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.chaos.history import MasterChange
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request
 from sentrio.node.client.connection import AsyncConnection

@@ -23,12 +23,12 @@ from sentrio.cluster.operator.chaos.schedule import (
     ClusterSize,
 )
 from sentrio.cluster.operator.chaos.target import run
-from sentrio.cluster.operator.deployment.errors import (
+from sentrio.cluster.operator.model.errors import (
     EXPECTED_ERRORS,
     Failed,
 )
-from sentrio.cluster.operator.deployment.local.control import NotRunning, ask
-from sentrio.cluster.operator.deployment.local.folder import (
+from sentrio.cluster.operator.model.local.control import NotRunning, ask
+from sentrio.cluster.operator.model.local.folder import (
     list_sentinel_ports,
     node_home,
     require_cluster,

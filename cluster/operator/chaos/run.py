@@ -29,8 +29,8 @@ from sentrio.cluster.operator.chaos.report import (
 from sentrio.cluster.operator.chaos.schedule import Fault, list_schedule
 from sentrio.cluster.operator.chaos.target import ChaosTarget
 from sentrio.cluster.operator.chaos.workload import Workload
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, ToolError
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Failed, Refused, ToolError
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.login import Credentials

@@ -9,9 +9,9 @@ import trio
 
 from sentrio.cluster.operator.chaos.history import MasterChange
 from sentrio.cluster.operator.chaos.master_client import MasterClient
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.topology import Topology
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.topology import View

@@ -8,7 +8,7 @@ from typing import Protocol
 import trio
 
 from sentrio.cluster.operator.chaos.schedule import ClusterSize
-from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.model.errors import Failed
 from sentrio.node.client.address import Address
 
 

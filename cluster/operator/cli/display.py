@@ -27,8 +27,8 @@ from rich.progress import (
 from rich.table import Table
 from rich.text import Text
 
-from sentrio.cluster.operator.deployment.errors import Declined, Refused
-from sentrio.cluster.operator.deployment.remedies import add_option
+from sentrio.cluster.operator.model.errors import Declined, Refused
+from sentrio.cluster.operator.model.remedies import add_option
 from sentrio.node.client.errors import WrongPassword
 from sentrio.node.client.progress import PROGRESS_INTERVAL_SECONDS, format_seconds
 

@@ -19,11 +19,11 @@ import click
 import trio
 from click.core import ParameterSource
 
-from sentrio.cluster.operator.deployment.errors import EXIT_UNREACHABLE, EXPECTED_ERRORS
-from sentrio.cluster.operator.deployment.local.certificates import list_client_files
-from sentrio.cluster.operator.deployment.local.control import fetch_plan
-from sentrio.cluster.operator.deployment.local.folder import require_cluster
-from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
+from sentrio.cluster.operator.model.errors import EXIT_UNREACHABLE, EXPECTED_ERRORS
+from sentrio.cluster.operator.model.local.certificates import list_client_files
+from sentrio.cluster.operator.model.local.control import fetch_plan
+from sentrio.cluster.operator.model.local.folder import require_cluster
+from sentrio.cluster.operator.model.local.plan import ClusterPlan
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.url import ServerUrl, parse_address_or_url
 

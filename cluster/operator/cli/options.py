@@ -185,7 +185,7 @@ def take_network(options: dict[str, Any]) -> Connector:
 
     Raises UsageError.
     """
-    from sentrio.cluster.operator.deployment.encryption import open_network
+    from sentrio.cluster.operator.model.encryption import open_network
     from sentrio.node.system.network import SystemNetwork
 
     names = ("cacert", "cacertdir", "cert", "key", "insecure", "sni")

@@ -13,7 +13,7 @@ import trio
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.cli.entry import choose_entries
 from sentrio.cluster.operator.cli.options import describe_folder, take_network
-from sentrio.cluster.operator.deployment.errors import (
+from sentrio.cluster.operator.model.errors import (
     EXIT_DONE,
     EXIT_INTERRUPTED,
     EXIT_PROBLEMS,
@@ -22,8 +22,8 @@ from sentrio.cluster.operator.deployment.errors import (
     find_failure,
     get_exit_code,
 )
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.routers import find_entry
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.routers import find_entry
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
 from sentrio.node.client.address import Address
@@ -39,7 +39,7 @@ class CommandRunner:
     """Runs one command: logs in, does the work, prints the outcome, and exits.
 
     The constructor removes the common options from ``options``. Expected errors become a message
-    and an exit code (see `deployment/errors.py`). :mod:`.entry` explains ``entry`` and
+    and an exit code (see `model/errors.py`). :mod:`.entry` explains ``entry`` and
     ``fallback``.
     """
 

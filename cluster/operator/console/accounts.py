@@ -22,8 +22,8 @@ from sentrio.cluster.operator.console.keyspace import KeyBrowser
 from sentrio.cluster.operator.console.prompt import Prompts
 from sentrio.cluster.operator.console.reports import Reports
 from sentrio.cluster.operator.console.settings import ConsoleSettings
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request, Word

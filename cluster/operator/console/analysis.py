@@ -22,8 +22,8 @@ from sentrio.cluster.operator.console.keyspace import (
     ScanPosition,
     check_replies,
 )
-from sentrio.cluster.operator.deployment.colocation import suspend_colocation
-from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.model.colocation import suspend_colocation
+from sentrio.cluster.operator.model.errors import Failed
 from sentrio.cluster.operator.observer.survey import NodeStatus
 from sentrio.node.client.codec import Reply, parse_pairs
 from sentrio.node.client.errors import ErrorReply

@@ -15,12 +15,12 @@ import trio
 from sentrio.cluster.operator.cli.options import ADDRESS, common_options, describe_folder
 from sentrio.cluster.operator.cli.run import CommandRunner
 from sentrio.cluster.operator.console.settings import ConsoleSettings
-from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
-from sentrio.cluster.operator.deployment.errors import EXIT_DONE, run_reporting_errors
-from sentrio.cluster.operator.deployment.local.certificates import open_local_network
-from sentrio.cluster.operator.deployment.local.control import fetch_plan
-from sentrio.cluster.operator.deployment.local.folder import BACKUPS_NAME, require_cluster
-from sentrio.cluster.operator.deployment.local.plan import CONSOLE_PORT
+from sentrio.cluster.operator.model.deadline import ProgressDeadline
+from sentrio.cluster.operator.model.errors import EXIT_DONE, run_reporting_errors
+from sentrio.cluster.operator.model.local.certificates import open_local_network
+from sentrio.cluster.operator.model.local.control import fetch_plan
+from sentrio.cluster.operator.model.local.folder import BACKUPS_NAME, require_cluster
+from sentrio.cluster.operator.model.local.plan import CONSOLE_PORT
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
 from sentrio.help import CliCommand

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, parse_pairs
 from sentrio.node.client.errors import ErrorReply

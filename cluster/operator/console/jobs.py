@@ -12,7 +12,7 @@ from typing import Final, Literal
 import trio
 
 from sentrio.cluster.operator.cli.display import EventDisplay, ProgressMeter
-from sentrio.cluster.operator.deployment.errors import EXPECTED_ERRORS, Refused, find_failure
+from sentrio.cluster.operator.model.errors import EXPECTED_ERRORS, Refused, find_failure
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.system.bug_log import record_bug
 

@@ -16,10 +16,10 @@ import trio
 
 from sentrio.cluster.operator.chaos.target import run
 from sentrio.cluster.operator.console.shop import Shop
-from sentrio.cluster.operator.deployment.errors import EXPECTED_ERRORS, Refused
-from sentrio.cluster.operator.deployment.local.control import EventCallback, ask, ignore
-from sentrio.cluster.operator.deployment.local.firewall import has_group, make_drop_rule
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import EXPECTED_ERRORS, Refused
+from sentrio.cluster.operator.model.local.control import EventCallback, ask, ignore
+from sentrio.cluster.operator.model.local.firewall import has_group, make_drop_rule
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
 from sentrio.node.client.address import Address
 

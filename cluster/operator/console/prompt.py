@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 import trio
 
 from sentrio.cluster.operator.cli.replies import format_reply
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.prompt.precautions import PendingConfirmation, find_confirmation
 from sentrio.cluster.operator.prompt.session import STREAMING, PromptSession, list_names, parse_line

@@ -19,8 +19,8 @@ from sentrio.cluster.operator.admin.inspection import CheckRequest, examine
 from sentrio.cluster.operator.cli.display import EventDisplay
 from sentrio.cluster.operator.console.indexes import IndexListing, read_indexes
 from sentrio.cluster.operator.console.jobs import describe_failure
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.prompt.command_docs import CommandHelp, read_command_docs
 from sentrio.cluster.operator.resharding.loads import measure_loads
 from sentrio.node.client.address import Address

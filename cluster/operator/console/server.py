@@ -24,7 +24,7 @@ from sentrio.cluster.operator.console.pages.handling import show_http_error
 from sentrio.cluster.operator.console.settings import ConsoleSettings
 from sentrio.cluster.operator.console.state import Console
 from sentrio.cluster.operator.console.web_server import serve_clients
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
 from sentrio.node.client.address import Address

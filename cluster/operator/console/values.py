@@ -19,7 +19,7 @@ from sentrio.cluster.operator.console.keyspace import (
     KeyFacts,
     check_replies,
 )
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.node.client.codec import Reply, Request, parse_pairs
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.protocol.number import format_double

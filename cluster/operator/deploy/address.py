@@ -13,7 +13,7 @@ from typing import Final
 from sentrio.cluster.operator.deploy.plan import DeploymentPlan, Host
 from sentrio.cluster.operator.deploy.services import CONFIG_FOLDER
 from sentrio.cluster.operator.deploy.systemd import TARGET
-from sentrio.cluster.operator.deployment.local.plan import DOWN_AFTER_MS
+from sentrio.cluster.operator.model.local.plan import DOWN_AFTER_MS
 from sentrio.node.client.address import LOOPBACK, Address
 
 ADDRESS_UNIT: Final = "sentrio-address.service"

@@ -43,8 +43,8 @@ from sentrio.cluster.operator.deploy.plan import (
 )
 from sentrio.cluster.operator.deploy.rollout import Rollout
 from sentrio.cluster.operator.deploy.settings import list_plan_changes
-from sentrio.cluster.operator.deployment.errors import EXIT_DONE, Refused, run_reporting_errors
-from sentrio.cluster.operator.deployment.names import resolve_host
+from sentrio.cluster.operator.model.errors import EXIT_DONE, Refused, run_reporting_errors
+from sentrio.cluster.operator.model.names import resolve_host
 from sentrio.help import CliCommand
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import Unreachable

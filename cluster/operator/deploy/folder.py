@@ -33,12 +33,12 @@ from sentrio.cluster.operator.deploy.services import (
     list_services,
 )
 from sentrio.cluster.operator.deploy.systemd import format_units
-from sentrio.cluster.operator.deployment.authority import (
+from sentrio.cluster.operator.model.authority import (
     KeyPair,
     create_authority,
     issue_certificate,
 )
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.node.client.address import Address
 from sentrio.node.system.replacement import replace_file
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from sentrio.cluster.operator.deployment.errors import Failed
+from sentrio.cluster.operator.model.errors import Failed
 
 MODULES_NAME: Final = "modules"
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.node.client.address import Address
 from sentrio.node.protocol.numerals import human_size
 

@@ -37,11 +37,11 @@ from sentrio.cluster.operator.deploy.installer import INSTALLER_NAME, format_hos
 from sentrio.cluster.operator.deploy.plan import FIRST_NODE_PORT, ROUTER_PORT, DeploymentPlan, Host
 from sentrio.cluster.operator.deploy.services import list_services
 from sentrio.cluster.operator.deploy.systemd import TARGET
-from sentrio.cluster.operator.deployment.encryption import open_network
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import PROGRESS_TIMEOUT_SECONDS, NodePool
-from sentrio.cluster.operator.deployment.routers import find_entry
-from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.model.encryption import open_network
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.node_pool import PROGRESS_TIMEOUT_SECONDS, NodePool
+from sentrio.cluster.operator.model.routers import find_entry
+from sentrio.cluster.operator.model.topology import Topology
 from sentrio.cluster.operator.resharding import journal
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.node.client.address import Address

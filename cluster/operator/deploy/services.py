@@ -19,13 +19,13 @@ from sentrio.cluster.operator.deploy.plan import (
     DeploymentPlan,
     Host,
 )
-from sentrio.cluster.operator.deployment.local.plan import (
+from sentrio.cluster.operator.model.local.plan import (
     DATABASES,
     DOWN_AFTER_MS,
     FAILOVER_TIMEOUT_MS,
     NODE_TIMEOUT_MS,
 )
-from sentrio.cluster.operator.deployment.renewal import FOLLOW_VARIABLE
+from sentrio.cluster.operator.model.renewal import FOLLOW_VARIABLE
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.config.credentials import CREDENTIALS_NAME
 

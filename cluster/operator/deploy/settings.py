@@ -12,8 +12,8 @@ from typing import Final
 
 from sentrio.cluster.operator.backup.attempts import gather
 from sentrio.cluster.operator.deploy.plan import DeploymentPlan, Host
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.placement.memory import ShardMemory
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import parse_pairs

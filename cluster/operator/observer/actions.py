@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.cluster.operator.observer.failovers import FAILOVER_TIMEOUT_SECONDS
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.survey import NodeStatus, ServerRole, Survey

@@ -9,9 +9,9 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import ToolError
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.slot_sizes import find_incurable
+from sentrio.cluster.operator.model.errors import ToolError
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.slot_sizes import find_incurable
 from sentrio.cluster.operator.observer.probes import NodeProbe
 from sentrio.cluster.operator.observer.survey import NodeStatus, Severity, Survey
 from sentrio.cluster.placement.memory import ShardMemory, Shards, list_overfull

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, REPLICAS
-from sentrio.cluster.operator.deployment.remedies import explain_lost_host, explain_lost_shard
+from sentrio.cluster.operator.model.guarantees import ASYNCHRONOUS, REPLICAS
+from sentrio.cluster.operator.model.remedies import explain_lost_host, explain_lost_shard
 from sentrio.cluster.operator.observer.obstacles import TAKEOVER_EXPECTED
 from sentrio.cluster.operator.observer.survey import (
     CONNECTING,

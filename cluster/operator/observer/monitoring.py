@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from sentrio.cluster.operator.deployment.sentinels import DOWN_FLAGS
+from sentrio.cluster.operator.model.sentinels import DOWN_FLAGS
 from sentrio.cluster.operator.observer.failovers import Milestone
 from sentrio.cluster.operator.observer.survey import LogEvent, Severity
 from sentrio.node.client.address import Address

@@ -7,7 +7,7 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.observer.failovers import NodeObservation, find_orphans
 from sentrio.cluster.operator.observer.probes import NodeProbe, read_master
 from sentrio.node.client.address import Address

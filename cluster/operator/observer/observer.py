@@ -12,11 +12,11 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.guarantees import NO_SPARE, STOPS, WAITING
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.remedies import is_deployed
-from sentrio.cluster.operator.deployment.routers import RouterReport, fetch_routers
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.guarantees import NO_SPARE, STOPS, WAITING
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.remedies import is_deployed
+from sentrio.cluster.operator.model.routers import RouterReport, fetch_routers
 from sentrio.cluster.operator.observer.changes import compare
 from sentrio.cluster.operator.observer.failovers import (
     DetectedFailover,

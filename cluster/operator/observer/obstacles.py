@@ -12,12 +12,12 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
-from sentrio.cluster.operator.deployment.guarantees import (
+from sentrio.cluster.operator.model.guarantees import (
     ACTING_STATES,
     SyncReport,
     read_sync_report,
 )
-from sentrio.cluster.operator.deployment.remedies import explain_lost_shard, format_request
+from sentrio.cluster.operator.model.remedies import explain_lost_shard, format_request
 from sentrio.cluster.operator.observer.probes import NodeProbe
 from sentrio.cluster.operator.observer.sentinels import SentinelProbe
 from sentrio.cluster.operator.observer.survey import (

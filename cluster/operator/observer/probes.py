@@ -15,7 +15,7 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.guarantees import UNAVAILABLE_STATES
+from sentrio.cluster.operator.model.guarantees import UNAVAILABLE_STATES
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request
 from sentrio.node.client.connection import AsyncConnection

@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from sentrio.cluster.operator.deployment.clocks import (
+from sentrio.cluster.operator.model.clocks import (
     CLOCK_REMEDY,
     describe_skew,
     list_skewed_clocks,
     sample_clock,
 )
-from sentrio.cluster.operator.deployment.guarantees import (
+from sentrio.cluster.operator.model.guarantees import (
     NO_SPARE,
     SyncProblem,
     find_sync_problems,
     read_sync_report,
 )
-from sentrio.cluster.operator.deployment.routers import RouterReport
+from sentrio.cluster.operator.model.routers import RouterReport
 from sentrio.cluster.operator.observer.probes import REFUSED, NodeProbe, ServerProbe, get_integer
 from sentrio.cluster.operator.observer.sentinels import SentinelProbe
 from sentrio.cluster.operator.observer.survey import (

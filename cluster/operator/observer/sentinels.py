@@ -15,7 +15,7 @@ from typing import Final
 import trio
 
 from sentrio.catalog.topology import MAX_MESHED_NODES
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.observer.failovers import Milestone
 from sentrio.cluster.operator.observer.hello import HELLO_INTERVAL_SECONDS, find_sentinel
 from sentrio.cluster.operator.observer.monitoring import (

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import EXPECTED_ERRORS
-from sentrio.cluster.operator.deployment.local.control import ask, connect
+from sentrio.cluster.operator.model.errors import EXPECTED_ERRORS
+from sentrio.cluster.operator.model.local.control import ask, connect
 from sentrio.node.client.address import Address
 
 REPLY_TIMEOUT_SECONDS: Final = 2.0

@@ -47,7 +47,7 @@ class NodeStatus:
     - ``silent`` is how many seconds ago the server stopped answering, or None.
     - ``detail`` is shown after the state, and gives its duration or progress.
     - ``guarantee`` says where the acknowledged writes of a master's shard are stored, as in
-      `deployment/guarantees.py`. For a replica, it is `asynchronous` if the replica takes no part
+      `model/guarantees.py`. For a replica, it is `asynchronous` if the replica takes no part
       in synchronous replication.
     - ``is_in_sync`` is whether a replica is in the in-sync set, and ``is_eligible`` whether it may
       join the set.

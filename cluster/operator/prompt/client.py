@@ -8,8 +8,8 @@ from typing import Final
 import click
 
 from sentrio.cluster.operator.cli.replies import format_raw, format_reply
-from sentrio.cluster.operator.deployment.errors import EXPECTED_ERRORS
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import EXPECTED_ERRORS
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.prompt.command_docs import CommandHelp, read_command_docs
 from sentrio.cluster.operator.prompt.session import STREAMING, PromptSession, list_names
 from sentrio.node.client.address import Address

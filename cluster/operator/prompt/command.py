@@ -14,15 +14,15 @@ import trio
 from sentrio.cluster.operator.cli.entry import choose_entries
 from sentrio.cluster.operator.cli.options import ADDRESS, connection_options, take_network
 from sentrio.cluster.operator.cli.terminal import is_interactive
-from sentrio.cluster.operator.deployment.errors import (
+from sentrio.cluster.operator.model.errors import (
     EXIT_DONE,
     EXIT_INTERRUPTED,
     EXIT_PROBLEMS,
     Refused,
     run_reporting_errors,
 )
-from sentrio.cluster.operator.deployment.local.plan import ROUTER_PORT
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.local.plan import ROUTER_PORT
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.prompt.client import PromptClient
 from sentrio.cluster.operator.prompt.session import parse_line
 from sentrio.help import CliCommand

@@ -12,7 +12,7 @@ from prompt_toolkit.document import Document
 from prompt_toolkit.history import InMemoryHistory
 from prompt_toolkit.shortcuts import CompleteStyle
 
-from sentrio.cluster.operator.deployment.errors import EXPECTED_ERRORS
+from sentrio.cluster.operator.model.errors import EXPECTED_ERRORS
 from sentrio.cluster.operator.prompt.client import PromptClient
 from sentrio.cluster.operator.prompt.command_docs import CommandHelp
 from sentrio.cluster.operator.prompt.hints import find_hint

@@ -1,4 +1,4 @@
-"""Moves slots by atomic slot migration (see `deployment/slot_jobs.py`).
+"""Moves slots by atomic slot migration (see `model/slot_jobs.py`).
 
 A job keeps running after the tool that started it has exited. So the tool waits for the nodes'
 existing jobs before it starts one. Ctrl-C cancels the tool's own jobs.
@@ -18,11 +18,11 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
-from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.retries import FATAL, StaleTopology, classify
-from sentrio.cluster.operator.deployment.slot_jobs import REDIS, VALKEY, Dialect, SlotJob
-from sentrio.cluster.operator.deployment.topology import Member
+from sentrio.cluster.operator.model.errors import Failed
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.retries import FATAL, StaleTopology, classify
+from sentrio.cluster.operator.model.slot_jobs import REDIS, VALKEY, Dialect, SlotJob
+from sentrio.cluster.operator.model.topology import Member
 from sentrio.cluster.operator.resharding.planning import split_groups
 from sentrio.node.client.codec import Word
 from sentrio.node.client.errors import ErrorReply, Unreachable

@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.topology import Member, Topology
 from sentrio.cluster.operator.resharding.mover import MAX_KEYS_SHOWN, format_typed_keys
 from sentrio.cluster.operator.resharding.planning import group_by_route
 from sentrio.cluster.placement.balancing import Move

@@ -9,7 +9,7 @@ from typing import Any, Final
 import trio
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.diagnosis import (
+from sentrio.cluster.operator.model.diagnosis import (
     EPOCHS,
     Finding,
     blocking,
@@ -17,15 +17,15 @@ from sentrio.cluster.operator.deployment.diagnosis import (
     diagnose_guarantees,
     disputed,
 )
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import (
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.node_pool import (
     POLL_INTERVAL_SECONDS,
     NodePool,
     total_keys,
 )
-from sentrio.cluster.operator.deployment.ranges import format_ranges
-from sentrio.cluster.operator.deployment.retries import StaleTopology
-from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.model.ranges import format_ranges
+from sentrio.cluster.operator.model.retries import StaleTopology
+from sentrio.cluster.operator.model.topology import Topology
 from sentrio.cluster.operator.resharding.atomic_moves import await_jobs
 from sentrio.cluster.operator.resharding.data_types import check_moves
 from sentrio.cluster.operator.resharding.move_options import MoveOptions

@@ -17,9 +17,9 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.node_pool import POLL_INTERVAL_SECONDS, NodePool
-from sentrio.cluster.operator.deployment.retries import Backoff, StaleTopology
-from sentrio.cluster.operator.deployment.topology import Member
+from sentrio.cluster.operator.model.node_pool import POLL_INTERVAL_SECONDS, NodePool
+from sentrio.cluster.operator.model.retries import Backoff, StaleTopology
+from sentrio.cluster.operator.model.topology import Member
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info

@@ -12,9 +12,9 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.topology import Topology
 from sentrio.node.client.codec import Reply, parse_pairs
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.protocol.slots import SLOTS

@@ -8,14 +8,14 @@ from typing import Any, Final
 import trio
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.slot_sizes import (
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.slot_sizes import (
     find_incurable,
     measure_shards,
     measure_slots,
 )
-from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.model.topology import Topology
 from sentrio.cluster.placement.balancing import (
     Move,
     NoRoom,

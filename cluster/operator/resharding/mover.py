@@ -31,11 +31,11 @@ import trio
 
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.cli.replies import format_key
-from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
-from sentrio.cluster.operator.deployment.diagnosis import blocking, diagnose
-from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.retries import (
+from sentrio.cluster.operator.model.deadline import ProgressDeadline
+from sentrio.cluster.operator.model.diagnosis import blocking, diagnose
+from sentrio.cluster.operator.model.errors import Failed
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.retries import (
     BUSY_KEY,
     MAX_BACKOFF_SECONDS,
     TOPOLOGY_CHANGED,
@@ -45,7 +45,7 @@ from sentrio.cluster.operator.deployment.retries import (
     StaleTopology,
     classify,
 )
-from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.cluster.operator.model.topology import Member, Topology
 from sentrio.cluster.operator.resharding.atomic_moves import AtomicMover
 from sentrio.cluster.operator.resharding.batches import (
     KeyBatch,

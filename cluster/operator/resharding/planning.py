@@ -9,7 +9,7 @@ from typing import Final
 
 from sortedcontainers import SortedList
 
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.placement.balancing import Move
 from sentrio.node.protocol.slots import SLOTS
 

@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.model.topology import Topology
 
 
 @dataclass(frozen=True, slots=True)

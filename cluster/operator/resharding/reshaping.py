@@ -12,12 +12,12 @@ from typing import Any, Final, TypeVar
 import click
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.diagnosis import OPEN, blocking, diagnose
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.names import find_master
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.ranges import format_ranges
-from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.model.diagnosis import OPEN, blocking, diagnose
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.names import find_master
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.ranges import format_ranges
+from sentrio.cluster.operator.model.topology import Topology
 from sentrio.cluster.operator.resharding.data_types import check_moves
 from sentrio.cluster.operator.resharding.fixing import (
     apply_repairs,

@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.cluster.operator.model.errors import Failed
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.topology import Member, Topology
 from sentrio.cluster.transactions.protocol.messages import (
     COMMIT,
     IS_ABSENT,

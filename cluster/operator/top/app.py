@@ -15,7 +15,7 @@ from textual.events import Resize
 from textual.widget import Widget
 from textual.widgets import Footer, Static
 
-from sentrio.cluster.operator.deployment.errors import (
+from sentrio.cluster.operator.model.errors import (
     EXPECTED_ERRORS,
     ToolError,
 )

@@ -14,14 +14,14 @@ import trio
 from sentrio.cluster.operator.cli.options import ADDRESS, common_options
 from sentrio.cluster.operator.cli.run import CommandRunner
 from sentrio.cluster.operator.cli.terminal import is_interactive
-from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
-from sentrio.cluster.operator.deployment.errors import (
+from sentrio.cluster.operator.model.deadline import ProgressDeadline
+from sentrio.cluster.operator.model.errors import (
     EXIT_DONE,
     EXIT_DOWN,
     EXIT_PROBLEMS,
     run_reporting_errors,
 )
-from sentrio.cluster.operator.deployment.local.plan import FIRST_PORT
+from sentrio.cluster.operator.model.local.plan import FIRST_PORT
 from sentrio.cluster.operator.observer.health import DOWN, HEALTHY, assess
 from sentrio.cluster.operator.observer.observer import DeploymentObserver, observe_once
 from sentrio.cluster.operator.observer.survey import (

@@ -9,8 +9,8 @@ from typing import Final
 
 from rich.text import Text
 
-from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, REPLICAS
-from sentrio.cluster.operator.deployment.remedies import add_option
+from sentrio.cluster.operator.model.guarantees import ASYNCHRONOUS, REPLICAS
+from sentrio.cluster.operator.model.remedies import add_option
 from sentrio.cluster.operator.observer.health import Health, assess
 from sentrio.cluster.operator.observer.survey import NodeStatus, Severity, Survey
 from sentrio.cluster.operator.top.table import (

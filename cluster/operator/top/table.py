@@ -10,7 +10,7 @@ from typing import Final
 
 from rich.text import Text
 
-from sentrio.cluster.operator.deployment.guarantees import ASYNCHRONOUS, DISK, MEMORY, REPLICAS
+from sentrio.cluster.operator.model.guarantees import ASYNCHRONOUS, DISK, MEMORY, REPLICAS
 from sentrio.cluster.operator.observer.health import assess
 from sentrio.cluster.operator.observer.survey import (
     OK,

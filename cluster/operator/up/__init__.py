@@ -2,7 +2,7 @@
 
 Each cluster has a supervisor, a process without a terminal. :mod:`.command` has the command lines.
 :mod:`.options` builds a plan from the options and the contents of the cluster's folder. The code
-for the plan, the folder and the control socket is in `deployment/local/`, because other programs
+for the plan, the folder and the control socket is in `model/local/`, because other programs
 use it too.
 
 **Processes and control.** :mod:`.launch` starts the supervisor, after :mod:`.ports` has claimed all

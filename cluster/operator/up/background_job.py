@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.local.control import EventCallback
+from sentrio.cluster.operator.model.local.control import EventCallback
 
 EXIT_TIMEOUT_SECONDS: Final = 5.0
 

@@ -15,7 +15,7 @@ import trio
 
 from sentrio.cluster.operator.cli.options import DEFAULT_FOLDER, describe_folder
 from sentrio.cluster.operator.cli.terminal import is_interactive
-from sentrio.cluster.operator.deployment.errors import (
+from sentrio.cluster.operator.model.errors import (
     EXIT_DONE,
     EXPECTED_ERRORS,
     Refused,
@@ -24,26 +24,26 @@ from sentrio.cluster.operator.deployment.errors import (
     get_exit_code,
     run_reporting_errors,
 )
-from sentrio.cluster.operator.deployment.local.control import (
+from sentrio.cluster.operator.model.local.control import (
     EventCallback,
     NotRunning,
     ask,
     fetch_plan,
 )
-from sentrio.cluster.operator.deployment.local.folder import (
+from sentrio.cluster.operator.model.local.folder import (
     RESIZING,
     FolderInUse,
     read_size,
     require_cluster,
 )
-from sentrio.cluster.operator.deployment.local.plan import (
+from sentrio.cluster.operator.model.local.plan import (
     CONSOLE_PORT,
     DOWN_AFTER_MS,
     FIRST_PORT,
     ROUTER_PORT,
     SENTINELS,
 )
-from sentrio.cluster.operator.deployment.remedies import add_option
+from sentrio.cluster.operator.model.remedies import add_option
 from sentrio.cluster.operator.up.foreground import Foreground, await_result
 from sentrio.cluster.operator.up.kind import check_kind
 from sentrio.cluster.operator.up.launch import launch

@@ -15,13 +15,13 @@ from typing import Any
 import trio
 
 from sentrio.cluster.operator.cli.options import describe_folder
-from sentrio.cluster.operator.deployment.errors import (
+from sentrio.cluster.operator.model.errors import (
     EXIT_DONE,
     EXPECTED_ERRORS,
 )
-from sentrio.cluster.operator.deployment.local.certificates import open_local_network
-from sentrio.cluster.operator.deployment.local.control import EventCallback, ask, wrap
-from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
+from sentrio.cluster.operator.model.local.certificates import open_local_network
+from sentrio.cluster.operator.model.local.control import EventCallback, ask, wrap
+from sentrio.cluster.operator.model.local.plan import ClusterPlan
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
 from sentrio.cluster.operator.observer.survey import LogEvent

@@ -9,11 +9,11 @@ from typing import Final
 
 from sentrio.cluster.operator.admin import forming
 from sentrio.cluster.operator.cli.display import EventDisplay
-from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.guarantees import UNAVAILABLE_STATES
-from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
-from sentrio.cluster.operator.deployment.node_pool import NodePool, knows_all
-from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.model.errors import Failed
+from sentrio.cluster.operator.model.guarantees import UNAVAILABLE_STATES
+from sentrio.cluster.operator.model.local.plan import ClusterPlan
+from sentrio.cluster.operator.model.node_pool import NodePool, knows_all
+from sentrio.cluster.operator.model.topology import Topology
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.up.readiness import list_stops
 

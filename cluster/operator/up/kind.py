@@ -6,8 +6,8 @@ import contextlib
 import shlex
 from pathlib import Path
 
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.local.plan import DATABASES
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.local.plan import DATABASES
 
 
 def check_kind(folder: Path) -> None:

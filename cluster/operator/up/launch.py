@@ -21,17 +21,17 @@ from typing import Any, Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.errors import EXIT_DONE, EXIT_PROBLEMS, get_exit_code
-from sentrio.cluster.operator.deployment.local import certificates
-from sentrio.cluster.operator.deployment.local.control import ControlServer, listen, remove, wrap
-from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME, claim_folder, node_home
-from sentrio.cluster.operator.deployment.local.plan import (
+from sentrio.cluster.operator.model.errors import EXIT_DONE, EXIT_PROBLEMS, get_exit_code
+from sentrio.cluster.operator.model.local import certificates
+from sentrio.cluster.operator.model.local.control import ControlServer, listen, remove, wrap
+from sentrio.cluster.operator.model.local.folder import UP_LOG_NAME, claim_folder, node_home
+from sentrio.cluster.operator.model.local.plan import (
     ANY_PORT,
     CONSOLE_PORT,
     ROUTER_PORT,
     ClusterPlan,
 )
-from sentrio.cluster.operator.deployment.renewal import FOLLOW_VARIABLE
+from sentrio.cluster.operator.model.renewal import FOLLOW_VARIABLE
 from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports, describe_conflict
 from sentrio.cluster.operator.up.requests import FOLLOWING_REQUESTS, ControlHandlers
 from sentrio.cluster.operator.up.saved_options import (

@@ -13,9 +13,9 @@ import click
 from click.core import ParameterSource
 
 from sentrio.cluster.operator.archive import S3_SCHEME
-from sentrio.cluster.operator.deployment.local.directives import read_directives
-from sentrio.cluster.operator.deployment.local.folder import SAVED_FIELDS, read_size
-from sentrio.cluster.operator.deployment.local.plan import (
+from sentrio.cluster.operator.model.local.directives import read_directives
+from sentrio.cluster.operator.model.local.folder import SAVED_FIELDS, read_size
+from sentrio.cluster.operator.model.local.plan import (
     ANY_PORT,
     DATABASES,
     FIRST_PORT,

@@ -23,8 +23,8 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.local.firewall import join_group
-from sentrio.cluster.operator.deployment.local.plan import ROUTER_PID_NAME
+from sentrio.cluster.operator.model.local.firewall import join_group
+from sentrio.cluster.operator.model.local.plan import ROUTER_PID_NAME
 from sentrio.node.client.address import Address
 from sentrio.node.client.progress import StallTimer, list_final_saves
 from sentrio.node.system.parent import die_with_parent, is_running

@@ -8,23 +8,23 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
-from sentrio.cluster.operator.deployment.diagnosis import (
+from sentrio.cluster.operator.model.deadline import ProgressDeadline
+from sentrio.cluster.operator.model.diagnosis import (
     EPOCHS,
     OPEN,
     diagnose,
     diagnose_guarantees,
 )
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.guarantees import STOPS, UNAVAILABLE_STATES
-from sentrio.cluster.operator.deployment.node_pool import PROGRESS_TIMEOUT_SECONDS, NodePool
-from sentrio.cluster.operator.deployment.remedies import explain_lost_shard
-from sentrio.cluster.operator.deployment.sentinels import (
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.guarantees import STOPS, UNAVAILABLE_STATES
+from sentrio.cluster.operator.model.node_pool import PROGRESS_TIMEOUT_SECONDS, NodePool
+from sentrio.cluster.operator.model.remedies import explain_lost_shard
+from sentrio.cluster.operator.model.sentinels import (
     ReportedCluster,
     diagnose_sentinel,
     fetch_monitored_clusters,
 )
-from sentrio.cluster.operator.deployment.topology import Topology
+from sentrio.cluster.operator.model.topology import Topology
 from sentrio.cluster.operator.up.processes import POLL_INTERVAL_SECONDS, ManagedProcess
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info

@@ -29,10 +29,10 @@ from typing import Any, Final
 import click
 
 from sentrio.cluster.operator.admin.membership import describe_member
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.local.control import Handler
-from sentrio.cluster.operator.deployment.local.folder import UP_LOG_NAME
-from sentrio.cluster.operator.deployment.renewal import renew_value
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.local.control import Handler
+from sentrio.cluster.operator.model.local.folder import UP_LOG_NAME
+from sentrio.cluster.operator.model.renewal import renew_value
 from sentrio.cluster.operator.up.options import check_size
 from sentrio.cluster.operator.up.processes import LOG_NAME, ManagedProcess
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor

@@ -12,14 +12,14 @@ from typing import Any, Final
 
 import click
 
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.local import certificates
-from sentrio.cluster.operator.deployment.local.folder import (
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.local import certificates
+from sentrio.cluster.operator.model.local.folder import (
     ARCHIVER_HOME,
     OPTIONS_NAME,
     list_sentinel_ports,
 )
-from sentrio.cluster.operator.deployment.local.plan import SECRET_NAME, SENTINELS, ClusterPlan
+from sentrio.cluster.operator.model.local.plan import SECRET_NAME, SENTINELS, ClusterPlan
 from sentrio.node.config.settings import STATEMENTS
 from sentrio.node.system.replacement import read_file, replace_file
 

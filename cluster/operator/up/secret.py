@@ -7,8 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.local.plan import SECRET_NAME, ClusterPlan
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.local.plan import SECRET_NAME, ClusterPlan
 from sentrio.cluster.operator.up.sentinels import read_directive
 from sentrio.node.protocol.words import quote_if_needed
 from sentrio.node.system.replacement import replace_file

@@ -6,15 +6,15 @@ import contextlib
 from pathlib import Path
 from typing import Final
 
-from sentrio.cluster.operator.deployment.local.certificates import DIRECTIVES
-from sentrio.cluster.operator.deployment.local.folder import (
+from sentrio.cluster.operator.model.local.certificates import DIRECTIVES
+from sentrio.cluster.operator.model.local.folder import (
     sentinel_home,
 )
-from sentrio.cluster.operator.deployment.local.plan import (
+from sentrio.cluster.operator.model.local.plan import (
     FAILOVER_TIMEOUT_MS,
     ClusterPlan,
 )
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.up.processes import ManagedProcess
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable

@@ -20,20 +20,20 @@ import trio
 
 from sentrio.cluster.operator.admin.forming import check_memory
 from sentrio.cluster.operator.cli.options import describe_folder
-from sentrio.cluster.operator.deployment.deadline import ProgressDeadline
-from sentrio.cluster.operator.deployment.errors import (
+from sentrio.cluster.operator.model.deadline import ProgressDeadline
+from sentrio.cluster.operator.model.errors import (
     EXPECTED_ERRORS,
     Failed,
     Refused,
     ToolError,
     find_failure,
 )
-from sentrio.cluster.operator.deployment.local.certificates import (
+from sentrio.cluster.operator.model.local.certificates import (
     describe_options,
     open_local_network,
 )
-from sentrio.cluster.operator.deployment.local.control import outside_request
-from sentrio.cluster.operator.deployment.local.folder import (
+from sentrio.cluster.operator.model.local.control import outside_request
+from sentrio.cluster.operator.model.local.folder import (
     ARCHIVER_HOME,
     CONSOLE_HOME,
     RESIZING,
@@ -44,12 +44,12 @@ from sentrio.cluster.operator.deployment.local.folder import (
     sentinel_home,
     write_size,
 )
-from sentrio.cluster.operator.deployment.local.plan import (
+from sentrio.cluster.operator.model.local.plan import (
     SECRET_NAME,
     SENTINEL_COMMAND,
     ClusterPlan,
 )
-from sentrio.cluster.operator.deployment.node_pool import NodePool, pause_polling
+from sentrio.cluster.operator.model.node_pool import NodePool, pause_polling
 from sentrio.cluster.operator.up.formation import form, reconcile
 from sentrio.cluster.operator.up.ports import claim_ports
 from sentrio.cluster.operator.up.processes import (

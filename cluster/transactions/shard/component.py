@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.member.migration.dialer import MigrationDialer, Rejected
+from sentrio.cluster.member.slot_moves.dialer import MigrationDialer, Rejected
 from sentrio.cluster.transactions.protocol.locks import (
     Locks,
     key_lock,
@@ -67,7 +67,7 @@ from sentrio.node.server.waiting import wait_for_script
 
 if TYPE_CHECKING:
     from sentrio.cluster.member.context import ClusterContext
-    from sentrio.cluster.member.migration.component import SlotMigration
+    from sentrio.cluster.member.slot_moves.component import SlotMigration
     from sentrio.cluster.protocol.state import ClusterNode
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
@@ -106,7 +106,7 @@ class ShardTransactions(TaskComponent):
         self._state = cluster.state
         self._keyspace = engine.keyspace
         self._moves = cluster.machine.slot_moves.all
-        self._migrating_keys = node.migration.migrating_keys
+        self._migrating_keys = node.key_transfer.migrating_keys
         self._flushing_slots = cluster.contents.flushing_slots
         self.workspace = Workspace(
             engine, DATA_GROUPS, node.tracking, self._check_script, self._routed

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.cluster.member.migration.grant_guard import list_requests
 from sentrio.cluster.member.routing import Redirector
+from sentrio.cluster.member.slot_moves.grant_guard import list_requests
 from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, key_lock
 from sentrio.cluster.transactions.protocol.messages import (
     ENDING_INDEX,

@@ -26,7 +26,7 @@ from sentrio.cluster.operator.console.pages.formats import format_count
 from sentrio.cluster.operator.console.pages.handling import Visit, page, read_form, within_timeout
 from sentrio.cluster.operator.console.pages.overview import group_shards
 from sentrio.cluster.operator.console.playground import MAX_CUT_SECONDS, Playground
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
+from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.cluster.operator.observer.actions import (
     PendingAction,
     plan_failover,

@@ -18,7 +18,7 @@ from sentrio.cluster.operator.console.accounts import PAGE_REPLY_TIMEOUT_SECONDS
 from sentrio.cluster.operator.console.jobs import describe_failure
 from sentrio.cluster.operator.console.pages.formats import FILTERS
 from sentrio.cluster.operator.console.state import Console
-from sentrio.cluster.operator.deployment.errors import Failed, Refused, find_failure
+from sentrio.cluster.operator.model.errors import Failed, Refused, find_failure
 from sentrio.cluster.operator.observer.health import assess
 from sentrio.cluster.operator.observer.survey import NodeStatus
 

@@ -23,7 +23,7 @@ from sentrio.cluster.operator.console.pages.handling import (
 )
 from sentrio.cluster.operator.console.time_series import read_chart
 from sentrio.cluster.operator.console.values import KeyReader
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.protocol.words import split_words
 

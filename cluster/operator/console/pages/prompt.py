@@ -6,7 +6,7 @@ from starlette.responses import JSONResponse, Response
 
 from sentrio.cluster.operator.console.pages.handling import Visit, page, read_form
 from sentrio.cluster.operator.console.prompt import Outcome
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.operator.observer.survey import ServerRole
 from sentrio.cluster.operator.prompt.hints import find_hint
 from sentrio.cluster.operator.prompt.precautions import may_have_secret

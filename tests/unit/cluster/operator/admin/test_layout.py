@@ -14,7 +14,7 @@ from sentrio.cluster.operator.admin.layout import (
     plan_layout,
     split_slots,
 )
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.node.client.address import Address
 from sentrio.node.protocol.slots import SLOTS
 

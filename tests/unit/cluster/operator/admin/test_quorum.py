@@ -7,11 +7,11 @@ from typing import cast
 import pytest
 
 from sentrio.cluster.operator.admin.quorum import find_outdated_nodes
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.guarantees import SyncReport
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.guarantees import SyncReport
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.address import Address
-from tests.unit.cluster.operator.deployment.drawn import Node, topology
+from tests.unit.cluster.operator.model.drawn import Node, topology
 
 
 class ConfiguredPool:

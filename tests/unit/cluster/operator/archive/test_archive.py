@@ -36,8 +36,8 @@ from sentrio.cluster.operator.archive.spool import MAX_WAITING_SEGMENTS, Spool, 
 from sentrio.cluster.operator.archive.store import FolderStore, StoreError
 from sentrio.cluster.operator.backup.instant import COOLDOWN_FACTOR
 from sentrio.cluster.operator.backup.servers import ShardMaster
-from sentrio.cluster.operator.deployment.clocks import ClockSample
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.model.clocks import ClockSample
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.transactions.protocol.messages import RELEASE
 from sentrio.node.client.address import Address
 from sentrio.node.protocol.resp import encode

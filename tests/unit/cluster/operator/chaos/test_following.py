@@ -21,14 +21,14 @@ from sentrio.cluster.operator.chaos.shard_client import (
     choose_owner,
     find_tag,
 )
-from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.node_pool import NodePool
-from sentrio.cluster.operator.deployment.sentinels import (
+from sentrio.cluster.operator.model.errors import Failed
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.sentinels import (
     ReportedCluster,
     ReportedNode,
     ReportedShard,
 )
-from sentrio.cluster.operator.deployment.topology import Member, Topology
+from sentrio.cluster.operator.model.topology import Member, Topology
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
@@ -36,7 +36,7 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.system.network import SystemNetwork
-from tests.unit.cluster.operator.deployment.drawn import Node, member, node_id, topology
+from tests.unit.cluster.operator.model.drawn import Node, member, node_id, topology
 
 HALF = range(8192)
 REST = range(8192, 16384)

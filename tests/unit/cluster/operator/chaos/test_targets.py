@@ -29,10 +29,10 @@ from sentrio.cluster.operator.chaos.processes import (
     slow_commands,
 )
 from sentrio.cluster.operator.chaos.schedule import KINDS, ClusterSize
-from sentrio.cluster.operator.deployment.errors import Failed, Refused
-from sentrio.cluster.operator.deployment.local.control import ControlServer, ignore, listen
-from sentrio.cluster.operator.deployment.local.folder import PLAN_NAME
-from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
+from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.local.control import ControlServer, ignore, listen
+from sentrio.cluster.operator.model.local.folder import PLAN_NAME
+from sentrio.cluster.operator.model.local.plan import ClusterPlan
 from sentrio.cluster.operator.up.processes import ManagedProcess, start, stop
 from sentrio.cluster.operator.up.requests import ControlHandlers
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor

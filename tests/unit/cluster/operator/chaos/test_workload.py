@@ -18,7 +18,7 @@ from sentrio.cluster.operator.chaos.linearizability import (
 )
 from sentrio.cluster.operator.chaos.master_client import MasterClient
 from sentrio.cluster.operator.chaos.workload import MAX_APPENDS_PER_LIST, Workload
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request
 from sentrio.node.client.errors import ErrorReply

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from sentrio.cluster.operator.cli.options import common_options
 from sentrio.cluster.operator.cli.run import CommandRunner
-from sentrio.cluster.operator.deployment.errors import EXIT_PROBLEMS
+from sentrio.cluster.operator.model.errors import EXIT_PROBLEMS
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply
 

@@ -31,7 +31,7 @@ from sentrio.cluster.operator.deploy.plan import (
 )
 from sentrio.cluster.operator.deploy.services import list_services
 from sentrio.cluster.operator.deploy.settings import NodeSettings
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.node.config import make_config
 from tests.conftest import require_program
 from tests.unit.cluster.operator.admin.plans import apply_plan, list_domains

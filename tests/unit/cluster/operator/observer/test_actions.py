@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.operator.observer.actions import choose_method, choose_replica, plan_failover
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.survey import Severity, Survey

@@ -5,7 +5,7 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 from sentrio.cluster.operator.observer.nodes import NodeTracker
-from tests.unit.cluster.operator.deployment.drawn import Node
+from tests.unit.cluster.operator.model.drawn import Node
 from tests.unit.cluster.operator.observer.surveys import at
 
 

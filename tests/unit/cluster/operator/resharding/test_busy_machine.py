@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.node_pool import NodePool
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.resharding.batches import ROUND_SECONDS
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.mover import Mover
@@ -21,7 +21,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
-from tests.unit.cluster.operator.deployment.drawn import Node, node_id, topology
+from tests.unit.cluster.operator.model.drawn import Node, node_id, topology
 
 SLOTS = 100
 KEYS_EACH = 100

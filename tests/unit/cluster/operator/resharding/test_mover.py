@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.operator.deployment.retries import (
+from sentrio.cluster.operator.model.retries import (
     BUSY_KEY,
     FATAL,
     TOPOLOGY_CHANGED,
@@ -18,7 +18,7 @@ from sentrio.cluster.operator.resharding.mover import successor
 from sentrio.cluster.placement.balancing import Move
 from sentrio.node.client.progress import format_seconds
 from sentrio.node.protocol.slots import key_slot
-from tests.unit.cluster.operator.deployment.drawn import Node, node_id, topology
+from tests.unit.cluster.operator.model.drawn import Node, node_id, topology
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from sentrio.cluster.operator.resharding.repair import (
     plan_repairs,
     slots_to_examine,
 )
-from tests.unit.cluster.operator.deployment.drawn import Node, node_id, topology
+from tests.unit.cluster.operator.model.drawn import Node, node_id, topology
 
 IDS = ("a", "b", "c", "d")
 MASTERS = {"a": (1, 10), "b": (2, 20), "c": (3, 30)}  # d is not a master

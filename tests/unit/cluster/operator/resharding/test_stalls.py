@@ -9,12 +9,12 @@ import trio
 import trio.testing
 
 from sentrio.cluster.operator.cli.display import Display
-from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.retries import Backoff
+from sentrio.cluster.operator.model.errors import Failed
+from sentrio.cluster.operator.model.retries import Backoff
 from sentrio.cluster.operator.resharding import mover
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.placement.balancing import Move
-from tests.unit.cluster.operator.deployment.drawn import Node, node_id, topology
+from tests.unit.cluster.operator.model.drawn import Node, node_id, topology
 
 
 async def test_a_stall_begins_with_the_first_failure(

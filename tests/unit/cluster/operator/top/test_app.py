@@ -11,7 +11,7 @@ import trio
 from textual.pilot import Pilot
 from textual.widgets import Static
 
-from sentrio.cluster.operator.deployment.errors import Failed, find_failure
+from sentrio.cluster.operator.model.errors import Failed, find_failure
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.observer.survey import LogEvent, ServerRole, Severity, Survey
 from sentrio.cluster.operator.top.app import Top

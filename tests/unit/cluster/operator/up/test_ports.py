@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from sentrio.cluster.operator.deployment.errors import Refused
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.operator.up.ports import claim_ports, find_listener, find_ports, is_free
 from sentrio.testing import free_port_range
 

@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from sentrio.cluster.operator.deployment.errors import Failed
-from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
+from sentrio.cluster.operator.model.errors import Failed
+from sentrio.cluster.operator.model.local.plan import ClusterPlan
 from sentrio.cluster.operator.up import supervisor
 from sentrio.node.client.errors import Unreachable
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import click
 import pytest
 
-from sentrio.cluster.operator.deployment.errors import Refused
-from sentrio.cluster.operator.deployment.local.plan import ClusterPlan
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.local.plan import ClusterPlan
 from sentrio.cluster.operator.up.saved_options import (
     check_protections,
     merge_options,

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.cluster.operator.deployment.renewal import FOLLOW_VARIABLE, renew_credentials
+from sentrio.cluster.operator.model.renewal import FOLLOW_VARIABLE, renew_credentials
 from sentrio.node.acl.proofs import PROOF_PREFIX
 from sentrio.node.client.login import Credentials
 from sentrio.node.server.process import CannotStart

@@ -1,0 +1,144 @@
+"""The folder of a cluster of `sentrio up`: its layout and its lock.
+
+| name | content |
+| --- | --- |
+| `up.json` | the size of the cluster, its first port, and whether it is being resized |
+| `options.json` | the other options, including the password |
+| `up.lock` | locked while the cluster runs |
+| `up.sock` | the supervisor's control socket (see `control.py`) |
+| `up.log` | the supervisor's log |
+| `secret.conf` | the generated `cluster-secret`, if the cluster has a password |
+| `7000`, `sentinel-27000` ... | the folders of the nodes and sentinels, by port |
+| `router`, `console`, `archiver` | the folders of these processes |
+| `backups` | the backups that were taken in the console |
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import json
+import os
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.local.plan import ClusterPlan
+from sentrio.node.client.address import Address
+from sentrio.node.system.replacement import read_file, replace_file
+
+PLAN_NAME: Final = "up.json"
+OPTIONS_NAME: Final = "options.json"
+LOCK_NAME: Final = "up.lock"
+SOCKET_NAME: Final = "up.sock"
+UP_LOG_NAME: Final = "up.log"
+IGNORE_NAME: Final = ".gitignore"
+"""This file makes Git ignore the cluster's data if `sentrio up` is started in a repository."""
+SENTINEL_PREFIX: Final = "sentinel-"
+ROUTER_HOME: Final = "router"
+CONSOLE_HOME: Final = "console"
+ARCHIVER_HOME: Final = "archiver"
+BACKUPS_NAME: Final = "backups"
+SAVED_FIELDS: Final = ("shards", "replicas", "port")
+"""The plan's fields in `up.json`. The data depends on them."""
+RESIZING: Final = "resizing_nodes"
+"""The extra field of `up.json` while a resize is in progress. It holds the number of nodes that may
+have data or be cluster members.
+"""
+
+
+class FolderInUse(Refused):
+    """The cluster in the folder is running."""
+
+
+def node_home(folder: Path, address: Address) -> Path:
+    """Return a node's folder."""
+    return folder.absolute() / str(address.port)
+
+
+def sentinel_home(folder: Path, address: Address) -> Path:
+    """Return a sentinel's folder."""
+    return folder.absolute() / f"{SENTINEL_PREFIX}{address.port}"
+
+
+def list_sentinel_ports(folder: Path) -> list[int]:
+    """Return the ports of the sentinels that have a folder, in ascending order."""
+    names = [path.name.removeprefix(SENTINEL_PREFIX) for path in folder.glob(f"{SENTINEL_PREFIX}*")]
+    return sorted(int(name) for name in names if name.isdecimal())
+
+
+def read_size(folder: Path) -> dict[str, int]:
+    """Return the saved fields of the cluster's plan, or an empty dict if there is no cluster.
+
+    Raises Refused.
+    """
+    path = folder / PLAN_NAME
+    try:
+        found = json.loads(read_file(str(path)))
+        return {name: int(found[name]) for name in (*SAVED_FIELDS, *found.keys() & {RESIZING})}
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError, AttributeError, KeyError, TypeError) as error:
+        raise Refused(f"{path} cannot be read: {error}") from None
+
+
+def write_size(folder: Path, plan: ClusterPlan, resizing_nodes: int = 0) -> None:
+    """Save the plan's fields that :func:`read_size` returns. Raises OSError."""
+    size = {name: getattr(plan, name) for name in SAVED_FIELDS}
+    if resizing_nodes:
+        size[RESIZING] = resizing_nodes
+    replace_file(str(folder / PLAN_NAME), (json.dumps(size) + "\n").encode())
+
+
+def count_nodes(folder: Path, plan: ClusterPlan) -> int:
+    """Return how many nodes must run, including any that an unfinished resize has yet to remove.
+
+    Raises Refused.
+    """
+    size = read_size(folder)
+    saved = replace(plan, shards=size.get("shards", plan.shards))
+    return max(plan.nodes, saved.nodes, size.get(RESIZING, 0))
+
+
+def require_cluster(folder: Path) -> ClusterPlan:
+    """Return the saved part of a cluster's plan. Raises Refused if the folder has no cluster."""
+    size = read_size(folder)
+    if not size:
+        raise Refused(f"No cluster in {folder}. Start one with `sentrio up`.")
+    return ClusterPlan(size["shards"], size["replicas"], size["port"])
+
+
+@contextlib.contextmanager
+def claim_folder(folder: Path, plan: ClusterPlan) -> Iterator[None]:
+    """Lock the folder for this cluster, and create it if it does not exist.
+
+    Raises FolderInUse, or Refused if the folder has a cluster with a different number of replicas
+    or a different first port.
+    """
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        lock = os.open(folder / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+    except OSError as error:
+        raise Refused(f"{folder}: {error.strerror}") from None
+    try:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError:
+            raise FolderInUse(f"The cluster in {folder} is already running.") from None
+        ignored = folder / IGNORE_NAME
+        if not ignored.exists():
+            replace_file(str(ignored), b"*\n")
+        found = read_size(folder)
+        if not found:
+            write_size(folder, plan)
+        elif (found["replicas"], found["port"]) != (plan.replicas, plan.port):
+            raise Refused(
+                f"{folder} has a cluster with other options. Resume it with --replicas "
+                f"{found['replicas']} --port {found['port']}, or use another folder with --dir."
+            )
+        yield
+    finally:
+        # Close without unlocking, so that a child that was forked meanwhile keeps the lock.
+        os.close(lock)

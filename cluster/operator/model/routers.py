@@ -1,0 +1,158 @@
+"""Finds a managed cluster's routers by asking its nodes. A plain cluster has none."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+import trio
+
+from sentrio.cluster.operator.model.diagnosis import Finding
+from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.node.client.address import Address, parse_address
+from sentrio.node.client.codec import parse_pairs
+from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
+
+ROUTER_DOWN: Final = "router-down"
+PING_TIMEOUT_SECONDS: Final = 0.5
+
+
+@dataclass(frozen=True, slots=True)
+class RouterReport:
+    """A router, and the seconds since it last announced itself or lost its connection."""
+
+    address: Address
+    is_up: bool
+    silent: int
+    clock_skew_ms: int = 0  # how far it is ahead of some node, or 0 if it agrees with all
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the report for `--json`."""
+        return {"address": str(self.address), "state": "ok" if self.is_up else "down"}
+
+
+async def find_entry(pool: NodePool, servers: Sequence[Address]) -> Address:
+    """Return one of ``servers`` that answers. If that is a router, return one of its nodes.
+
+    Raises Unreachable.
+    """
+    address, nodes = await find_answering(pool, servers)
+    if not nodes:
+        return address
+    try:
+        return (await find_answering(pool, nodes))[0]
+    except Unreachable as error:
+        raise Unreachable(
+            f"{address} is a router, and none of its nodes can be reached from here, which this "
+            f"command needs. {error}"
+        ) from None
+
+
+async def find_answering(
+    pool: NodePool, servers: Sequence[Address]
+) -> tuple[Address, list[Address]]:
+    """Return the first server to answer, and its nodes if it is a router. Raises Unreachable.
+
+    A node that knows no slots, as after the loss of its files, is chosen only if no other answers.
+    """
+    requests = [["INFO", "router"], *([["CLUSTER", "INFO"]] if len(servers) > 1 else [])]
+    empty: list[Address] = []
+    found: list[tuple[Address, list[Address]]] = []
+    errors: dict[Address, Unreachable] = {}
+
+    async def ask(server: Address) -> None:
+        try:
+            replies = await pool.send_repeatable(server, requests)
+        except Unreachable as error:
+            errors[server] = error
+        else:
+            if parse_info(replies[-1]).get("cluster_slots_assigned") == "0":
+                empty.append(server)
+                return
+            nodes = parse_info(replies[0]).get("router_nodes")
+            if nodes == "":
+                errors[server] = Unreachable(f"The router {server} has not found its cluster yet.")
+                return
+            found.append(
+                (server, [parse_address(node) for node in (nodes or "").split(",") if node])
+            )
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for server in servers:
+            nursery.start_soon(ask, server)
+    found += [(server, []) for server in empty]
+    if not found:
+        raise errors[servers[0]]
+    return found[0]
+
+
+async def fetch_routers(pool: NodePool, nodes: Iterable[Address]) -> list[RouterReport] | None:
+    """Return the routers known to the first of ``nodes`` that answers, or None if none answers.
+
+    A router counts as up if that node reports it as up, so this program need not be able to reach
+    the router. A router that is reported as down still counts as up if it answers a PING, since it
+    may have only briefly lost its connection to the node.
+    """
+    for node in nodes:
+        with suppress(ErrorReply, Unreachable):
+            reply = await pool.call(node, "CLUSTER", "ROUTERS")
+            break
+    else:
+        return None
+    reports = [
+        RouterReport(
+            parse_address(each["address"]),
+            each["state"] == "ok",
+            each["silent-ms"] // 1000,
+            each.get("clock-skew-ms", 0),
+        )
+        for each in map(parse_pairs, reply)
+    ]
+
+    async def ping(number: int) -> None:
+        connection = pool.open_anonymous(reports[number].address, PING_TIMEOUT_SECONDS)
+        with closing(connection), suppress(Unreachable):
+            await connection.pipeline([["PING"]])
+            reports[number] = replace(reports[number], is_up=True)
+
+    async with trio.open_nursery() as nursery:
+        for number, report in enumerate(reports):
+            if not report.is_up:
+                nursery.start_soon(ping, number)
+    return reports
+
+
+async def find_router(pool: NodePool, nodes: Iterable[Address]) -> Address | None:
+    """Return a router of the nodes' cluster that answers from here, or None if no router runs.
+
+    Raises Unreachable if routers run, but none answers.
+    """
+    running = [report.address for report in await fetch_routers(pool, nodes) or () if report.is_up]
+    for address in running:
+        with suppress(ErrorReply, Unreachable):
+            await pool.call(address, "INFO", "router")
+            return address
+    if running:
+        raise Unreachable(f"the router {running[0]} cannot be reached from here")
+    return None
+
+
+def diagnose_routers(routers: Sequence[RouterReport]) -> list[Finding]:
+    """Return a finding for each router that is down. It is only a warning if any router is up."""
+    is_any_up = any(router.is_up for router in routers)
+    return [
+        Finding(
+            ROUTER_DOWN,
+            f"The router {router.address} has been down for {router.silent} s. Start it again "
+            "(`sentrio router`), or if it is gone for good, run `sentrio cluster call ENTRY "
+            f"CLUSTER ROUTERS FORGET {router.address}`. For a host of `sentrio deploy`, use "
+            "`sentrio deploy --replace` instead.",
+            warning=is_any_up,
+        )
+        for router in routers
+        if not router.is_up
+    ]

@@ -1,0 +1,67 @@
+"""The command lines that `sentrio up` gives its processes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+import pytest
+
+from sentrio.cluster.operator.model.local.directives import read_directives
+from sentrio.cluster.operator.model.local.plan import ClusterPlan, find_directive
+from sentrio.cluster.operator.up.options import check_applicable, make_plan
+from sentrio.cluster.operator.up.secret import add_cluster_secret
+
+DIRECTIVES = ("--router-order", "full", "--save", "60", "5", "--ROUTER-TIMEOUT", "9", "--hz", "20")
+
+
+def test_the_router_gets_its_directives() -> None:
+    plan = ClusterPlan(3, 1, 7000, router=6379, directives=DIRECTIVES)
+    words = plan.router_words()
+    assert find_directive(words, "router-order") == "full"
+    assert find_directive(words, "router-timeout") == "9"
+    assert "--save" not in words
+
+
+def test_the_addresses_in_an_included_file_are_the_routers(tmp_path: Path) -> None:
+    (tmp_path / "redis.conf").write_text("bind *\nport 6400\nunixsocket /run/r.sock\ntimeout 7\n")
+    directives = "--include", str(tmp_path / "redis.conf")
+    plan = ClusterPlan(3, 1, 7000, router=6400, directives=directives)
+    router = read_directives(plan.router_words()[3:])
+    node = read_directives(plan.node_words(plan.addresses[0])[3:])
+    names = "bind", "port", "unixsocket", "timeout", "protected-mode"
+    assert list(map(router.value, names)) == [("*",), 6400, "/run/r.sock", 7, True]
+    assert list(map(node.value, names)) == [("127.0.0.1",), 7000, "", 7, True]
+
+
+def plan_with_file(folder: Path, text: str) -> ClusterPlan:
+    """Return the plan of `sentrio up --include` for a file with this text."""
+    (folder / "redis.conf").write_text(text)
+    directives = "--include", str(folder / "redis.conf")
+    options = {"shards": 3, "replicas": 1, "port": 7000, "router": 6379, "directives": directives}
+    return make_plan(click.Context(click.Command("up")), folder, options, {})
+
+
+def test_secrets_in_an_included_file_are_used_and_stay_off_command_lines(tmp_path: Path) -> None:
+    password, secret = "open sesame", "s" * 32
+    text = f"requirepass '{password}'\ncluster-secret {secret}\ndir ./\ndaemonize no\n"
+    plan = add_cluster_secret(plan_with_file(tmp_path, text), tmp_path)
+    assert (plan.password, plan.credentials.password) == (password, secret)
+    assert not {password, secret} & {*plan.node_words(plan.addresses[0]), *plan.router_words()}
+
+
+@pytest.mark.parametrize(("line", "remedy"), [("daemonize yes", "--wait"), ("dir /", "--dir")])
+def test_directives_for_a_single_server_are_refused(line: str, remedy: str, tmp_path: Path) -> None:
+    with pytest.raises(click.UsageError, match=remedy):
+        plan_with_file(tmp_path, line)
+
+
+@pytest.mark.parametrize("line", ["--databases 32", "--bind * --enable-debug-command local"])
+def test_directives_that_would_not_hold_are_refused(line: str) -> None:
+    with pytest.raises(click.UsageError):
+        check_applicable(read_directives(line.split()), ClusterPlan(3, 1, 7000, router=6379))
+
+
+def test_the_router_has_as_many_databases_as_the_nodes() -> None:
+    plan = ClusterPlan(3, 1, 7000, router=6379, directives=("--cluster-databases", "32"))
+    assert find_directive(plan.router_words(), "databases") == "32"
