@@ -18,7 +18,14 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Self
 
-from bench.exchanges import TIMEOUT_SECONDS, Address, LoadConnection, LoadConsumer, LoadFailed
+from bench.exchanges import (
+    TIMEOUT_SECONDS,
+    Address,
+    Consumers,
+    LoadConnection,
+    LoadConsumer,
+    LoadFailed,
+)
 from bench.shop.catalogue import CONSUMERS, ShopRequest
 from sentrio.node.protocol.replies import ReplySplitter
 
@@ -99,6 +106,7 @@ class OpenLoad:
         connections: int = POOL_SIZE,
         *,
         is_pipelining: bool = False,
+        consumers: Sequence[Consumers] = CONSUMERS,
     ) -> None:
         self._requests = requests
         self._is_pipelining = is_pipelining
@@ -118,7 +126,7 @@ class OpenLoad:
             for _ in range(connections):
                 self._shoppers.append(shopper := _Shopper(address))
                 register(shopper, partial(self._receive_replies, shopper))
-            for kind in CONSUMERS:
+            for kind in consumers:
                 for _ in range(kind.count):
                     consumer = LoadConsumer(address, kind)
                     register(consumer, partial(self._receive_deliveries, consumer))

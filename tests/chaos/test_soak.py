@@ -1,28 +1,38 @@
-"""The soak test: no server may keep growing while the workload is repeated on real processes.
+"""The soak test: through sixty faults on real processes, nothing is lost and no server grows.
 
-The workload runs with connection churn and failovers. After a warm-up, the run is divided into two
-halves, and a process fails if its memory grows in both. A single step, such as a table that has
-doubled or a module that has been imported, is therefore not taken for a leak.
+A shop's traffic runs beside the checked workload and connection churn. All clients pause briefly
+after each round, so that replicas and files can be compared. `tests/long soak` stretches each round
+to a minute.
+
+The first quarter of the run is a warm-up. A process fails if its median memory, or number of
+descriptors, grows from each of the other quarters to the next. A single step, such as a table that
+has doubled or a module that has been imported, is therefore not taken for a leak.
 """
 
 from __future__ import annotations
 
+import os
 import random
+import statistics
 import sys
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
+import psutil
 import pytest
+import trio
 
 from sentrio.node.client.info import parse_info
 from sentrio.testing import scale_timeout
 from tests.chaos.loopback import Host, Loopback, run_on_loopback
+from tests.chaos.shop_traffic import ShopTraffic
 from tests.workload.churn import ChurnWorkload
 from tests.workload.clients import Client
-from tests.workload.faults import Round
+from tests.workload.faults import Round, kill
 from tests.workload.sync_deployment import SyncCluster
 
 pytestmark = [
@@ -30,31 +40,77 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and many addresses"),
 ]
 
-ROUNDS: Final = 12  # in the warm-up, and in each half
-REPEATS: Final = 50
-MAX_GROWTH_BYTES: Final = 2_000_000  # in each half
-# None of these faults ends a process, which would reset its memory.
-FAULTS: Final = (["fail over", "save"], ["force failover"], ["fail over", "disconnect"])
+MIN_ROUND_SECONDS: Final = float(os.environ.get("SENTRIO_SOAK_ROUND_SECONDS", "0"))
+SHOP_RATE: Final = 300  # requests per second
+CHURN_REPEATS: Final = 20
+MAX_MEMORY_GROWTH_BYTES: Final = 1_000_000  # from one quarter to the next
+MAX_DESCRIPTOR_GROWTH: Final = 2
+# The rounds of each quarter.
+QUARTER: Final = 3 * (
+    ["kill", "move whole"],
+    ["fail over", "save"],
+    ["freeze"],
+    ["force failover", "disconnect"],
+    ["partition"],
+)
+
+
+async def kill_first_master(round: Round) -> None:
+    """Kill the first shard's master. A restart hides a leak, so all other servers keep running."""
+    await kill(round.aim_at(round.deployment.masters[0]))
 
 
 class SoakWorkload(ChurnWorkload):
-    """Records after each round how much memory each process has besides its data, in bytes."""
+    """Records after each round each process's descriptors, and its bytes besides those of data."""
 
-    def __init__(self, platform: Loopback, repeats: int) -> None:
+    faults = ChurnWorkload.faults | {"kill": kill_first_master}
+    think_seconds = 0.5  # the checks get slower as the history grows
+
+    def __init__(self, platform: Loopback, stack: ExitStack) -> None:
         deployment = SyncCluster(platform, random.Random(1), "everysec")
+        # As in `sentrio up`, a master that has lost its only replica still accepts writes.
+        deployment.replica_count = 1
+        deployment.min_replicas = deployment.min_sync_replicas = 0
+        deployment.node_lines.append("min-replicas-to-write 0")
         deployment.node_lines.append("repl-backlog-size 16kb")  # so that it is full from the start
-        super().__init__(deployment, repeats)
+        super().__init__(deployment, CHURN_REPEATS)
         self.memory: dict[str, list[int]] = defaultdict(list)
+        self.descriptors: dict[str, list[int]] = defaultdict(list)
         self._hosts = platform.processes
+        self._stack = stack
+        self._shop: ShopTraffic | None = None
+        self._round_deadline = trio.current_time()
 
     async def _run_round(self, round: Round, clients: Sequence[Client]) -> None:
+        self._round_deadline += MIN_ROUND_SECONDS
         await super()._run_round(round, clients)
         for host in self._hosts:
             size = read_private_memory(host)
             if host in self._deployment.nodes:
                 report = parse_info(await self._deployment.order(host, "INFO", "memory"))
                 size -= int(report["used_memory_dataset"])
+            descriptors = psutil.Process(host.pid).num_fds()
             self.memory[host.name].append(size)
+            self.descriptors[host.name].append(descriptors)
+            self._platform.note(host.name, f"{size:,} bytes, {descriptors} descriptors")
+
+    async def _cause_faults(self, round: Round) -> None:
+        shop = await self._open_shop()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(super()._cause_faults, round)
+            nursery.start_soon(trio.sleep_until, self._round_deadline)
+            while nursery.child_tasks:
+                await trio.to_thread.run_sync(shop.run, SHOP_RATE, 1.0)
+        await trio.to_thread.run_sync(shop.settle)
+        totals = f"{shop.request_count:,} requests and {shop.job_count:,} jobs so far"
+        self._platform.note("shop", f"{totals}, longest wait {shop.longest_wait_seconds:.1f} s")
+
+    async def _open_shop(self) -> ShopTraffic:
+        if self._shop is None:
+            address = (self._deployment.routers[0].host, self._platform.port)
+            self._shop = await trio.to_thread.run_sync(ShopTraffic, address)
+            self._stack.enter_context(self._shop)
+        return self._shop
 
 
 def read_private_memory(host: Host) -> int:
@@ -63,16 +119,24 @@ def read_private_memory(host: Host) -> int:
     return 1024 * int(status.partition("RssAnon:")[2].split()[0])
 
 
-@pytest.mark.timeout(scale_timeout(3600))
-def test_no_process_keeps_growing(hosts: list[Host]) -> None:
+def find_leaks(samples: Mapping[str, Sequence[int]], max_growth: int) -> dict[str, list[float]]:
+    """Return the medians of the last three quarters for each process that keeps growing."""
+    size, leaks = len(QUARTER), {}
+    for name, values in samples.items():
+        medians = [statistics.median(values[at : at + size]) for at in range(size, 4 * size, size)]
+        if all(after - before > max_growth for before, after in pairwise(medians)):
+            leaks[name] = medians
+    return leaks
+
+
+@pytest.mark.timeout(scale_timeout(7200))
+def test_nothing_is_lost_and_no_process_keeps_growing(hosts: list[Host]) -> None:
     async def work(platform: Loopback) -> None:
-        workload = SoakWorkload(platform, REPEATS)
-        await workload.run([FAULTS[number % len(FAULTS)] for number in range(3 * ROUNDS)])
-        growth = {
-            name: [after - before for before, after in pairwise(sizes[ROUNDS - 1 :: ROUNDS])]
-            for name, sizes in workload.memory.items()
-        }
-        print(f"The growth of each process in both halves, in bytes: {growth}")
-        assert not {name: each for name, each in growth.items() if min(each) > MAX_GROWTH_BYTES}
+        with ExitStack() as stack:
+            workload = SoakWorkload(platform, stack)
+            await workload.run(4 * QUARTER)
+        print(dict(workload.counts))
+        assert not find_leaks(workload.memory, MAX_MEMORY_GROWTH_BYTES)
+        assert not find_leaks(workload.descriptors, MAX_DESCRIPTOR_GROWTH)
 
     run_on_loopback(hosts, work)
