@@ -106,7 +106,7 @@ class ShardTransactions(TaskComponent):
         self._state = cluster.state
         self._keyspace = engine.keyspace
         self._moves = cluster.machine.slot_moves.all
-        self._migrating_keys = node.key_transfer.migrating_keys
+        self._migrating_keys = node.migration.migrating_keys
         self._flushing_slots = cluster.contents.flushing_slots
         self.workspace = Workspace(
             engine, DATA_GROUPS, node.tracking, self._check_script, self._routed
