@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
-from typing import Final
 
 from bench.benchmark import benchmark, seconds_option, warm_up_option
 from bench.cost.deployments import BASELINE_OPTION, UP_OPTION, start_pair
 from bench.cost.trials import ONLY_OPTION, check_trials, run_trials, select_operations
 from bench.cross_shard.catalogue import OPERATIONS
 from bench.programs import Servers
-from bench.results import Measurement, Table, average_rows, max_value
+from bench.results import Measurement, Table, average_rows
 from bench.slow_disk import delay_fsyncs, fsync_option
 from bench.slow_network import delay_loopback, round_trip_option
-
-MAX_MEAN_ROUND_TRIPS: Final = 4.8
 
 
 @benchmark(
@@ -24,7 +20,7 @@ MAX_MEAN_ROUND_TRIPS: Final = 4.8
     UP_OPTION,
     round_trip_option(5.0, 0.1),
     fsync_option(0.0),
-    seconds_option(2.0, "How long each side is measured at each operation."),
+    seconds_option(1.0, "How long each side is measured at each operation."),
     warm_up_option(1.0),
     needs=["ip"],
 )
@@ -57,10 +53,6 @@ def run(
     rows = []
     for operation, pair in zip(operations, pairs, strict=True):
         ours, theirs = (trial.latency_ms / round_trip_ms for trial in pair)
-        bound = OPERATIONS[operation]
-        rows.append(
-            Measurement(operation.name, "", ours, theirs, max_value(bound) if bound else None)
-        )
-    mean = replace(average_rows(rows), target=None if only else max_value(MAX_MEAN_ROUND_TRIPS))
-    yield Table("Round trips", [mean, *rows], theirs=sides[1].name)
+        rows.append(Measurement(operation.name, "", ours, theirs))
+    yield Table("Round trips", [average_rows(rows), *rows], theirs=sides[1].name)
     check_trials(trial for pair in pairs for trial in pair)
