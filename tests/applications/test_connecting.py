@@ -46,4 +46,4 @@ def test_example_places_an_order(
         program = programs.start(interpreter, str(script), REDIS_URL=url)
         program.wait(30)
         assert program.output == "9 left\n"
-    assert shared_router.call("LRANGE", "orders", 0, -1) == [b"tea", b"tea"]
+    assert shared_router.call("LRANGE", "orders", 0, -1) == ["tea", "tea"]

@@ -73,6 +73,7 @@ class SoakWorkload(ChurnWorkload):
         deployment.min_replicas = deployment.min_sync_replicas = 0
         deployment.node_lines.append("min-replicas-to-write 0")
         deployment.node_lines.append("repl-backlog-size 16kb")  # so that it is full from the start
+        deployment.node_lines.append("busy-reply-threshold 5000")  # the shop accepts no BUSY
         super().__init__(deployment, CHURN_REPEATS)
         self.memory: dict[str, list[int]] = defaultdict(list)
         self.descriptors: dict[str, list[int]] = defaultdict(list)
