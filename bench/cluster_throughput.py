@@ -35,7 +35,8 @@ def run(servers: Servers, requests: int, rounds: int) -> Iterator[Table]:
     servers. The router is compared with one master and its replica. The nodes get the option
     `--cluster`, and are compared with a cluster of three masters and three replicas. All servers
     have an append-only file, but only Sentrio's masters wait for their replicas. The sides take
-    turns, and the figures are medians of the rounds.
+    turns, and the figures are medians of the rounds. With `--cluster`, redis-benchmark counts up to
+    250 ms of idle time after the last reply, so those rates are a few percent too low.
     """
     with run_up(servers.ours, "--shards", str(SHARDS)) as ours:
         with start_redis(servers.redis) as redis, start_redis(servers.valkey) as valkey:
