@@ -453,7 +453,8 @@ class EventLoop:
         self.statistics.cycles += 1
         engine.begin_batch()
         if not is_busy and timeout_ms > POLL_TIMEOUT_MS:
-            # Nobody is waiting, and the end of the turn would only split the batch.
+            # The loop was allowed to sleep, so no other task needs the thread. A new turn begins
+            # here, because the end of the old one would split this batch for nothing.
             self._turn_end = engine.ended_ns + TURN_NS
         self._handle_ready()
         if self.group_commit and self.pending and not was_lingering:

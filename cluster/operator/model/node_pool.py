@@ -50,7 +50,7 @@ STATUS_QUERIES: Final = (
     *(("INFO",), ("PING",), ("DBSIZE",), ("COMMAND",), ("PUBSUB",), ("CONFIG", "GET")),
     *(("ACL", "LIST"), ("CLUSTER", "INFO"), ("CLUSTER", "NODES"), ("CLUSTER", "SLOT-STATS")),
 )
-"""The first words of requests that get those retries without asking for them."""
+"""The first words of read-only requests, which are always retried after a disconnection."""
 
 
 async def pause_polling(began: float, interval: float = POLL_INTERVAL_SECONDS) -> None:

@@ -119,8 +119,9 @@ def _introduce(run: Run) -> Iterator[Block]:
         beside Redis {redis} and Valkey {valkey}, on {machine["cores"]} cores of
         {machine["processor"]} with {machine["memory"]} and {machine["system"]}.*"""
     yield """
-        Servers and clients share those cores. Even the ratios can differ twofold between
-        processors, so run `./run bench` on your own hardware before you plan with one."""
+        Servers and clients share those cores, and all means are geometric. Even the ratios can
+        differ twofold between processors, so run `./run bench` on your own hardware before you plan
+        with one."""
 
 
 def _write_section(section: Section, results: Sequence[Result]) -> Iterator[Block]:
