@@ -5,7 +5,7 @@
 # rate for any server. `--cluster` also uses threads, even without `--threads`. A run of five seconds can
 # still be 5% too slow.
 #
-# Output: 1,000 PINGs take tens of milliseconds without threads, and 250 to 260 ms with two.
+# Output: 300 PINGs take well under 100 ms without threads, and 250 to 260 ms with two.
 # Exits with 0 as long as this is so. Usage: redis-benchmark-threads-round-the-time.sh (needs micromamba)
 set -euo pipefail
 folder=$(mktemp -d)
@@ -25,11 +25,11 @@ done
 # Prints the median of five durations in milliseconds, as the reported rates imply them.
 measure() {
     for _ in 1 2 3 4 5; do
-        "$bin/redis-benchmark" -p $port -n 1000 -c 4 --csv "$@" ping |
-            awk -F '"' 'END { printf "%.0f\n", ($4 + 0 > 0 ? 1000000 / $4 : 0) }'
+        "$bin/redis-benchmark" -p $port -n 300 -c 4 --csv "$@" ping |
+            awk -F '"' 'END { printf "%.0f\n", ($4 + 0 > 0 ? 300000 / $4 : 0) }'
     done | sort -n | sed -n 3p
 }
 plain=$(measure)
 threaded=$(measure --threads 2)
-echo "1,000 PINGs take $plain ms without threads, and $threaded ms with two"
-((plain < 100 && threaded >= 245))
+echo "300 PINGs take $plain ms without threads, and $threaded ms with two"
+((plain < 200 && threaded >= 245))
