@@ -458,7 +458,7 @@ class ClusterMode(Component, ClusterDriver):
     def replication_offset(self) -> int:
         replication = self._replication
         link = replication.link
-        if link.connected or link.resumable or not replication.is_replica:
+        if link.connected or link.data.resumable or not replication.is_replica:
             return max(0, replication.history.offset)
         return link.safeguard.offset if link.safeguard.id else 0
 

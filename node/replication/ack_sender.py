@@ -23,7 +23,8 @@ from sentrio.node.replication.sync.protocol.timing import HEARTBEAT_MS, TICK_MS
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
     from sentrio.node.replication.history import History
-    from sentrio.node.replication.link import MasterLink
+    from sentrio.node.replication.master_reader import MasterReader
+    from sentrio.node.replication.replica_data import ReplicaData
     from sentrio.node.replication.sync.replica_side import SyncReplicaSide
 
 # The interval between acknowledgements. It is just under a second, because the periodic tick that
@@ -35,9 +36,10 @@ class AckSender:
     """Sends a replica's REPLCONF ACKs over the link to its master."""
 
     __slots__ = (
-        "is_pre_psync",
+        "_reader",
+        "_is_pre_psync",
         "_first_ack_due",
-        "_link",
+        "_data",
         "_history",
         "_aof",
         "_membership",
@@ -48,15 +50,14 @@ class AckSender:
         "_unsent",
     )
 
-    def __init__(
-        self, link: MasterLink, history: History, aof: AppendOnlyFile, membership: SyncReplicaSide
-    ) -> None:
+    def __init__(self, data: ReplicaData, membership: SyncReplicaSide) -> None:
+        self._reader: MasterReader | None = None  # set while the stream is being received
         # True if the master supports only SYNC, not PSYNC. Such a master is sent no offsets.
-        self.is_pre_psync = False
-        self._first_ack_due = False  # send the next acknowledgement even if `is_pre_psync`
-        self._link = link
-        self._history = history
-        self._aof = aof
+        self._is_pre_psync = False
+        self._first_ack_due = False  # send the next acknowledgement even if `_is_pre_psync`
+        self._data = data
+        self._history: History = data.history
+        self._aof: AppendOnlyFile = data.aof
         self._membership = membership
         self._due_ns = 0
         self._due = False  # whether the once-a-second acknowledgement is due
@@ -67,15 +68,24 @@ class AckSender:
         # The unsent part of an acknowledgement that send_now() could not send completely. The task
         # sends these bytes first.
         self._unsent = b""
-        aof.writer.on_progress.append(self._report_sync)
+        data.aof.writer.on_progress.append(self._report_sync)
+
+    def attach(self, reader: MasterReader, is_pre_psync: bool) -> None:
+        """Begin to acknowledge the stream that ``reader`` executes."""
+        self._reader = reader
+        self._is_pre_psync = is_pre_psync
+
+    def detach(self) -> None:
+        """Stop acknowledging, since the stream has ended."""
+        self._reader = None
 
     def _report_sync(self) -> None:
         """Acknowledge a sync at once, because a client of the master may be waiting for it."""
-        if self._aof.writer.policy != EVERY_SECOND or not self._link.host:
+        reader = self._reader
+        if reader is None or self._aof.writer.policy != EVERY_SECOND:
             return
-        reader = self._link.reader
-        if reader is None or reader.is_executing:
-            self._link.acknowledge()
+        if reader.is_executing:
+            reader.ack_requested = True
         else:
             self.send_now(reader.sock, True)
 
@@ -85,7 +95,7 @@ class AckSender:
         The request also has the offset that is synced to the append-only file (FACK). If
         ``is_complete`` is false, FACK is included only with ``appendfsync always``.
         """
-        has_offset = not self.is_pre_psync and self._link.session is not None
+        has_offset = not self._is_pre_psync and self._reader is not None
         argv = [b"REPLCONF", b"ACK", b"%d" % (self._history.offset if has_offset else -1)]
         aof = self._aof
         if aof.state != OFF and (is_complete or aof.writer.policy == ALWAYS):
@@ -106,11 +116,12 @@ class AckSender:
             argv += [LEASE, b"%d" % lease]
         return encode_request(argv)
 
-    def tick(self, now_ns: int, sock: socket.socket | None) -> None:
-        """Send the periodic acknowledgement once a second. ``sock`` carries the stream, if any."""
+    def tick(self, now_ns: int) -> None:
+        """Send the periodic acknowledgement once a second."""
         if now_ns < self._due_ns:
             return
         self._due_ns = now_ns + ACK_INTERVAL_NS
+        sock = None if self._reader is None else self._reader.sock
         if sock is not None and self._aof.state != OFF:
             self.send_now(sock, True)  # waking the task would cost more than the write
         else:
@@ -118,8 +129,11 @@ class AckSender:
             self._wanted.set()
 
     def send_soon(self) -> None:
-        """Wake the background task to send an acknowledgement."""
-        self._wanted.set()
+        """Send an acknowledgement, once the data received so far have been executed."""
+        if self._reader is not None and self._reader.is_executing:
+            self._reader.ack_requested = True
+        else:
+            self._wanted.set()
 
     def send_first_ack(self) -> None:
         """Send the first acknowledgement after a full resync.
@@ -132,7 +146,7 @@ class AckSender:
 
     def send_now(self, sock: socket.socket | None, is_complete: bool) -> None:
         """Send an acknowledgement at once if possible, or else have the background task send it."""
-        if sock is None or self._sending or self._unsent or self.is_pre_psync:
+        if sock is None or self._sending or self._unsent or self._is_pre_psync:
             self._wanted.set()
             return
         data = self.encode_ack(is_complete)
@@ -150,7 +164,6 @@ class AckSender:
 
     async def run(self, stream: trio.abc.Stream) -> None:
         """Send acknowledgements over one connection, until a write to it fails."""
-        link = self._link
         self._unsent = b""
         while True:
             await self._wanted.wait()
@@ -159,16 +172,13 @@ class AckSender:
             self._due = False
             data = self._unsent
             self._unsent = b""
-            if link.session is not None:
+            if self._reader is not None:
                 if due:
-                    link.restart_aof()  # retries if an earlier restart has failed
-                if self._first_ack_due or not self.is_pre_psync:
+                    self._data.restart_aof()  # retries if an earlier restart has failed
+                if self._first_ack_due or not self._is_pre_psync:
                     self._first_ack_due = False
                     data += self.encode_ack()
-            elif due and link.loading:
-                # The link reads nothing while the snapshot is loading, so the master's silence must
-                # not count as a timeout.
-                link.restart_timeout()
+            elif due and self._data.is_loading:
                 data += KEEPALIVE
             if data:
                 self._sending = True

@@ -60,6 +60,16 @@ class Verdict:
     reason: str
     record: Record | None
 
+    @property
+    def positions(self) -> list[Position]:
+        """The master's position, followed by its ancestors."""
+        return parse_lineage(self.lineage)
+
+    @property
+    def id(self) -> bytes:
+        """The master's replication ID, or b"" if the lineage is malformed."""
+        return next((position.id for position in self.positions), b"")
+
 
 def summarize(lineage: list[Position], start: int, base_offset: int) -> LogSummary:
     """Describe a log that has the stream from ``start`` on, or none of it if ``start`` is -1."""
@@ -88,11 +98,3 @@ def compare(
             "its repl-log-size and its free disk space"
         )
     return common, ""
-
-
-def describe_truncation(end: int, offset: int) -> str:
-    """Return the log line for truncating a log from the replication offset ``end``."""
-    return (
-        f"The last {end - offset} bytes of the log are not part of the master's history. "
-        f"Truncating the log at offset {offset}, and loading it again."
-    )

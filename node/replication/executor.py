@@ -61,13 +61,16 @@ class StreamExecutor:
     ``end`` exits the process at once with an exit code, but may return in tests. ``on_failure`` is
     called for each command that fails. ``compare`` is called with each SCRUB frame at its place in
     the stream, and returns whether the local data differ from the master's.
+
+    If given, ``log_verbatim`` logs the executed bytes in place of the commands' effects, and is
+    told whether there were any. It is used until a request arrives that a file could not replay.
     """
 
     __slots__ = (
         "session",
         "halted",
         "frames",
-        "log_verbatim",
+        "_log_verbatim",
         "_engine",
         "_end",
         "_on_failure",
@@ -87,6 +90,7 @@ class StreamExecutor:
         end: Callable[[int], object],
         on_failure: Callable[[], None],
         compare: Callable[[list[bytes]], bool],
+        log_verbatim: Callable[[bytes, bool], None] | None = None,
     ) -> None:
         self.session = session
         # Set when a command has failed or the data differ from the master's, so that nothing more
@@ -95,9 +99,7 @@ class StreamExecutor:
         # The SYNCFRAME requests that have arrived. They are the master's control messages
         # (`sync/frames.py`), and do not count towards the replication offset.
         self.frames: list[list[bytes]] = []
-        # If set, this function logs the executed bytes, in place of the commands' effects, and is
-        # told whether there were any. It is reset by a request that a file could not replay.
-        self.log_verbatim: Callable[[bytes, bool], None] | None = None
+        self._log_verbatim = log_verbatim
         self._engine = engine
         self._end = end
         self._on_failure = on_failure
@@ -124,7 +126,7 @@ class StreamExecutor:
     @property
     def has_skipped(self) -> bool:
         """Whether ``skip-unsupported-data`` has applied to any command."""
-        return self.log_verbatim is None and bool(self._omissions)
+        return self._log_verbatim is None and bool(self._omissions)
 
     def apply(self, data: bytes) -> bytes:
         """Execute the complete requests, and return the bytes to append to the backlog.
@@ -137,14 +139,14 @@ class StreamExecutor:
         if not requests:
             return b""
         if not self._parser.is_canonical:
-            self.log_verbatim = None
+            self._log_verbatim = None
         log = self._engine.command_log
-        log.is_held = self.log_verbatim is not None
+        log.is_held = self._log_verbatim is not None
         try:
             applied = self._execute_all(requests)
-            if applied and self.log_verbatim is not None:
+            if applied and self._log_verbatim is not None:
                 effects, log.held = log.held, []
-                self.log_verbatim(applied, bool(effects))
+                self._log_verbatim(applied, bool(effects))
             return applied
         finally:
             log.is_held = False
@@ -231,7 +233,7 @@ class StreamExecutor:
         Stop executing the stream, or exit the process, if ``propagation-error-behavior`` says so.
         A command that ``skip-unsupported-data`` covers does not count as failed.
         """
-        self.log_verbatim = None
+        self._log_verbatim = None
         omission = describe_omission(name, error.text)
         if omission and self._engine.config.boolean(SKIP_DIRECTIVE):
             if self._omissions.add(omission):

@@ -47,10 +47,6 @@ NONE: Final = "no-failover"
 WAITING: Final = "waiting-for-sync"
 IN_PROGRESS: Final = "failover-in-progress"
 
-REJECTED: Final = "Failover target rejected psync request"
-UNWRITABLE: Final = "Write error to failover target"
-DENIED: Final = f"{REJECTED} for lack of its password. Set masterauth on this server, too."
-
 
 class FailoverOptions:
     """The options of FAILOVER."""

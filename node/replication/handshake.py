@@ -15,6 +15,9 @@ Theory of operation:
 5. The replica sends PSYNC with its replication ID and offset, or ``PSYNC ... FAILOVER`` if the
    other server is to become the master.
 
+A node that is still starting wants only the verdict of step 4, or only a snapshot
+(:class:`HandshakeGoal`).
+
 The reply to PSYNC is one of these:
 
 - ``+CONTINUE [id]``: the stream follows at once, from the replica's offset on.
@@ -32,10 +35,11 @@ in replication.c of Redis.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Final
 
 from sentrio.node.consensus.codec import decode, encode
-from sentrio.node.persistence.lineage import Position, parse_lineage
+from sentrio.node.persistence.lineage import Position
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.claim import Claim
 from sentrio.node.replication.divergence import FULL_COPY, LINEAGE, LogSummary, Verdict
@@ -57,6 +61,14 @@ _LINEAGE: Final = "REPLCONF lineage"
 _INTRODUCTION: Final = "REPLCONF in-sync"
 
 
+class HandshakeGoal(Enum):
+    """What a node wants from a connection."""
+
+    STREAM = auto()  # a partial or full resync, and then the stream
+    VERDICT = auto()  # where its log parts from the master's; no PSYNC is sent
+    SNAPSHOT = auto()  # a full resync, after which the master disconnects
+
+
 @dataclass(frozen=True, slots=True)
 class ReplicaInfo:
     """What a replica tells its master about itself; empty fields are not sent.
@@ -64,8 +76,8 @@ class ReplicaInfo:
     In a cluster, ``node_id`` is the ID that the master must have, and ``own_id`` the replica's.
     """
 
-    port: int
-    version: bytes
+    port: int | None = None
+    version: bytes = b""
     address: bytes = b""
     user: bytes = b""
     password: bytes = b""
@@ -116,19 +128,21 @@ class Behind:
 
 @dataclass(frozen=True, slots=True)
 class Truncate:
-    """The replica must drop its changes after ``offset``, and can then resync partially."""
+    """The replica must drop its changes from ``offset`` to ``end``, and then resync partially."""
 
     offset: int
+    end: int
 
 
-Outcome = Continue | Truncate | FullResync | HandshakeFailure | Behind
+Outcome = Continue | Truncate | FullResync | HandshakeFailure | Behind | Verdict
 
 
 class ReplicaHandshake:
     """One handshake, on one connection.
 
     ``id`` and ``position`` are the replica's replication ID and offset; without an ID it requests a
-    full resync. ``failover`` asks the other server to become the master.
+    full resync. ``failover`` asks the other server to become the master. The outcome is a
+    Verdict only if that is the ``goal``, and no truncation is needed.
     """
 
     __slots__ = (
@@ -143,11 +157,17 @@ class ReplicaHandshake:
         "_id",
         "_position",
         "_failover",
+        "_goal",
         "_outstanding",
     )
 
     def __init__(
-        self, info: ReplicaInfo, id: bytes = b"", position: int = -1, failover: bool = False
+        self,
+        info: ReplicaInfo,
+        id: bytes = b"",
+        position: int = -1,
+        failover: bool = False,
+        goal: HandshakeGoal = HandshakeGoal.STREAM,
     ) -> None:
         # None until the handshake is over.
         self.outcome: Outcome | None = None
@@ -166,6 +186,7 @@ class ReplicaHandshake:
         self._id = id
         self._position = position
         self._failover = failover
+        self._goal = goal
         # The requests whose replies are outstanding, in order.
         self._outstanding: list[str] = []
 
@@ -254,28 +275,28 @@ class ReplicaHandshake:
 
     def _send_replconf(self) -> bytes:
         info = self._info
-        requests: list[bytes] = []
+        requests: dict[str, list[bytes]] = {}  # the arguments of each command
         if info.password:
-            user = [info.user] if info.user else []
-            requests.append(encode_request([b"AUTH", *user, info.password]))
-            self._outstanding.append("AUTH")
-        requests.append(encode_request([b"REPLCONF", b"listening-port", b"%d" % info.port]))
-        self._outstanding.append("REPLCONF listening-port")
+            requests["AUTH"] = [info.user, info.password] if info.user else [info.password]
+        if info.port is not None:
+            requests["REPLCONF listening-port"] = [b"%d" % info.port]
         if info.address:
-            requests.append(encode_request([b"REPLCONF", b"ip-address", info.address]))
-            self._outstanding.append("REPLCONF ip-address")
+            requests["REPLCONF ip-address"] = [info.address]
         own = [b"capa", b"scrub3"] if info.compares else []
-        requests.append(encode_request([b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", *own]))
-        self._outstanding.append("REPLCONF capa")
-        requests.append(encode_request([b"REPLCONF", b"version", info.version]))
-        self._outstanding.append("REPLCONF version")
+        requests["REPLCONF capa"] = [b"eof", b"capa", b"psync2", *own]
+        if self._goal is HandshakeGoal.SNAPSHOT:
+            requests["REPLCONF rdb-only"] = [b"1"]
+        if info.version:
+            requests["REPLCONF version"] = [info.version]
         if info.own_id:
-            requests.append(encode_request([b"REPLCONF", b"set-cluster-node-id", info.own_id]))
-            self._outstanding.append("REPLCONF set-cluster-node-id")
+            requests["REPLCONF set-cluster-node-id"] = [info.own_id]
         if info.node_id:
-            requests.append(encode_request([b"CLUSTER", b"MYID"]))
-            self._outstanding.append(_IDENTITY)
-        return b"".join(requests)
+            requests[_IDENTITY] = []
+        self._outstanding.extend(requests)
+        return b"".join(
+            encode_request([*command.encode().split(), *arguments])
+            for command, arguments in requests.items()
+        )
 
     def _send_lineage(self) -> bytes:
         if self._info.log is None:
@@ -292,15 +313,20 @@ class ReplicaHandshake:
         try:
             verdict = self.verdict = decode(Verdict, line[1:])
         except ValueError:
+            if self._goal is HandshakeGoal.VERDICT:
+                self.outcome = HandshakeFailure(f"Master refuses {_LINEAGE}: {_show(line)}")
+                return b""
             return self._send_psync()  # the master does not know the option
-        if verdict.offset == FULL_COPY:
-            if self._id and not self._failover:
-                self.log_lines.append(f"A full resync is needed: {verdict.reason}.")
-        elif verdict.offset < self._position:
-            self.outcome = Truncate(verdict.offset)
+        if verdict.offset != FULL_COPY and verdict.offset < self._position:
+            self.outcome = Truncate(verdict.offset, self._position)
             return b""
-        else:
-            self._id = parse_lineage(verdict.lineage)[0].id  # the master may not know this one's
+        if self._goal is HandshakeGoal.VERDICT:
+            self.outcome = verdict
+            return b""
+        if verdict.offset != FULL_COPY:
+            self._id = verdict.id  # the master may not know this replica's ID
+        elif self._id and not self._failover:
+            self.log_lines.append(f"A full resync is needed: {verdict.reason}.")
         return self._send_psync()
 
     def _send_psync(self) -> bytes:
@@ -318,7 +344,7 @@ class ReplicaHandshake:
 
     def _handle_psync_reply(self, line: bytes) -> bytes:
         words = line.split(b" ")
-        lineage = [] if self.verdict is None else parse_lineage(self.verdict.lineage)
+        lineage = [] if self.verdict is None else self.verdict.positions
         if words[0] == b"+FULLRESYNC":
             if len(words) != 3 or not _is_id(words[1]) or not words[2].isdigit():
                 self.outcome = HandshakeFailure("Master replied with wrong +FULLRESYNC syntax.")
@@ -333,6 +359,8 @@ class ReplicaHandshake:
             self.outcome = Continue(words[1].lower() if len(words) > 1 else self._id, lineage)
         elif line.startswith(_TRANSIENT):
             self.outcome = _transient_failure(line)
+        elif self._goal is HandshakeGoal.SNAPSHOT:  # SYNC would not say whose snapshot it sends
+            self.outcome = HandshakeFailure(f"Master refuses PSYNC: {_show(line)}")
         else:
             self.log_lines.append(
                 f"Unexpected reply to PSYNC from master: {_show(line)}"

@@ -128,6 +128,11 @@ class MasterReader:
         return SYNC_READ_BYTES if self.acknowledges_all else READ_BYTES
 
     @property
+    def unfinished(self) -> int:
+        """The number of bytes received for an incomplete request or transaction."""
+        return self._executor.unfinished
+
+    @property
     def must_wait(self) -> bool:
         """Whether nothing may be executed now, because of a pause or a suspended script."""
         return (

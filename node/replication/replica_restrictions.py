@@ -26,7 +26,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import REPLICA_ROLE
 from sentrio.node.protocol.resp import Encoded, Error, Reply, encode_error
 from sentrio.node.replication.failover import IN_PROGRESS
-from sentrio.node.replication.link import SYNC
+from sentrio.node.replication.link_machine import SYNC
 from sentrio.node.system.log import ROLE_MASTER, ROLE_REPLICA
 
 if TYPE_CHECKING:
@@ -136,7 +136,7 @@ class ReplicaRestrictions(Component):
         """Remember the volatile keys that a client has changed."""
         if session.from_master or not command.flags & WRITE:
             return
-        self._link.note_own_change()
+        self._link.data.note_own_change()
         db = session.db
         if not db.volatile:
             return

@@ -29,7 +29,8 @@ from sentrio.node.replication.history import FAILURES, ID_LENGTH, History, read_
 from sentrio.node.replication.link import MasterLink
 from sentrio.node.replication.loss_bound import LossBound
 from sentrio.node.replication.master_side import MasterSide
-from sentrio.node.replication.rejoin import Rejoin
+from sentrio.node.replication.master_stream import MasterStream
+from sentrio.node.replication.replica_data import ReplicaData
 from sentrio.node.replication.replica_restrictions import ReplicaRestrictions, redirect_to
 from sentrio.node.replication.restart import Restart
 from sentrio.node.replication.role import Role
@@ -92,10 +93,20 @@ class Replication(Component):
         self.failover = failover = Failover(server, role, history, master_side, pause, sync, self)
         safeguard = Safeguard(supervision, server.clock, server.log)
         membership = SyncReplicaSide(sync, role, history, aof, self)
-        # The link to the master. It is idle while this server is a master.
-        self.link = MasterLink(
-            server, history, master_side, failover, aof, loading, child, safeguard, membership
+        data = ReplicaData(
+            server,
+            history,
+            aof,
+            loading,
+            child,
+            master_side,
+            safeguard,
+            membership,
+            self.restore_position,
         )
+        stream = MasterStream(server, data, master_side, membership)
+        # The link to the master. It is idle while this server is a master.
+        self.link = MasterLink(server, data, stream, membership, failover)
         # Further components, which must be installed in the server along with this component.
         self.parts: Sequence[Component] = (
             master_side,
@@ -115,7 +126,7 @@ class Replication(Component):
         snapshots.replication_aux_sources.append(self._snapshot_aux_fields)
         loading.on_header.append(self._restore_from_aux)
         loading.on_damage.append(self._note_damage)
-        loading.sources.insert(0, Rejoin(server, loading, aof, self).load)
+        loading.sources.insert(0, self.link.load)
         aof.on_position.append(self.restore_position)
 
     def groups(self) -> Sequence[Group]:
@@ -133,11 +144,11 @@ class Replication(Component):
 
     def acknowledge(self) -> None:
         """Tell the master this replica's offset."""
-        self.link.acknowledge()
+        self.link.stream.acks.send_soon()
 
     def count_bytes(self) -> tuple[int, int]:
         """Return the bytes received from masters and sent to replicas, since CONFIG RESETSTAT."""
-        return self.link.input.size, self.master_side.output_bytes
+        return self.link.stream.input.size, self.master_side.output_bytes
 
     # Setting and changing the role.
 
@@ -147,7 +158,7 @@ class Replication(Component):
         if address:
             self.role.set(is_replica=True)
             self.link.follow(address[0], int(address[1]), "")
-            self.link.resumable = False
+            self.link.data.resumable = False
             self.history.lacks_data = True
 
     def _snapshot_aux_fields(self) -> dict[bytes, bytes]:
@@ -198,7 +209,7 @@ class Replication(Component):
         history.join(position.id if is_exact else history.id, position.offset)
         if self.is_replica:
             self.link.safeguard.protect(position)
-            self.link.resumable = is_exact and not loaded.failures
+            self.link.data.resumable = is_exact and not loaded.failures
             history.is_provisional = not is_exact
             history.lacks_data = False
             history.failures = loaded.failures
@@ -218,7 +229,7 @@ class Replication(Component):
             history.start_new_history()
             history.join(history.id, 0)
             if self.is_replica:
-                self.link.abandon_data()
+                self.link.data.abandon()
         return self.sync.note_damage(str(damage)) if self.sync.is_enabled else self.is_replica
 
     def follow(self, host: str, port: int, node_id: str = "") -> None:
@@ -262,7 +273,7 @@ class Replication(Component):
 
         def check() -> None:
             if has_written or engine.keyspace.dirty != dirty:
-                self.link.resumable = False
+                self.link.data.resumable = False
                 self.history.start_new_history()
 
         engine.propagation.call_after_unit(check)
@@ -450,7 +461,7 @@ class Replication(Component):
         )
 
     def reset_statistics(self) -> None:
-        self.link.input.size = 0
+        self.link.stream.input.size = 0
 
     def _watch(self) -> object:
         if self.is_replica or self.master_side.replicas or self.master_side.is_archived:
@@ -494,7 +505,7 @@ class Replication(Component):
     def _collect_stats(self) -> Fields:
         master_side = self.master_side
         return [
-            ("total_net_repl_input_bytes", self.link.input.size),
+            ("total_net_repl_input_bytes", self.link.stream.input.size),
             ("total_net_repl_output_bytes", master_side.output_bytes),
             ("sync_full", master_side.full_syncs),
             ("sync_partial_ok", master_side.partial_syncs),

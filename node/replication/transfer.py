@@ -31,6 +31,7 @@ from sentrio.node.persistence.unsupported import SKIP_DIRECTIVE
 from sentrio.node.rdb.format import CHECKSUM_FIELD, RdbError
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.replication.history import read_failures
+from sentrio.node.replication.link_errors import TransferError
 from sentrio.node.replication.payload import Payload, PayloadError
 from sentrio.node.replication.snapshot_check import SnapshotCheck
 from sentrio.node.server.waiting import wait_for_script
@@ -47,10 +48,6 @@ if TYPE_CHECKING:
 
 FSYNC_INTERVAL_BYTES: Final = 8 << 20
 """Bytes between two syncs of the file (REPL_MAX_WRITTEN_BEFORE_FSYNC)."""
-
-
-class TransferError(Exception):
-    """The full resync has failed, and the reason has been logged."""
 
 
 class Transfer:
@@ -94,7 +91,7 @@ class Transfer:
     ) -> None:
         self.payload = Payload()  # how much of the snapshot has been received
         # Data is being loaded or deleted, and nothing is read from the connection. The link must
-        # then send keepalives, and must not time out.
+        # then send keepalives.
         self.loading = False
         self.rest = b""  # after run(): the bytes of the replication stream already received
         self._server = server
@@ -335,7 +332,6 @@ class Transfer:
                 await loader.report_progress(payload.received)
                 if payload.complete:
                     break
-                # While waiting for more data, the master's silence counts towards the timeout.
                 self.loading = False
                 chunk = payload.feed(await self._receive())
                 self.loading = True

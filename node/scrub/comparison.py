@@ -61,7 +61,7 @@ class Comparison:
         self._replication = replication
         self._files = files
         scrub.jobs.append(self._send_all)
-        replication.link.compare = self._compare
+        replication.link.stream.on_checksums.append(self._compare)
 
     def _read(self, db: Database, key: bytes, part: Part) -> list[bytes]:
         """Return the strings to checksum for a part of an existing key: type, expiry and data."""

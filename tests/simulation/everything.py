@@ -262,10 +262,10 @@ class Watch:
             compare_data(f"{name} and {node.name} differ at offset {offset}", expected, data)
             if name != node.name and self._has_rejoined(node):
                 self.rejoins += 1
-                self._links[node] = node.link.session
+                self._links[node] = node.link.stream.session
 
     def _has_rejoined(self, node: Node) -> bool:
-        return node.up and node.link.session not in (None, self._links.get(node))
+        return node.up and node.link.stream.session not in (None, self._links.get(node))
 
 
 def run_everything(

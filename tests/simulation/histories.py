@@ -151,8 +151,8 @@ class Histories:
             history.offset,
             machine.keyspace.dirty,
             link.state,
-            link.resumable,
-            link.session,
+            link.data.resumable,
+            link.stream.session,
             machine.server is not None and machine.server.loading,
         )
         if self._seen.get(machine.name) == seen:

@@ -203,7 +203,7 @@ class Machine(Process):
         """Whether the node's data belong to a history that it reports."""
         if self.server is None or self.server.loading or self.history.backlog is None:
             return False
-        return not self.is_replica or self.link.connected or self.link.resumable
+        return not self.is_replica or self.link.connected or self.link.data.resumable
 
     @property
     def server_loading(self) -> bool:

@@ -136,7 +136,7 @@ class ReplicationWorld:
         if self.broken is not None:
             return
         try:
-            session = machine.link.session
+            session = machine.link.stream.session
             if session is not None and self._sessions.get(machine.name) is not session:
                 self._sessions[machine.name] = session
                 self._links[machine.name] = self._links.get(machine.name, 0) + 1

@@ -106,7 +106,7 @@ def test_a_replica_receives_only_what_it_has_missed(power: bool) -> None:
             await shard.rewrite(master)
         replica.start()
         await shard.verify(full_copies=0)
-        assert replica.link.input.size < 1.1 * (master.history.offset - before)
+        assert replica.link.stream.input.size < 1.1 * (master.history.offset - before)
 
     play(scenario)
 

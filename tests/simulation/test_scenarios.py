@@ -88,7 +88,7 @@ async def test_snapshot_saved_by_flushall_allows_no_partial_resync(
         world.network.heal()
         machine.start()
         await until(lambda: machine.ready)
-        assert not machine.link.resumable
+        assert not machine.link.data.resumable
         await until(lambda: replica.link.connected)
         await until(lambda: replica.history.offset == master.history.offset)
         assert machine.command("DBSIZE") == other.command("DBSIZE") == 0

@@ -122,7 +122,7 @@ def _trust_the_log(acknowledgements: Acknowledgements, aim: WaitCondition) -> bo
 
 def _tell_all(report: AckSender, is_complete: bool = True) -> bytes:
     """Report that the log has everything that is in memory."""
-    position = b"%d" % report._link.position
+    position = b"%d" % report._history.offset
     return encode_request([b"REPLCONF", b"ACK", position, b"FACK", position])
 
 

@@ -174,7 +174,7 @@ async def test_the_data_are_a_prefix_of_the_history(
             except trio.BrokenResourceError:
                 pass
             await master.close()
-            if replica.link.resumable:
+            if replica.link.data.resumable:
                 assert replica.counter == values[replica.offset]
         assert replica.counter == value
 
@@ -262,7 +262,7 @@ async def test_a_snapshot_that_is_broken(
             b"+FULLRESYNC %b 0\r\n$%d\r\n%b" % (OTHER_ID, len(data), bytes(data[:-30]))
         )
         await until(lambda: replica.log.count("sync: receiving") == 2)
-        assert replica.link.resumable
+        assert replica.link.data.resumable
         await master.close()
         master = await network.accept()
         assert await master.introduce() == [b"PSYNC", ID, b"1"]
@@ -406,7 +406,7 @@ async def test_promotion_when_the_master_has_just_answered(
         with pytest.raises((EOFError, trio.BrokenResourceError)):
             await master.read()
         assert replica.link.state == "none"
-        assert replica.link.session is None
+        assert replica.link.stream.session is None
         assert (history.id, history.second.id) == (own, ID)
         assert own != OTHER_ID
         assert replica.counter == 7

@@ -172,4 +172,4 @@ def test_write_in_multi_with_replicaof_forces_a_resync(server: LocalServer, requ
     client = server.connect()
     for request in f"MULTI; {requests}; EXEC".split("; "):
         client(*request.split())
-    assert replication.link.resumable == ("SET" not in requests)
+    assert replication.link.data.resumable == ("SET" not in requests)
