@@ -305,10 +305,7 @@ class MasterLink:
             await self._attempt(machine.peer)
         elif machine.state == TRUNCATING:
             await self._truncate(reloads=False)  # only the regular load can set damage aside
-        if data.aof.state != ON:
-            data.history.start_new_history()
-            data.history.lacks_data = machine.has_master
-            await data.clear()
+        await data.end_repair(is_replica=machine.has_master)
 
     # The methods of LinkDriver.
 

@@ -213,8 +213,21 @@ class ReplicaData:
             self._loader.enter()  # the transfer has ended this state, but startup goes on
         if self.aof.state != ON:
             raise LinkError("The snapshot could not be made the base of the append-only file.")
+
+    async def end_repair(self, *, is_replica: bool) -> None:
+        """At startup, continue from the snapshot if there is one, or else prepare to load the log.
+
+        After a snapshot, loading must end before another task runs. A former master would append
+        published messages to its log, and have to truncate and load it again.
+        """
         history = self.history
-        self._restore_position(LoadedPosition(history.lineage, 0, history.selected, is_exact=True))
+        if self.aof.state == ON:
+            loaded = LoadedPosition(history.lineage, 0, history.selected, is_exact=True)
+            self._restore_position(loaded)
+        else:
+            history.start_new_history()
+            history.lacks_data = is_replica
+            await self.clear()
 
     async def _run_transfer(
         self,

@@ -13,6 +13,8 @@ from sentrio.node.persistence.aof_checksums import seal_batch
 from sentrio.node.persistence.aof_lengths import MARK_BYTES, VERBATIM
 from sentrio.node.system.checksums import COMMENT_SEAL
 from tests.simulation.everything import Node, Simulation, run_rejoins, simulate
+from tests.support.engine.inprocess import LocalClient
+from tests.support.engine.virtual_time import until
 from tests.workload.deployment import NotYet
 from tests.workload.sync_deployment import SyncMonitored
 
@@ -203,6 +205,30 @@ def test_beyond_the_limit_a_node_loads_only_the_copy_and_keeps_it_as_its_base() 
         replica.crash(power=True)
         replica.start()
         await shard.verify(full_copies=1)
+
+    play(scenario, SLOW_LOADING, "repl-log-size 300kb")
+
+
+def test_messages_at_startup_do_not_make_a_former_master_load_its_copy_twice() -> None:
+    async def scenario(shard: Shard) -> None:
+        former, successor = shard.list_nodes()
+        await shard.write(60)
+        assert former.log_file.writer.make_durable()
+        former.crash(power=False)
+        await shard.write(30)
+        await shard.rewrite(successor)
+        await shard.wait_for(lambda: not successor.log_file.directory.manifest.history)
+        former.start()
+        await until(lambda: shard.count("DB loaded from base file") > 0)
+        client = LocalClient(former.engine)
+        copied = trio.Event()
+        former.engine.keyspace.on_snapshot_loaded.append(lambda _: copied.set())
+        await copied.wait()
+        while not former.ready:
+            client("PUBLISH", "news", "hello")
+            await trio.lowlevel.checkpoint()
+        await shard.verify(full_copies=1)
+        assert not former.truncations
 
     play(scenario, SLOW_LOADING, "repl-log-size 300kb")
 
