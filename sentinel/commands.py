@@ -24,7 +24,7 @@ from sentrio.node.protocol.resp import NO_REPLY, NULL_ARRAY, OK, Error, Reply, R
 from sentrio.sentinel.config_file import BAD_PORT
 from sentrio.sentinel.instance_fields import describe, describe_router
 from sentrio.sentinel.monitor.links import HELLO_CHANNEL
-from sentrio.sentinel.monitor.machine import CommandRefused, is_ip
+from sentrio.sentinel.monitor.machine import CommandRefused
 from sentrio.sentinel.monitor.state import (
     O_DOWN,
     S_DOWN,
@@ -32,6 +32,7 @@ from sentrio.sentinel.monitor.state import (
     InstanceAddress,
     Master,
     SentinelState,
+    is_ip,
 )
 
 if TYPE_CHECKING:
@@ -184,21 +185,21 @@ class SentinelCommands(Component):
 
     def _saved(self) -> Status:
         """Save the state and return OK. Raises ReplyError if that fails."""
-        self._machine.unsaved = True
+        self._machine.context.unsaved = True
         save(self._driver)
         return OK
 
     # INFO, ROLE, PUBLISH.
 
     def _collect(self) -> Fields:
-        machine = self._machine
+        context = self._machine.context
         state = self._state
         scripts = self._driver.scripts
-        tilt_since = (self._now - machine.tilt_since) // 1000 if machine.tilt else -1
-        failures = machine.crash_after_election + 2 * machine.crash_after_promotion
+        tilt_since = (self._now - context.tilt_since) // 1000 if context.tilt else -1
+        failures = context.crash_after_election + 2 * context.crash_after_promotion
         fields: Fields = [
             ("sentinel_masters", len(state.masters)),
-            ("sentinel_tilt", int(machine.tilt)),
+            ("sentinel_tilt", int(context.tilt)),
             ("sentinel_tilt_since_seconds", tilt_since),
             ("sentinel_running_scripts", scripts.running),
             ("sentinel_scripts_queue_length", len(scripts.jobs)),
@@ -671,14 +672,14 @@ class SentinelCommands(Component):
 
         With HELP, return the names of the failures.
         """
-        machine = self._machine
-        machine.crash_after_election = machine.crash_after_promotion = False
+        context = self._machine.context
+        context.crash_after_election = context.crash_after_promotion = False
         for word in argv[2:]:
             kind = word.lower()
             if kind == b"crash-after-election":
-                machine.crash_after_election = True
+                context.crash_after_election = True
             elif kind == b"crash-after-promotion":
-                machine.crash_after_promotion = True
+                context.crash_after_promotion = True
             elif kind == b"help":
                 return [b"crash-after-election", b"crash-after-promotion"]
             else:

@@ -33,7 +33,8 @@ from sentrio.node.system.save_barrier import SaveBarrier
 if TYPE_CHECKING:
     from sentrio.node.system.log import Log
     from sentrio.node.system.network import Connector
-    from sentrio.sentinel.monitor.machine import ConnectionType, InstanceRequest, SentinelMachine
+    from sentrio.sentinel.monitor.driver import ConnectionType, InstanceRequest
+    from sentrio.sentinel.monitor.machine import SentinelMachine
     from sentrio.sentinel.monitor.state import InstanceLink
 
 CLOSED: Final = "closed"

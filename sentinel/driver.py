@@ -1,6 +1,6 @@
 """The component that runs the sentinel's state machine.
 
-It is the machine's :class:`.monitor.machine.Driver`, and connects the machine to the clock, the
+It is the machine's :class:`.monitor.driver.Driver`, and connects the machine to the clock, the
 network, DNS, the log, subscribers and scripts. It also saves the machine's state in the config
 file. That state must be on disk before another process learns of it (rule 1 of
 :mod:`.monitor.machine`), so the file is written in two ways:
@@ -37,13 +37,8 @@ from sentrio.node.system.log import LEVELS
 from sentrio.node.system.task_watch import move_deadline
 from sentrio.sentinel.config_file import ConfigFile, ConfigReader
 from sentrio.sentinel.connections import OutboundConnections
-from sentrio.sentinel.monitor.machine import (
-    ConnectionType,
-    InstanceRequest,
-    SentinelMachine,
-    Timings,
-    is_ip,
-)
+from sentrio.sentinel.monitor.driver import ConnectionType, InstanceRequest
+from sentrio.sentinel.monitor.machine import SentinelMachine
 from sentrio.sentinel.monitor.router_choices import RouterChoices
 from sentrio.sentinel.monitor.state import (
     Instance,
@@ -52,7 +47,9 @@ from sentrio.sentinel.monitor.state import (
     Master,
     MonitoredCluster,
     SentinelState,
+    is_ip,
 )
+from sentrio.sentinel.monitor.timing import Timings
 from sentrio.sentinel.resolver import HostResolver, look_up_now
 from sentrio.sentinel.scripts import ScriptQueue
 
@@ -117,7 +114,7 @@ class SentinelDriver(Component):
         )
         self.connections.serve(self.machine)
         self.connections.source_address = self._config.text("bind-source-addr")
-        self.machine.unsaved = True
+        self.machine.context.unsaved = True
         # Start even if this save fails. It is retried like any later save.
         with contextlib.suppress(OSError):
             self.save_now()
@@ -160,7 +157,7 @@ class SentinelDriver(Component):
 
     async def _verify_file(self) -> None:
         if await self.file.needs_repair():
-            self.machine.unsaved = True
+            self.machine.context.unsaved = True
             self._hold_unsaved()
 
     def discard_votes(self, fault: str) -> None:
@@ -172,13 +169,13 @@ class SentinelDriver(Component):
         self.state.acceptor.voter = ""
         self.state.acceptor.votes.clear()
         self.state.catalogs.clear()
-        self.machine.save()
+        self.machine.context.save()
 
     def _hold_unsaved(self) -> None:
         """If the state has changed, request a save, and hold back requests that depend on it."""
         machine = self.machine
-        if machine.unsaved:
-            machine.unsaved = False
+        if machine.context.unsaved:
+            machine.context.unsaved = False
             self._changes += 1
             self.connections.barrier.close(self._changes)
             self._save_wanted.set()
@@ -295,7 +292,7 @@ class SentinelDriver(Component):
         if self._saved == self._changes:
             self.scripts.tick(now)
         if self.scripts.jobs:
-            self.machine.wake_soon()
+            self.machine.context.wake_soon()
 
     def settle(self) -> None:
         """Schedule a save if the state has changed, and reschedule the state machine's next tick.

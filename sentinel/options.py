@@ -26,8 +26,7 @@ from sentrio.sentinel.config_file import (
     SYNONYMS,
     is_executable,
 )
-from sentrio.sentinel.monitor.machine import is_ip
-from sentrio.sentinel.monitor.state import Master, MonitoredCluster, MonitorOptions
+from sentrio.sentinel.monitor.state import Master, MonitoredCluster, MonitorOptions, is_ip
 from sentrio.sentinel.monitor.translation import parse_translations
 
 if TYPE_CHECKING:
@@ -173,7 +172,7 @@ class OptionCommands(Component):
         address = subject.address
         place = f"{self._machine.state.announced_host(address)} {address.port}"
         text = f"master {subject.name} {place} {change}"
-        self._machine.emit_raw_event("warning", "+set", subject, text)
+        self._machine.context.emit_raw_event("warning", "+set", subject, text)
 
     def _set_value(self, options: MonitorOptions, option: str, name: str, value: str) -> bool:
         """Set an option that has one value. Return False if there is no such option."""
@@ -252,7 +251,7 @@ class OptionCommands(Component):
             self._set_option(option, value)
         if "sentinel-user" in wanted or "sentinel-pass" in wanted:
             self._machine.credentials_changed(self._driver.now())
-        self._machine.unsaved = True
+        self._machine.context.unsaved = True
         save(self._driver)
         return OK
 

@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from sentrio.sentinel.monitor.machine import is_ip
+from sentrio.sentinel.monitor.state import is_ip
 
 # The delay until the next lookup of a name, after a successful and after a failed lookup.
 REFRESH_SECONDS: Final = 5.0

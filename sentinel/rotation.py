@@ -54,4 +54,4 @@ class SentinelRotation(CredentialRotation):
             options.auth_pass = renew(options.auth_pass)
         if state.sentinel_user in DEFAULT_NAMES:
             state.sentinel_pass = renew(state.sentinel_pass)
-        self._driver.machine.unsaved = True
+        self._driver.machine.context.unsaved = True

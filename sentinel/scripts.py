@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from sentrio.node.protocol.resp import Map, Reply
 
 if TYPE_CHECKING:
-    from sentrio.sentinel.monitor.machine import Timings
+    from sentrio.sentinel.monitor.timing import Timings
 
 MAX_QUEUED: Final = 256
 MAX_RUNNING: Final = 16

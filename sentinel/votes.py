@@ -147,7 +147,7 @@ class VoteCommands(Component):
         if acceptor.unsaved:
             acceptor.unsaved = False
             driver.state.catalogs[request.catalog] = acceptor
-            driver.machine.save()
+            driver.machine.context.save()
         has_changed = acceptor.catalog.epoch != epoch
         down = driver.machine.process_catalog_request(request, has_changed, driver.now())
         reports = acceptor.exchange_reports(request, driver.now())
@@ -206,7 +206,7 @@ class VoteCommands(Component):
             if any(each.catalog == name for each in state.clusters.values()):
                 raise ReplyError(b"ERR A monitored cluster uses that catalog. Remove it first.")
             del state.catalogs[name]
-            self._driver.machine.save()
+            self._driver.machine.context.save()
             save(self._driver)
             return OK
         if name not in self._acceptor.votes:
@@ -214,14 +214,14 @@ class VoteCommands(Component):
         if self._acceptor.list_reports(name, self._driver.now()):
             raise ReplyError(b"ERR A node of that shard is running. Shut all of them down first.")
         del self._acceptor.votes[name]
-        self._driver.machine.save()
+        self._driver.machine.context.save()
         save(self._driver)
         return OK
 
     def _save_vote(self, session: Session) -> None:
         if self._acceptor.unsaved:
             self._acceptor.unsaved = False
-            self._driver.machine.save()
+            self._driver.machine.context.save()
         try:
             self._driver.save_before_reply(session)
         except OSError:

@@ -22,9 +22,12 @@ What differs from Redis is when a sentinel becomes a candidate:
 # Compiled by mypyc.
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from sentrio.sentinel.monitor.in_sync import has_in_sync_set, is_demoted_member
+from sentrio.sentinel.monitor.context import MonitorContext
+from sentrio.sentinel.monitor.failure import DownDetector
+from sentrio.sentinel.monitor.in_sync import find_successor, has_in_sync_set, is_demoted_member
+from sentrio.sentinel.monitor.monitoring import Monitoring
 from sentrio.sentinel.monitor.selection import select_replica
 from sentrio.sentinel.monitor.state import (
     FAILOVER_IN_PROGRESS,
@@ -37,16 +40,13 @@ from sentrio.sentinel.monitor.state import (
 )
 from sentrio.sentinel.monitor.timing import PROMOTION_MS
 
-if TYPE_CHECKING:
-    from sentrio.sentinel.monitor.machine import SentinelMachine
-
 # The maximum random extra delay before a failover attempt, after voting for another sentinel.
 MAX_DESYNC_MS: Final = 1_000
 JITTER_MS: Final = 20  # the maximum random delay added to a sentinel's turn to start an election
 # The maximum backoff after a lost election. It doubles with each consecutive loss.
 RETRY_BACKOFF_MS: Final = 200
 MAX_BACKOFF_DOUBLINGS: Final = 8
-# The next three constants apply only to masters with an in-sync set.
+# The next four constants apply only to masters with an in-sync set.
 # Sentinels take turns at starting an election. In the first attempt, the delay between two turns is
 # multiplied by this factor, because the sentinel that goes first may be busy saving its votes for
 # other shards.
@@ -55,6 +55,9 @@ MEMBER_BACKOFF_DIVISOR: Final = 8  # the backoff after a lost election is divide
 # The delay before retrying the promotion of the same in-sync replica, or before starting a failover
 # after voting for another sentinel.
 MEMBER_RETRY_MS: Final = PROMOTION_MS
+# How long to wait for a node's INFO to show it as the master, after the sentinels have recorded its
+# promotion.
+SUCCESSOR_TIMEOUT_MS: Final = PROMOTION_MS
 
 # The reasons why a failover attempt can end. `LeaderElection._may_start` uses the reason to decide
 # whether to retry earlier than after twice the failover-timeout.
@@ -69,10 +72,14 @@ MASTER_CHANGED: Final = "master changed"
 class LeaderElection:
     """Votes for other sentinels, and stands as a candidate."""
 
-    def __init__(self, machine: SentinelMachine) -> None:
-        self._machine = machine
-        self._state = machine.state
-        self._timings = machine.timings
+    def __init__(
+        self, context: MonitorContext, monitoring: Monitoring, failures: DownDetector
+    ) -> None:
+        self._context = context
+        self._monitoring = monitoring
+        self._failures = failures
+        self._state = context.state
+        self._timings = context.timings
 
     # The voter's side of an election.
 
@@ -82,8 +89,8 @@ class LeaderElection:
         Afterwards ``master.leader`` and ``leader_epoch`` hold the new vote, or the previous vote if
         the request was refused. (``sentinelVoteLeader``.)
         """
-        machine = self._machine
-        machine.learn_epoch(master, epoch)
+        context = self._context
+        context.learn_epoch(master, epoch)
         # The current epoch is shared by all masters. Ignore it for the shards of a cluster, so
         # that elections for shards that fail together do not invalidate each other.
         is_exempt = master.cluster is not None
@@ -92,11 +99,11 @@ class LeaderElection:
         assert epoch <= self._state.current_epoch, "an epoch is saved with the vote in it"
         master.leader = run_id
         master.leader_epoch = epoch
-        machine.save()
-        machine.emit_raw_event("warning", "+vote-for-leader", master, f"{run_id} {epoch}")
+        context.save()
+        context.emit_raw_event("warning", "+vote-for-leader", master, f"{run_id} {epoch}")
         if run_id != self._state.my_id:
             # Give the candidate time to complete its failover before this sentinel starts its own.
-            master.failover_start = machine.now + machine.random.randrange(MAX_DESYNC_MS)
+            master.failover_start = context.now + context.random.randrange(MAX_DESYNC_MS)
             master.abort_reason = VOTED
             master.turn_at = 0
 
@@ -105,7 +112,7 @@ class LeaderElection:
         peer = master.peers.get(run_id)
         if peer is not None:
             peer.flags |= MASTER_DOWN
-            peer.last_master_down_reply = self._machine.now
+            peer.last_master_down_reply = self._context.now
 
     # The candidate's side of an election.
 
@@ -118,8 +125,8 @@ class LeaderElection:
         if not master.has(O_DOWN) or master.has(FAILOVER_IN_PROGRESS):
             master.turn_at = 0
             return
-        machine = self._machine
-        now = machine.now
+        context = self._context
+        now = context.now
         if has_in_sync_set(master):
             if not self._may_promote_member(master):
                 master.turn_at = 0
@@ -131,40 +138,40 @@ class LeaderElection:
         if not master.turn_at:
             master.turn_at = now + self._delay(master)
         if now < master.turn_at:
-            machine.wake_at(master.turn_at)
+            context.wake_at(master.turn_at)
             return
         assert master.has(S_DOWN), "ODOWN includes this sentinel's own report"
-        assert not machine.is_tilted(master), "nothing starts in TILT"
+        assert not context.is_tilted(master), "nothing starts in TILT"
         self.start(master)
 
     def start(self, master: Master) -> None:
         """Begin a failover in a new epoch, and ask for votes (``sentinelStartFailover``)."""
-        machine = self._machine
+        context = self._context
         assert not master.has(FAILOVER_IN_PROGRESS), "a master has one failover at a time"
         self._state.current_epoch += 1
         epoch = self._state.current_epoch
         master.failover_state = WAIT_START
-        master.failover_state_since = machine.now
-        master.failover_start = machine.now
+        master.failover_state_since = context.now
+        master.failover_start = context.now
         master.failover_epoch = epoch
-        master.failover_epoch_since = machine.now
+        master.failover_epoch_since = context.now
         master.flags |= FAILOVER_IN_PROGRESS
         master.turn_at = 0
         master.abort_reason = ""
-        machine.save()
-        machine.emit_raw_event("warning", "+new-epoch", master, f"{epoch}")
-        machine.emit_event("warning", "+try-failover", master)
+        context.save()
+        context.emit_raw_event("warning", "+new-epoch", master, f"{epoch}")
+        context.emit_event("warning", "+try-failover", master)
         self.vote(master, epoch, self._state.my_id)
-        machine.failures.ask(master, force=True)
+        self._failures.ask(master, force=True)
         if has_in_sync_set(master):
             # Request the replicas' INFO now, so that the replies arrive while the sentinels are
             # still saving their votes.
-            machine.monitoring.request_replica_info(master)
+            self._monitoring.request_replica_info(master)
 
     def _may_promote_member(self, master: Master) -> bool:
         """Return whether a failover of a master with an in-sync set may begin."""
-        now = self._machine.now
-        if self._machine.records.is_replaced(master):
+        now = self._context.now
+        if self.is_replaced(master):
             return False
         if not master.failover_start:
             return True
@@ -180,6 +187,16 @@ class LeaderElection:
             return now - member.promotion_failed_at >= MEMBER_RETRY_MS
         return is_demoted_member(master) and now - master.failover_state_since >= MEMBER_RETRY_MS
 
+    def is_replaced(self, master: Master) -> bool:
+        """Return whether a master needs no failover, because another node has been promoted."""
+        if find_successor(master) is not None:
+            return True
+        until = master.promotion_recorded_at + SUCCESSOR_TIMEOUT_MS
+        if master.promotion_recorded_at and self._context.now < until:
+            self._context.wake_at(until)
+            return True
+        return False
+
     def _may_start(self, master: Master) -> bool:
         """Return whether another failover may begin.
 
@@ -189,7 +206,7 @@ class LeaderElection:
         start = master.failover_start
         if not start:
             return True
-        now = self._machine.now
+        now = self._context.now
         if now - start >= master.options.failover_timeout * 2:
             return True
         reason = master.abort_reason
@@ -212,8 +229,8 @@ class LeaderElection:
     def _log_delay(self, master: Master) -> None:
         if master.failover_delay_logged != master.failover_start:
             master.failover_delay_logged = master.failover_start
-            left = master.failover_start + master.options.failover_timeout * 2 - self._machine.now
-            self._machine.log(
+            left = master.failover_start + master.options.failover_timeout * 2 - self._context.now
+            self._context.log(
                 "notice",
                 f"Next failover delay: I will not start a failover of {master.name} "
                 f"for {max(0, left)} ms",
@@ -225,7 +242,7 @@ class LeaderElection:
         The reachable sentinels take turns in the order of their run IDs, so the delay grows with
         the number of sentinels ahead of this one. A random backoff is added after a lost election.
         """
-        random = self._machine.random
+        random = self._context.random
         ids = [self._state.my_id]
         ids += [
             peer.run_id

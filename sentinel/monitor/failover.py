@@ -22,25 +22,35 @@ when the catalog names the replica (:mod:`.clusters`), and there is no step 5.
 # Compiled by mypyc.
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.node.replication.sync.protocol.machine import PROMOTION_TIMEOUT_MS
-from sentrio.sentinel.monitor import election
+from sentrio.sentinel.monitor.abort import abort_failover
+from sentrio.sentinel.monitor.context import MonitorContext
+from sentrio.sentinel.monitor.election import (
+    MASTER_CHANGED,
+    NO_GOOD_REPLICA,
+    NO_MAJORITY,
+    NOT_ELECTED,
+    REPLICA_FAILED,
+    LeaderElection,
+)
 from sentrio.sentinel.monitor.handover import Handovers
+from sentrio.sentinel.monitor.hello import HelloPublisher
 from sentrio.sentinel.monitor.in_sync import (
     has_in_sync_set,
     is_current_master,
     is_demoted_member,
     list_members,
 )
+from sentrio.sentinel.monitor.master_switch import MasterSwitch
+from sentrio.sentinel.monitor.monitoring import Monitoring
 from sentrio.sentinel.monitor.promotion import Promotion
 from sentrio.sentinel.monitor.selection import is_reachable, is_up, select_replica
 from sentrio.sentinel.monitor.state import (
-    FAILOVER_FLAGS,
     FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
     HANDOVER,
-    NONE,
     PROMOTED,
     RECONF_DONE,
     RECONF_INPROG,
@@ -58,9 +68,6 @@ from sentrio.sentinel.monitor.state import (
 from sentrio.sentinel.monitor.takeover import request_takeover
 from sentrio.sentinel.monitor.timing import PERIOD_MS
 
-if TYPE_CHECKING:
-    from sentrio.sentinel.monitor.machine import SentinelMachine
-
 # How long to wait for the replicas to report their offsets after the master has failed.
 FRESH_INFO_TIMEOUT_MS: Final = 500
 RETRY_INTERVAL_MS: Final = PERIOD_MS  # the delay before retrying a promotion that had no effect
@@ -77,11 +84,23 @@ class FailoverLeader:
     failover ends by timeout at the latest.
     """
 
-    def __init__(self, machine: SentinelMachine) -> None:
-        self._machine = machine
-        self._timings = machine.timings
-        self.promotion = Promotion(machine)
-        self._handovers = Handovers(machine, self.promotion)
+    def __init__(
+        self,
+        context: MonitorContext,
+        hellos: HelloPublisher,
+        monitoring: Monitoring,
+        election: LeaderElection,
+        promotion: Promotion,
+        master_switch: MasterSwitch,
+    ) -> None:
+        self._context = context
+        self._hellos = hellos
+        self._monitoring = monitoring
+        self._election = election
+        self._promotion = promotion
+        self._master_switch = master_switch
+        self._timings = context.timings
+        self._handovers = Handovers(context, promotion)
 
     def advance(self, master: Master) -> None:
         """Take all steps of a master's failover that are possible now."""
@@ -101,84 +120,62 @@ class FailoverLeader:
                 return
 
     def _enter(self, master: Master, state: int) -> None:
-        assert state == NONE or state >= master.failover_state, "a failover never steps back"
+        assert state >= master.failover_state, "a failover never steps back"
         master.failover_state = state
-        master.failover_state_since = self._machine.now
+        master.failover_state_since = self._context.now
 
     def _age(self, master: Master) -> int:
-        return self._machine.now - master.failover_state_since
-
-    def abort(self, master: Master, event: str, reason: str) -> None:
-        """Abort a failover and emit ``event``.
-
-        ``reason`` is a constant of :mod:`.election`. It determines when the next attempt may begin.
-        """
-        assert master.has(FAILOVER_IN_PROGRESS)
-        self._machine.emit_event("warning", event, master)
-        self._handovers.cancel(master)
-        master.flags &= ~FAILOVER_FLAGS
-        if master.promoted is not None:
-            master.promoted.flags &= ~PROMOTED
-            if reason == election.REPLICA_FAILED:
-                master.promoted.promotion_failed_at = self._machine.now
-            master.promoted = None
-        self._enter(master, NONE)
-        if master.leader == self._machine.state.my_id:
-            # Record the reason only if this sentinel's last vote was for itself. A vote for another
-            # candidate sets the reason VOTED, which must stay to give that candidate time.
-            master.abort_reason = reason
-        if has_in_sync_set(master):
-            self._machine.wake()  # the next attempt may be due at once
+        return self._context.now - master.failover_state_since
 
     def _wait_start(self, master: Master) -> None:
-        machine = self._machine
-        if not machine.election.is_leader(master) and not master.has(FORCE_FAILOVER):
-            timeout = machine.election.timeout_of(master)
-            if machine.election.cannot_win(master):
+        context = self._context
+        if not self._election.is_leader(master) and not master.has(FORCE_FAILOVER):
+            timeout = self._election.timeout_of(master)
+            if self._election.cannot_win(master):
                 master.lost_elections += 1
-                self.abort(master, "-failover-abort-not-elected", election.NOT_ELECTED)
-            elif machine.now - master.failover_start > timeout:
-                self.abort(master, "-failover-abort-not-elected", election.NO_MAJORITY)
+                abort_failover(context, master, "-failover-abort-not-elected", NOT_ELECTED)
+            elif context.now - master.failover_start > timeout:
+                abort_failover(context, master, "-failover-abort-not-elected", NO_MAJORITY)
             return
         master.lost_elections = 0
-        machine.emit_event("warning", "+elected-leader", master)
-        if machine.crash_after_election:
-            machine.driver.crash()
+        context.emit_event("warning", "+elected-leader", master)
+        if context.crash_after_election:
+            context.driver.crash()
         self._enter(master, SELECT_SLAVE)
-        machine.emit_event("warning", "+failover-state-select-slave", master)
+        context.emit_event("warning", "+failover-state-select-slave", master)
 
     def _select(self, master: Master) -> None:
-        machine = self._machine
+        context = self._context
         if self._awaits_fresh_info(master):
             return
         if has_in_sync_set(master) and self._abort_if_needless(master):
             return
-        replica = select_replica(master, self._timings, machine.now)
+        replica = select_replica(master, self._timings, context.now)
         if replica is None:
             if is_demoted_member(master):
-                self.promotion.propose(master)
-            self.abort(master, "-failover-abort-no-good-slave", election.NO_GOOD_REPLICA)
+                self._promotion.propose(master)
+            abort_failover(context, master, "-failover-abort-no-good-slave", NO_GOOD_REPLICA)
             return
         assert master.promoted is None, "a failover promotes only one replica"
         assert not replica.has(S_DOWN)
         assert not has_in_sync_set(master) or replica in list_members(master)
-        machine.emit_event("warning", "+selected-slave", replica)
+        context.emit_event("warning", "+selected-slave", replica)
         replica.flags |= PROMOTED
         master.promoted = replica
         self._enter(master, SEND_SLAVEOF_NOONE)
-        machine.emit_event("notice", "+failover-state-send-slaveof-noone", replica)
+        context.emit_event("notice", "+failover-state-send-slaveof-noone", replica)
 
     def _abort_if_needless(self, master: Master) -> bool:
         """Abort the failover if the shard has a master again. Return whether it was aborted."""
-        if self._machine.records.is_replaced(master):
-            self.abort(master, "-failover-abort-master-changed", election.MASTER_CHANGED)
+        if self._election.is_replaced(master):
+            abort_failover(self._context, master, "-failover-abort-master-changed", MASTER_CHANGED)
         elif not master.has(S_DOWN | FORCE_FAILOVER) and is_current_master(master, master):
-            self.abort(master, "-failover-abort-master-up", election.MASTER_CHANGED)
+            abort_failover(self._context, master, "-failover-abort-master-up", MASTER_CHANGED)
         return not master.has(FAILOVER_IN_PROGRESS)
 
     def _awaits_fresh_info(self, master: Master) -> bool:
         """Request INFO from candidate replicas whose offsets are stale; return whether to wait."""
-        machine = self._machine
+        context = self._context
         if self._age(master) >= FRESH_INFO_TIMEOUT_MS:
             return False
         since = master.s_down_since if master.has(S_DOWN) else master.failover_start
@@ -189,26 +186,26 @@ class FailoverLeader:
             since, is_candidate = master.failover_epoch_since, is_up
         waiting = False
         for replica in master.replicas.values():
-            if is_candidate(replica, self._timings, machine.now):
+            if is_candidate(replica, self._timings, context.now):
                 if replica.info_refreshed < since:
-                    machine.monitoring.request_info(replica)
+                    self._monitoring.request_info(replica)
                     waiting = True
         if waiting:
-            machine.wake_at(master.failover_state_since + FRESH_INFO_TIMEOUT_MS)
+            context.wake_at(master.failover_state_since + FRESH_INFO_TIMEOUT_MS)
         return waiting
 
     def _send(self, master: Master) -> None:
-        machine = self._machine
+        context = self._context
         replica = master.promoted
         assert replica is not None
         if replica.has(S_DOWN) or (
             not replica.link.commands_open and self._age(master) > master.options.failover_timeout
         ):
-            self.abort(master, "-failover-abort-slave-timeout", election.REPLICA_FAILED)
+            abort_failover(context, master, "-failover-abort-slave-timeout", REPLICA_FAILED)
         elif replica.link.commands_open:
-            machine.emit_event("notice", "+failover-state-wait-promotion", replica)
+            context.emit_event("notice", "+failover-state-wait-promotion", replica)
             self._enter(master, WAIT_PROMOTION)
-            replica.promotion_sent_at = machine.now
+            replica.promotion_sent_at = context.now
             master.awaits_replies = False
             if self._handovers.is_wanted(master):
                 self._handovers.begin(replica)
@@ -217,29 +214,29 @@ class FailoverLeader:
 
     def _promote(self, replica: ReplicaInstance, *, is_retry: bool) -> None:
         if replica.master.cluster is None:
-            self.promotion.begin(replica)
+            self._promotion.begin(replica)
         else:
-            request_takeover(self._machine, replica, is_retry=is_retry)
+            request_takeover(self._context, replica, is_retry=is_retry)
 
     def _wait_promotion(self, master: Master) -> None:
         """Abort or repeat the promotion if necessary. :meth:`promoted` ends this state."""
-        machine = self._machine
+        context = self._context
         replica = master.promoted
         assert replica is not None
         is_late = self._age(master) > master.options.failover_timeout
         if replica.has(S_DOWN) or is_late or self._has_failed(replica):
-            self.abort(master, "-failover-abort-slave-timeout", election.REPLICA_FAILED)
+            abort_failover(context, master, "-failover-abort-slave-timeout", REPLICA_FAILED)
         elif master.has(HANDOVER):
             self._handovers.advance(replica)
         elif (
             replica.link.commands_open
-            and machine.now - replica.promotion_sent_at >= RETRY_INTERVAL_MS
+            and context.now - replica.promotion_sent_at >= RETRY_INTERVAL_MS
             and replica.info_refreshed > replica.promotion_sent_at
             and (replica.role_reported == "slave" or replica.sync is not None)
         ):
             # A newer INFO shows that the request has had no effect. It may have been lost with its
             # connection, so send it again.
-            replica.promotion_sent_at = machine.now
+            replica.promotion_sent_at = context.now
             self._promote(replica, is_retry=True)
 
     def _has_failed(self, replica: ReplicaInstance) -> bool:
@@ -258,31 +255,31 @@ class FailoverLeader:
 
     def promoted(self, master: Master, replica: ReplicaInstance) -> None:
         """Continue after a successful promotion: save and announce the new configuration."""
-        machine = self._machine
+        context = self._context
         assert replica is master.promoted
         if master.cluster is None:
             master.config_epoch = master.failover_epoch
         self._enter(master, RECONF_SLAVES)
-        machine.save()
-        machine.emit_event("warning", "+promoted-slave", replica)
-        if machine.crash_after_promotion:
-            machine.driver.crash()
-        machine.emit_event("warning", "+failover-state-reconf-slaves", master)
+        context.save()
+        context.emit_event("warning", "+promoted-slave", replica)
+        if context.crash_after_promotion:
+            context.driver.crash()
+        context.emit_event("warning", "+failover-state-reconf-slaves", master)
         self._handovers.complete(replica)
         is_recorded = replica.sync is not None or master.cluster is not None
         if master.link.commands_open and master.is_identified and not is_recorded:
             # Demote the old master now. Otherwise its clients would keep writing to it until a
             # sentinel notices its wrong role.
-            self.promotion.point(master, replica.address)
+            self._promotion.point(master, replica.address)
             master.awaits_replies = True
-        machine.master_switch.run_script(master, "leader", "start", master.address, replica.address)
-        machine.hello.publish_soon(master)
+        self._master_switch.run_script(master, "leader", "start", master.address, replica.address)
+        self._hellos.publish_soon(master)
         if is_recorded:
             self.end(master)
 
     def _reconfigure_next(self, master: Master) -> None:
         """Point replicas to the new master, at most ``parallel-syncs`` at a time."""
-        machine = self._machine
+        context = self._context
         promoted = master.promoted
         assert promoted is not None
         assert master.cluster is None, "cluster nodes find their new master themselves"
@@ -293,10 +290,10 @@ class FailoverLeader:
             if replica.has(PROMOTED | RECONF_DONE):
                 continue
             if replica.has(RECONF_SENT):
-                if machine.now - replica.reconf_sent_at > self._timings.slave_reconf_timeout:
+                if context.now - replica.reconf_sent_at > self._timings.slave_reconf_timeout:
                     # Give up on this replica. `Roles` corrects it later, like any replica that
                     # follows the wrong master.
-                    machine.emit_event("notice", "-slave-reconf-sent-timeout", replica)
+                    context.emit_event("notice", "-slave-reconf-sent-timeout", replica)
                     replica.flags = replica.flags & ~RECONF_SENT | RECONF_DONE
                     in_progress -= 1
                 continue
@@ -308,14 +305,14 @@ class FailoverLeader:
             ):
                 continue
             replica.flags |= RECONF_SENT
-            replica.reconf_sent_at = machine.now
+            replica.reconf_sent_at = context.now
             in_progress += 1
-            machine.emit_event("notice", "+slave-reconf-sent", replica)
-            self.promotion.point(replica, promoted.address)
+            context.emit_event("notice", "+slave-reconf-sent", replica)
+            self._promotion.point(replica, promoted.address)
         self._detect_end(master, promoted)
 
     def _detect_end(self, master: Master, promoted: ReplicaInstance) -> None:
-        machine = self._machine
+        context = self._context
         left = [
             replica
             for replica in master.replicas.values()
@@ -323,23 +320,27 @@ class FailoverLeader:
         ]
         timeout = self._age(master) > master.options.failover_timeout
         # If the new master is down already, end this failover, so that the next one can begin.
-        if not timeout and not promoted.has(S_DOWN) and not self.promotion.is_settled(master, left):
+        if (
+            not timeout
+            and not promoted.has(S_DOWN)
+            and not self._promotion.is_settled(master, left)
+        ):
             return
         if timeout:
-            machine.emit_event("warning", "+failover-end-for-timeout", master)
-        machine.emit_event("warning", "+failover-end", master)
+            context.emit_event("warning", "+failover-end-for-timeout", master)
+        context.emit_event("warning", "+failover-end", master)
         self._enter(master, UPDATE_CONFIG)
         if timeout:
             for replica in left:
                 is_due = not replica.has(RECONF_SENT) and replica.is_identified
                 if is_due and replica.link.commands_open:
-                    self.promotion.point(replica, promoted.address)
-                    machine.emit_event("notice", "+slave-reconf-sent-be", replica)
+                    self._promotion.point(replica, promoted.address)
+                    context.emit_event("notice", "+slave-reconf-sent-be", replica)
                     replica.flags |= RECONF_SENT
 
     def end(self, master: Master) -> None:
         """End a failover with the new master at once, without waiting for the other replicas."""
-        self._machine.emit_event("warning", "+failover-end", master)
+        self._context.emit_event("warning", "+failover-end", master)
         self._enter(master, UPDATE_CONFIG)
         self.finish(master)
 
@@ -352,4 +353,4 @@ class FailoverLeader:
         if master.failover_state == UPDATE_CONFIG:
             promoted = master.promoted
             address = promoted.address if promoted is not None else master.address
-            self._machine.master_switch.switch(master, address)
+            self._master_switch.switch(master, address)

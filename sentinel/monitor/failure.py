@@ -25,10 +25,13 @@ reached. Redis asks them once a second.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.node.protocol.resp import Reply
+from sentrio.sentinel.monitor.context import MonitorContext
 from sentrio.sentinel.monitor.in_sync import has_in_sync_set, list_members
+from sentrio.sentinel.monitor.links import InstanceLinks
+from sentrio.sentinel.monitor.monitoring import Monitoring
 from sentrio.sentinel.monitor.state import (
     MASTER_DOWN,
     MASTER_REBOOT,
@@ -43,9 +46,6 @@ from sentrio.sentinel.monitor.state import (
     count_sentinels,
 )
 from sentrio.sentinel.monitor.sync_status import DEPOSED, LOADING, STALLED
-
-if TYPE_CHECKING:
-    from sentrio.sentinel.monitor.machine import SentinelMachine
 
 # Another sentinel's report that a master is down expires after this multiple of
 # `Timings.ask_period`, the usual interval between requests for such reports.
@@ -63,25 +63,29 @@ REPLY_FIELDS: Final = 3
 class DownDetector:
     """Detects SDOWN and ODOWN, and asks the other sentinels for their reports and votes."""
 
-    def __init__(self, machine: SentinelMachine) -> None:
-        self._machine = machine
-        self._timings = machine.timings
+    def __init__(
+        self, context: MonitorContext, links: InstanceLinks, monitoring: Monitoring
+    ) -> None:
+        self._context = context
+        self._links = links
+        self._monitoring = monitoring
+        self._timings = context.timings
 
     # SDOWN.
 
     def check_subjectively_down(self, instance: Instance) -> None:
         """Set or clear an instance's SDOWN (``sentinelCheckSubjectivelyDown``)."""
-        machine = self._machine
-        now = machine.now
+        context = self._context
+        now = context.now
         if self._is_down(instance):
             if not instance.has(S_DOWN) and not self._is_unverified(instance):
                 instance.flags |= S_DOWN
                 instance.s_down_since = now
-                machine.emit_event("warning", "+sdown", instance)
+                context.emit_event("warning", "+sdown", instance)
                 if isinstance(instance, Master):
-                    machine.monitoring.request_replica_info(instance)
+                    self._monitoring.request_replica_info(instance)
         elif instance.has(S_DOWN):
-            machine.emit_event("warning", "-sdown", instance)
+            context.emit_event("warning", "-sdown", instance)
             instance.flags &= ~(S_DOWN | SCRIPT_KILL_SENT)
 
     def _is_unverified(self, instance: Instance) -> bool:
@@ -91,7 +95,7 @@ class DownDetector:
         timeouts instead.
         """
         is_discounted = isinstance(instance, Master) and has_in_sync_set(instance)
-        return self._machine.stalled and not is_discounted
+        return self._context.stalled and not is_discounted
 
     def discount_stall(self, duration: int) -> None:
         """Extend the PING timeouts of all shards with an in-sync set, after this sentinel stalled.
@@ -99,15 +103,15 @@ class DownDetector:
         ``duration`` is the length of the stall in milliseconds. That time does not count towards
         down-after-milliseconds.
         """
-        machine = self._machine
-        for master in filter(has_in_sync_set, machine.state.masters.values()):
+        context = self._context
+        for master in filter(has_in_sync_set, context.state.masters.values()):
             for server in (master, *master.replicas.values()):
                 if server.link.ping_sent and not server.has(S_DOWN):
-                    server.link.ping_sent = min(machine.now, server.link.ping_sent + duration)
+                    server.link.ping_sent = min(context.now, server.link.ping_sent + duration)
 
     def _is_down(self, instance: Instance) -> bool:
-        machine = self._machine
-        now = machine.now
+        context = self._context
+        now = context.now
         if instance.link.reaches_other_node and not instance.node_id:
             return True
         if self._is_silent(instance):
@@ -120,7 +124,7 @@ class DownDetector:
             replica.master_lacks_history
             and replica.link.commands_open
             and not replica.has(S_DOWN)
-            and machine.roles.follows(replica, instance)
+            and context.follows(replica, instance)
             for replica in instance.replicas.values()
         ):
             return True
@@ -133,16 +137,16 @@ class DownDetector:
         )
 
     def _is_silent(self, instance: Instance) -> bool:
-        machine = self._machine
+        context = self._context
         since = instance.link.ping_sent
         if not since:
             return False
         timeout = instance.options.down_after
         if isinstance(instance, Master) and not instance.link.is_busy:
             since = max(since, instance.executing_at)
-        if machine.now - since > timeout:
+        if context.now - since > timeout:
             return True
-        machine.wake_at(since + timeout + 1)
+        context.wake_at(since + timeout + 1)
         return False
 
     def note_refusal(self, instance: Instance) -> None:
@@ -153,11 +157,11 @@ class DownDetector:
         machine's next tick at once, so that the replica is marked as down.
         """
         if isinstance(instance, Master) and instance.has_served:
-            self._machine.monitoring.request_replica_info(instance)
+            self._monitoring.request_replica_info(instance)
             for replica in instance.replicas.values():
-                self._machine.links.connect_now(replica)  # a new connection begins with INFO
+                self._links.connect_now(replica)  # a new connection begins with INFO
         elif instance.has(PROMOTED) and instance.sync is not None:
-            self._machine.wake()
+            self._context.wake()
 
     def _is_dead(self, master: Master) -> bool:
         # Refused connections count only once this sentinel has seen the shard with a working master
@@ -170,8 +174,8 @@ class DownDetector:
             return True
         # For a short time after the refused connection, also use the link status from the in-sync
         # replicas' older INFO replies, since fresh replies may not have arrived yet.
-        if self._machine.now < since + LINK_REPORT_TIMEOUT_MS:
-            self._machine.wake_at(since + LINK_REPORT_TIMEOUT_MS)
+        if self._context.now < since + LINK_REPORT_TIMEOUT_MS:
+            self._context.wake_at(since + LINK_REPORT_TIMEOUT_MS)
             since = 0
         links = [
             member.master_link_up and member.role_reported == "slave"
@@ -194,18 +198,18 @@ class DownDetector:
 
     def check_objectively_down(self, master: Master) -> None:
         """Set or clear a master's ODOWN (``sentinelCheckObjectivelyDown``)."""
-        machine = self._machine
+        context = self._context
         votes = 0
         if master.has(S_DOWN):
             votes = 1 + count_sentinels([p for p in master.peers.values() if p.has(MASTER_DOWN)])
         if votes and votes >= master.options.quorum:
             if not master.has(O_DOWN):
                 text = f" #quorum {votes}/{master.options.quorum}"
-                machine.emit_event("warning", "+odown", master, text)
+                context.emit_event("warning", "+odown", master, text)
                 master.flags |= O_DOWN
-                master.o_down_since = machine.now
+                master.o_down_since = context.now
         elif master.has(O_DOWN):
-            machine.emit_event("warning", "-odown", master)
+            context.emit_event("warning", "-odown", master)
             master.flags &= ~O_DOWN
 
     # Asking the other sentinels for their reports and votes.
@@ -216,8 +220,8 @@ class DownDetector:
         With ``force``, ask all of them now. While this sentinel is a candidate, the same request
         asks for a vote. (``sentinelAskMasterStateToOtherSentinels``.)
         """
-        machine = self._machine
-        now = machine.now
+        context = self._context
+        now = context.now
         interval = self._ask_interval(master)
         for peer in master.peers.values():
             age = now - peer.last_master_down_reply
@@ -230,7 +234,7 @@ class DownDetector:
                 if peer.ask_pending and now - peer.asked_at < self._timings.ask_period:
                     continue
                 if peer.asked_at and now - peer.asked_at < interval:
-                    machine.wake_at(peer.asked_at + interval)
+                    context.wake_at(peer.asked_at + interval)
                     continue
             self._ask_one(master, peer)
 
@@ -249,23 +253,23 @@ class DownDetector:
             return period
         is_refused = master.has_served and master.link.refused_at and not master.has(O_DOWN)
         floor = MIN_REFUSED_ASK_INTERVAL_MS if is_refused else MIN_ASK_INTERVAL_MS
-        return min(period, max(floor, (self._machine.now - since) // 2))
+        return min(period, max(floor, (self._context.now - since) // 2))
 
     def _ask_one(self, master: Master, peer: Peer) -> None:
-        machine = self._machine
+        context = self._context
         seeks_vote = master.failover_state == WAIT_START
-        epoch = master.failover_epoch if seeks_vote else machine.state.current_epoch
-        peer.asked_at = machine.now
+        epoch = master.failover_epoch if seeks_vote else context.state.current_epoch
+        peer.asked_at = context.now
         peer.ask_pending = True
-        machine.ask(
+        context.ask(
             peer,
             [
-                machine.command(peer, "SENTINEL"),
+                context.command(peer, "SENTINEL"),
                 b"is-master-down-by-addr",
-                machine.state.announced_host(master.address).encode(),
+                context.state.announced_host(master.address).encode(),
                 b"%d" % master.address.port,
                 b"%d" % epoch,
-                machine.state.my_id.encode() if seeks_vote else b"*",
+                context.state.my_id.encode() if seeks_vote else b"*",
             ],
             partial(self._process_master_down_reply, peer, epoch if seeks_vote else 0),
         )
@@ -287,8 +291,8 @@ class DownDetector:
             or not isinstance(leader_epoch, int)
         ):
             return
-        machine = self._machine
-        peer.last_master_down_reply = machine.now
+        context = self._context
+        peer.last_master_down_reply = context.now
         if down == 1:
             peer.flags |= MASTER_DOWN
         else:
@@ -296,8 +300,8 @@ class DownDetector:
         name = leader.decode("utf-8", "replace")
         if name != "*":
             if peer.leader_epoch != leader_epoch:
-                machine.log("notice", f"{peer.name} voted for {name} {leader_epoch}")
+                context.log("notice", f"{peer.name} voted for {name} {leader_epoch}")
             peer.leader = name
             peer.leader_epoch = leader_epoch
-        if epoch and (leader_epoch != epoch or name != machine.state.my_id):
+        if epoch and (leader_epoch != epoch or name != context.state.my_id):
             peer.refused_epoch = epoch

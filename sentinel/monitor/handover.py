@@ -16,10 +16,12 @@ Valkey's sentinels use a handover only for COORDINATED, and Redis's sentinels ne
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.sentinel.monitor import election
+from sentrio.sentinel.monitor.abort import abort_failover
+from sentrio.sentinel.monitor.context import MonitorContext
 from sentrio.sentinel.monitor.in_sync import has_in_sync_set
 from sentrio.sentinel.monitor.promotion import Promotion
 from sentrio.sentinel.monitor.state import (
@@ -29,9 +31,6 @@ from sentrio.sentinel.monitor.state import (
     Master,
     ReplicaInstance,
 )
-
-if TYPE_CHECKING:
-    from sentrio.sentinel.monitor.machine import SentinelMachine
 
 # How long the replica has to receive all writes. A cluster's manual failover has the same timeout.
 CATCH_UP_TIMEOUT_MS: Final = 5_000
@@ -55,8 +54,8 @@ def can_hand_over(master: Master) -> bool:
 class Handovers:
     """Promotes replicas by sending FAILOVER to their master. Not used for shards of a cluster."""
 
-    def __init__(self, machine: SentinelMachine, promotion: Promotion) -> None:
-        self._machine = machine
+    def __init__(self, context: MonitorContext, promotion: Promotion) -> None:
+        self._context = context
         self._promotion = promotion
 
     def is_wanted(self, master: Master) -> bool:
@@ -67,7 +66,7 @@ class Handovers:
 
     def begin(self, replica: ReplicaInstance) -> None:
         """Ask the master to hand its role over to a replica."""
-        machine = self._machine
+        context = self._context
         master = replica.master
         assert replica is master.promoted
         assert not master.has(HANDOVER), "FAILOVER is sent once"
@@ -81,13 +80,13 @@ class Handovers:
         # resolved address.
         words = [b"TO", replica.address.host.encode(), b"%d" % replica.address.port]
         argv = [
-            machine.command(master, "FAILOVER"),
+            context.command(master, "FAILOVER"),
             *words,
             b"TIMEOUT",
             b"%d" % CATCH_UP_TIMEOUT_MS,
         ]
-        machine.emit_event("warning", "+handover-sent", replica)
-        machine.ask(master, argv, partial(self._process_reply, replica))
+        context.emit_event("warning", "+handover-sent", replica)
+        context.ask(master, argv, partial(self._process_reply, replica))
 
     def _process_reply(self, replica: ReplicaInstance, reply: Reply) -> None:
         master = replica.master
@@ -104,12 +103,12 @@ class Handovers:
 
         A successful handover is ended by :meth:`.failover.FailoverLeader.promoted`.
         """
-        machine = self._machine
+        context = self._context
         master = replica.master
-        age = machine.now - replica.promotion_sent_at
+        age = context.now - replica.promotion_sent_at
         has_ended = master.handover_accepted and master.handover_state == NO_FAILOVER
         if has_ended and master.role_reported == "master" and not master.handover_ended_at:
-            master.handover_ended_at = machine.now
+            master.handover_ended_at = context.now
         # A master that reports no FAILOVER in progress has usually given up. But it may also have
         # handed its role over and then restarted, perhaps without data. Only a later INFO from the
         # replica proves that the replica has not taken over.
@@ -125,12 +124,6 @@ class Handovers:
                 self._fall_back(replica, "the master is down")
             else:
                 self._abort(master, "the servers have not swapped their roles")
-
-    def cancel(self, master: Master) -> None:
-        """Abort the master's FAILOVER command, if it was sent one, so that writes resume."""
-        if master.has(HANDOVER) and master.link.commands_open:
-            self._machine.request(master, [self._machine.command(master, "FAILOVER"), b"ABORT"])
-        master.flags &= ~HANDOVER
 
     def complete(self, replica: ReplicaInstance) -> None:
         """End a successful handover, and make the promoted replica persist its new role.
@@ -151,12 +144,12 @@ class Handovers:
             self._abort(master, reason)
             return
         risk = "" if has_in_sync_set(master) else ", so its last writes may be lost"
-        self._machine.log("warning", f"The handover of {master.name} has failed{risk}: {reason}")
-        replica.promotion_sent_at = self._machine.now
+        self._context.log("warning", f"The handover of {master.name} has failed{risk}: {reason}")
+        replica.promotion_sent_at = self._context.now
         self._promotion.begin(replica)
 
     def _abort(self, master: Master, reason: str) -> None:
-        self._machine.log("warning", f"The handover of {master.name} has failed: {reason}")
-        self._machine.failover.abort(
-            master, "-failover-abort-master-timeout", election.REPLICA_FAILED
+        self._context.log("warning", f"The handover of {master.name} has failed: {reason}")
+        abort_failover(
+            self._context, master, "-failover-abort-master-timeout", election.REPLICA_FAILED
         )

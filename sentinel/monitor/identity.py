@@ -20,14 +20,13 @@ Redis's sentinels trust every address and every hello.
 # Compiled by mypyc.
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from sentrio.sentinel.monitor.context import MonitorContext
+from sentrio.sentinel.monitor.hello import Hello
 from sentrio.sentinel.monitor.info import InstanceInfo
+from sentrio.sentinel.monitor.monitoring import Monitoring
 from sentrio.sentinel.monitor.state import InstanceLink, Master, ReplicaInstance
-
-if TYPE_CHECKING:
-    from sentrio.sentinel.monitor.hello import Hello
-    from sentrio.sentinel.monitor.machine import SentinelMachine
 
 MAX_IDS: Final = 256  # the number of run IDs and replication IDs remembered per monitored master
 
@@ -38,8 +37,9 @@ class Identities:
     For that purpose, it learns the run IDs and replication IDs of each master and its replicas.
     """
 
-    def __init__(self, machine: SentinelMachine) -> None:
-        self._machine = machine
+    def __init__(self, context: MonitorContext, monitoring: Monitoring) -> None:
+        self._context = context
+        self._monitoring = monitoring
 
     def check(self, instance: Master | ReplicaInstance, info: InstanceInfo) -> bool:
         """Return whether an INFO reply comes from the monitored master or one of its replicas.
@@ -59,11 +59,11 @@ class Identities:
         if is_foreign != link.reaches_other_node:
             link.reaches_other_node = is_foreign
             if is_foreign:
-                self._machine.log(
+                self._context.log(
                     "warning",
                     f"The server at {instance.address} does not belong to {master.name}. {remedy}",
                 )
-            self._machine.monitoring.ping(instance)
+            self._monitoring.ping(instance)
         return not is_foreign
 
     def trusts(self, master: Master, hello: Hello, link: InstanceLink | None) -> bool:
@@ -98,7 +98,7 @@ class Identities:
         if not master.known_ids.keys().isdisjoint(ids):
             _learn(master, ids)
             return False
-        others = self._machine.state.masters.values()
+        others = self._context.state.masters.values()
         if any(not other.known_ids.keys().isdisjoint(ids) for other in others):
             return True
         if any(self._is_member(master, host, port) for host, port in partners):
@@ -111,7 +111,7 @@ class Identities:
     def _is_member(self, master: Master, host: str, port: int) -> bool:
         return any(
             server.address.port == port
-            and self._machine.is_host(server.address, host)
+            and self._context.is_host(server.address, host)
             and not server.link.reaches_other_node
             for server in (master, *master.replicas.values())
         )

@@ -15,8 +15,10 @@ backoff, because a refused connection shows that the master is dead (:mod:`.fail
 # Compiled by mypyc.
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from sentrio.sentinel.monitor.context import MonitorContext
+from sentrio.sentinel.monitor.driver import ConnectionType
 from sentrio.sentinel.monitor.state import (
     PROMOTED,
     S_DOWN,
@@ -24,11 +26,7 @@ from sentrio.sentinel.monitor.state import (
     InstanceLink,
     Master,
     Peer,
-    Seed,
 )
-
-if TYPE_CHECKING:
-    from sentrio.sentinel.monitor.machine import ConnectionType, SentinelMachine
 
 ATTEMPTS_BEFORE_SDOWN: Final = 4  # connection attempts within down-after-milliseconds
 MIN_RECONNECT_INTERVAL_MS: Final = 100  # the minimum interval between attempts to reconnect
@@ -44,10 +42,10 @@ HELLO_CHANNEL: Final = b"__sentinel__:hello"
 class InstanceLinks:
     """Opens and closes the sentinel's connections to masters, replicas and other sentinels."""
 
-    def __init__(self, machine: SentinelMachine) -> None:
-        self._machine = machine
-        self._driver = machine.driver
-        self._timings = machine.timings
+    def __init__(self, context: MonitorContext) -> None:
+        self._context = context
+        self._driver = context.driver
+        self._timings = context.timings
 
     # Opening.
 
@@ -60,12 +58,12 @@ class InstanceLinks:
         messages = link.listens and not link.messages_open and not link.messages_opening
         if not commands and not messages:
             return
-        machine = self._machine
-        now = machine.now
+        context = self._context
+        now = context.now
         if link.last_attempt:
             due = link.last_attempt + self._reconnect_interval(link)
             if now < due:
-                machine.wake_at(due)
+                context.wake_at(due)
                 return
         link.last_attempt = now
         self._resolve(link)
@@ -103,8 +101,8 @@ class InstanceLinks:
     def _resolve(self, link: InstanceLink) -> None:
         """Resolve the link's host name again, since its IP may have changed."""
         address = link.address
-        if self._machine.state.resolve_hostnames or not address.ip:
-            ip = self._machine.resolve(address.host)
+        if self._context.state.resolve_hostnames or not address.ip:
+            ip = self._context.resolve(address.host)
             if ip:
                 address.ip = ip
                 for user in link.users:
@@ -116,19 +114,19 @@ class InstanceLinks:
         The former IP may have passed to another sentinel, which would go on answering.
         """
         address = peer.link.address
-        if self._machine.resolve(address.host) not in ("", address.ip):
+        if self._context.resolve(address.host) not in ("", address.ip):
             self.drop(peer.link)
 
     def mark_ping_pending(self, link: InstanceLink) -> None:
         """Start the down-after-milliseconds countdown, unless it is already running."""
         if not link.ping_sent:
-            link.ping_sent = self._machine.now
+            link.ping_sent = self._context.now
 
     # Connection events that the driver reports.
 
     def opened(self, link: InstanceLink, connection_type: ConnectionType) -> None:
-        """Authenticate on a new connection, name it, and send PING or subscribe."""
-        now = self._machine.now
+        """Authenticate on a new connection, name it, and subscribe if it is for messages."""
+        now = self._context.now
         instance = link.users[0]
         if connection_type == "commands":
             link.commands_opening = False
@@ -138,28 +136,19 @@ class InstanceLinks:
             link.pending = 0
             link.auth_request = self._auth_request(instance)
             for argv in (*link.auth_request, self._setname_request(instance, "cmd")):
-                self._machine.request(instance, argv)
-            if isinstance(instance, Seed):
-                self._machine.cluster_monitor.finder.ask(instance)
-                return
-            self._machine.monitoring.ping(instance)
-            if not isinstance(instance, Peer):
-                # Request INFO at once, since the instance may have restarted in another role.
-                self._machine.monitoring.request_info(instance)
-            for user in list(link.users):
-                self._machine.monitoring.send_periodic(user)
+                self._context.request(instance, argv)
         else:
             link.messages_opening = False
             link.messages_open = True
             link.messages_since = link.last_message = now
             for argv in (*self._auth_request(instance), self._setname_request(instance, "pubsub")):
                 self._driver.subscribe(link, argv)
-            subscribe = self._machine.command(instance, "SUBSCRIBE")
+            subscribe = self._context.command(instance, "SUBSCRIBE")
             self._driver.subscribe(link, [subscribe, HELLO_CHANNEL])
 
     def _auth_request(self, instance: Instance) -> tuple[tuple[bytes, ...], ...]:
         """Return the AUTH request, if there is a password (``sentinelSendAuthIfNeeded``)."""
-        state = self._machine.state
+        state = self._context.state
         if state.control_secret:
             user, password = "", state.control_secret
         elif isinstance(instance, Peer):
@@ -171,15 +160,19 @@ class InstanceLinks:
         if not password:
             return ()
         words = [user, password] if user else [password]
-        return ((self._machine.command(instance, "AUTH"), *(word.encode() for word in words)),)
+        return ((self._context.command(instance, "AUTH"), *(word.encode() for word in words)),)
 
     def _setname_request(self, instance: Instance, connection_type: str) -> tuple[bytes, ...]:
         """Return the CLIENT SETNAME request, which names the connection as in Redis."""
-        name = f"sentinel-{self._machine.state.my_id[:8]}-{connection_type}"
-        return (self._machine.command(instance, "CLIENT"), b"SETNAME", name.encode())
+        name = f"sentinel-{self._context.state.my_id[:8]}-{connection_type}"
+        return (self._context.command(instance, "CLIENT"), b"SETNAME", name.encode())
 
-    def lost(self, link: InstanceLink, connection_type: ConnectionType, reason: str) -> None:
-        """Record that a connection was lost, or could not be opened."""
+    def lost(self, link: InstanceLink, connection_type: ConnectionType, reason: str) -> bool:
+        """Record that a connection was lost, or could not be opened.
+
+        Return whether this shows that the instance has begun to refuse connections.
+        """
+        is_first_refusal = False
         if connection_type == "commands":
             was_open = link.commands_open
             self._forget_commands(link)
@@ -188,16 +181,17 @@ class InstanceLinks:
             # dead, and then closes it.
             is_refused = not link.has_reply if was_open else any(t in reason for t in REFUSALS)
             if is_refused and not link.refused_at:
-                link.refused_at = self._machine.now
-                self._machine.failures.note_refusal(link.users[0])
+                link.refused_at = self._context.now
+                is_first_refusal = True
         else:
             was_open = link.messages_open
             link.messages_open = link.messages_opening = False
         if not was_open:
             word = "cmd" if connection_type == "commands" else "pubsub"
-            self._machine.emit_event(
+            self._context.emit_event(
                 "debug", f"-{word}-link-reconnection", link.users[0], f" #{reason}"
             )
+        return is_first_refusal
 
     def _forget_commands(self, link: InstanceLink) -> None:
         link.commands_open = link.commands_opening = False
@@ -252,7 +246,7 @@ class InstanceLinks:
         (``sentinelCheckSubjectivelyDown``.)
         """
         link = instance.link
-        now = self._machine.now
+        now = self._context.now
         timings = self._timings
         half_down = instance.options.down_after // 2
         if link.commands_opening:
@@ -265,7 +259,7 @@ class InstanceLinks:
                 if now - silent_since > half_down:
                     self.drop_commands(link)
                 else:
-                    self._machine.check_at(silent_since + half_down + 1)
+                    self._context.check_at(silent_since + half_down + 1)
         if link.messages_opening:
             timeout = max(MIN_CONNECT_TIMEOUT_MS, half_down)
             if now - link.messages_since > min(timeout, timings.min_link_reconnect_period):
@@ -276,7 +270,7 @@ class InstanceLinks:
                 if now - link.last_message > silence:
                     self.drop_messages(link)
                 else:
-                    self._machine.wake_at(link.last_message + silence + 1)
+                    self._context.wake_at(link.last_message + silence + 1)
 
 
 def _is_without_hellos(instance: Instance) -> bool:

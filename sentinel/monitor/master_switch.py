@@ -4,9 +4,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
+from sentrio.sentinel.monitor.context import MonitorContext
+from sentrio.sentinel.monitor.discovery import InstanceDiscovery
 from sentrio.sentinel.monitor.in_sync import has_in_sync_set
+from sentrio.sentinel.monitor.links import InstanceLinks
+from sentrio.sentinel.monitor.promotion import Promotion
 from sentrio.sentinel.monitor.state import (
     MASTER_DOWN,
     NONE,
@@ -16,16 +20,22 @@ from sentrio.sentinel.monitor.state import (
     ReplicaInstance,
 )
 
-if TYPE_CHECKING:
-    from sentrio.sentinel.monitor.machine import SentinelMachine
-
 
 class MasterSwitch:
     """Changes the addresses of masters."""
 
-    def __init__(self, machine: SentinelMachine) -> None:
-        self._machine = machine
-        self._state = machine.state
+    def __init__(
+        self,
+        context: MonitorContext,
+        links: InstanceLinks,
+        discovery: InstanceDiscovery,
+        promotion: Promotion,
+    ) -> None:
+        self._context = context
+        self._links = links
+        self._discovery = discovery
+        self._promotion = promotion
+        self._state = context.state
 
     def switch(self, master: Master, address: InstanceAddress) -> None:
         """Monitor a master at another address (``sentinelResetMasterAndChangeAddress``).
@@ -33,7 +43,7 @@ class MasterSwitch:
         The old master is recorded as a replica, and is demoted as soon as it can be reached. The
         master's list of other sentinels is kept.
         """
-        machine = self._machine
+        context = self._context
         old = master.address
         # If the address stays the same, a failover in progress is being undone. Report the promoted
         # replica as the old master then, because clients were already given its address.
@@ -42,14 +52,14 @@ class MasterSwitch:
             f"{master.name} {self._state.announced_host(left)} {left.port} "
             f"{self._state.announced_host(address)} {address.port}"
         )
-        machine.emit_raw_event("warning", "+switch-master", master, text)
+        context.emit_raw_event("warning", "+switch-master", master, text)
         replicas = [replica.address for replica in master.replicas.values()]
         replicas = [each for each in replicas if not each.is_same(address)]
         if not old.is_same(address):
             replicas.append(old)
         kept: list[ReplicaInstance] = []
         if master.cluster is None and has_in_sync_set(master):
-            machine.records.persist_roles_soon(master)
+            self._promotion.persist_roles_soon(master)
             # Keep the replicas' connections open, so that they can be pointed to the new master at
             # once.
             kept = [r for r in master.replicas.values() if not r.address.is_same(address)]
@@ -64,15 +74,15 @@ class MasterSwitch:
         for replica in kept:
             replica.flags &= S_DOWN
             replica.repaired_at = replica.misdirected_since = 0
-            machine.emit_event("notice", "+slave", replica)
+            context.emit_event("notice", "+slave", replica)
         for each in replicas:
-            added = machine.discovery.add_replica(master, each.host, each.port)
+            added = self._discovery.add_replica(master, each.host, each.port)
             if added is not None and each is old:
                 added.is_deposed = master.cluster is not None
                 added.is_outdated = master.cluster is None
         master.check()
-        machine.save()
-        machine.wake()
+        context.save()
+        context.wake()
 
     def forget(self, master: Master, kept: Collection[ReplicaInstance] = ()) -> None:
         """Reset a master: discard its replicas, its flags and its failover, but not its sentinels.
@@ -80,13 +90,12 @@ class MasterSwitch:
         The replicas in ``kept`` stay. Any delay before the next failover attempt is cleared.
         (``sentinelResetMaster``.)
         """
-        machine = self._machine
-        now = machine.now
+        now = self._context.now
         for replica in list(master.replicas.values()):
             if replica not in kept:
-                machine.discovery.forget_replica(replica)
+                self._discovery.forget_replica(replica)
         link = master.link
-        machine.links.drop(link)
+        self._links.drop(link)
         master.flags = 0
         master.leader = ""
         master.failover_state = NONE
@@ -123,7 +132,7 @@ class MasterSwitch:
         """Run the master's client-reconfig-script, if it has one."""
         if master.options.client_reconfig_script:
             show = self._state.announced_host
-            self._machine.driver.run_script(
+            self._context.driver.run_script(
                 master.options.client_reconfig_script,
                 [master.name, role, state, show(old), str(old.port), show(new), str(new.port)],
             )

@@ -1,4 +1,4 @@
-"""PING, INFO and hellos: how often they are sent, and how the replies are processed.
+"""PING, INFO and hellos: how often they are sent, and which replies to PING are valid.
 
 The periods are Redis's (``sentinelSendPeriodicCommands``):
 
@@ -17,13 +17,15 @@ the master's own polls say that its shard is settled: a stall takes seconds to b
 # Compiled by mypyc.
 from __future__ import annotations
 
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.node.protocol.resp import Error, Reply, Status
 from sentrio.node.replication.sync.protocol.timing import HEARTBEAT_MS, MASTER_POLL_MS
+from sentrio.sentinel.monitor.context import MonitorContext
+from sentrio.sentinel.monitor.driver import InstanceRequest
+from sentrio.sentinel.monitor.hello import HelloPublisher
 from sentrio.sentinel.monitor.in_sync import is_outdated
-from sentrio.sentinel.monitor.info import parse_instance_info
+from sentrio.sentinel.monitor.links import InstanceLinks
 from sentrio.sentinel.monitor.state import (
     FAILOVER_IN_PROGRESS,
     HANDOVER,
@@ -44,9 +46,6 @@ from sentrio.sentinel.monitor.state import (
 from sentrio.sentinel.monitor.sync_status import SERVING
 from sentrio.sentinel.monitor.timing import PERIOD_MS, TICK_MS
 
-if TYPE_CHECKING:
-    from sentrio.sentinel.monitor.machine import SentinelMachine
-
 MAX_PENDING_COMMANDS: Final = 100  # the limit for unanswered requests, per instance on a link
 BUSY_PING_PERIOD_MS: Final = TICK_MS  # the PING period while an instance replies BUSY
 FAST_INFO_PERIOD_MS: Final = PERIOD_MS  # the INFO period while a role or master may change
@@ -62,21 +61,35 @@ SYNC_INFO_SECTIONS: Final = (b"server", b"replication", b"keyspace")
 
 
 class Monitoring:
-    """Sends PING, INFO and hellos, and processes the replies to PING and INFO."""
+    """Sends PING, INFO and hellos, and processes the replies to PING."""
 
-    def __init__(self, machine: SentinelMachine) -> None:
-        self._machine = machine
-        self._timings = machine.timings
+    def __init__(
+        self, context: MonitorContext, links: InstanceLinks, hellos: HelloPublisher
+    ) -> None:
+        self._context = context
+        self._links = links
+        self._hellos = hellos
+        self._timings = context.timings
 
     # Requests.
+
+    def send_first(self, link: InstanceLink) -> None:
+        """Send the first requests on a link's new command connection."""
+        instance = link.users[0]
+        self.ping(instance)
+        if not isinstance(instance, Peer):
+            # Request INFO at once, since the instance may have restarted in another role.
+            self.request_info(instance)
+        for user in list(link.users):
+            self.send_periodic(user)
 
     def send_periodic(self, instance: Instance) -> None:
         """Send whichever of PING, INFO and the hello are due for an instance."""
         link = instance.link
         if not link.commands_open or link.pending >= MAX_PENDING_COMMANDS * len(link.users):
             return
-        now = self._machine.now
-        early_send_ms = self._machine.early_send_ms
+        now = self._context.now
+        early_send_ms = self._context.early_send_ms
         timings = self._timings
         if not isinstance(instance, Peer) and not instance.info_pending:
             age = now - instance.info_refreshed
@@ -84,7 +97,7 @@ class Monitoring:
             if not instance.info_refreshed or age >= period - early_send_ms:
                 self.request_info(instance)
             elif period < FAST_INFO_PERIOD_MS:
-                self._machine.wake_at(instance.info_refreshed + period)
+                self._context.wake_at(instance.info_refreshed + period)
         period = min(instance.options.down_after, timings.ping_period)
         if link.is_busy:
             # BUSY is not a valid reply, so PING again soon. At the usual period, a short
@@ -92,7 +105,11 @@ class Monitoring:
             period, early_send_ms = min(period, BUSY_PING_PERIOD_MS), 0
         if now - link.last_pong >= period - early_send_ms and now - link.last_ping >= period // 2:
             self.ping(instance)
-        self._machine.hello.publish_if_due(instance)
+        self._hellos.publish_if_due(instance)
+
+    def plan_info(self, instance: Instance) -> None:
+        """Request a tick for when the next INFO is due at an instance that has just replied."""
+        self._context.wake_at(self._context.now + self._info_period(instance))
 
     def has_default_info_period(self, instance: Instance) -> bool:
         """Return whether an instance is polled with INFO at the normal rate, not a faster one."""
@@ -104,7 +121,7 @@ class Monitoring:
     def _default_info_period(self, instance: Instance) -> int:
         period = self._timings.info_period
         if isinstance(instance, Master) and instance.sync is not None:
-            age = self._machine.now - instance.settled_at
+            age = self._context.now - instance.settled_at
             is_settled = instance.settled_at != 0 and age < MASTER_POLL_MS + HEARTBEAT_MS
             if is_settled and instance.cluster is not None and instance.sync.state == SERVING:
                 return period
@@ -161,11 +178,10 @@ class Monitoring:
         is_repeated = even_if_pending and link.pending < MAX_PENDING_COMMANDS
         if link.commands_open and (behind or is_repeated or not instance.info_pending):
             instance.info_pending = True
-            argv = [self._machine.command(instance, "INFO")]
+            argv = [self._context.command(instance, "INFO")]
             if instance.sync is not None and instance.info_refreshed >= link.commands_since:
                 argv += SYNC_INFO_SECTIONS
-            hear = partial(self._process_info_reply, instance)
-            self._machine.ask(instance, argv, hear, follows=behind)
+            self._context.send(InstanceRequest(instance, argv, follows=behind, kind="info"))
 
     def request_replica_info(self, master: Master) -> None:
         """Send INFO to all replicas of a master, to learn their current offsets."""
@@ -175,17 +191,15 @@ class Monitoring:
     def ping(self, instance: Instance) -> None:
         """Send PING."""
         link = instance.link
-        link.last_ping = self._machine.now
+        link.last_ping = self._context.now
         if not link.ping_sent:
-            link.ping_sent = self._machine.now
-        argv = [self._machine.command(instance, "PING")]
-        # The reply applies to all instances that share the link, even if this instance has been
-        # removed by then.
-        self._machine.request(instance, argv, partial(self._process_ping_reply, link))
+            link.ping_sent = self._context.now
+        argv = [self._context.command(instance, "PING")]
+        self._context.send(InstanceRequest(instance, argv, kind="ping"))
 
     # Replies.
 
-    def _process_ping_reply(self, link: InstanceLink, reply: Reply) -> None:
+    def process_ping_reply(self, link: InstanceLink, reply: Reply) -> None:
         """Process the reply to PING. PONG, LOADING and MASTERDOWN are valid replies.
 
         So is MISCONF with synchronous replication: such a node still serves reads, and hands its
@@ -193,14 +207,14 @@ class Monitoring:
 
         Even these replies do not count if a different server now answers at the address.
         """
-        now = self._machine.now
+        now = self._context.now
         if isinstance(reply, Status | Error):
             text = reply.text
         else:
             text = bytes(reply) if isinstance(reply, bytes | bytearray) else b""
         link.is_busy = text.startswith(b"BUSY")
         if link.reaches_other_node:
-            self._machine.links.mark_ping_pending(link)
+            self._links.mark_ping_pending(link)
         elif text.startswith((b"PONG", b"LOADING", b"MASTERDOWN")) or (
             text.startswith(b"MISCONF") and any(user.sync is not None for user in link.users)
         ):
@@ -210,32 +224,15 @@ class Monitoring:
                 for instance in link.users:
                     instance.flags &= ~MASTER_REBOOT
         elif link.is_busy:
-            self._machine.wake_at(now + BUSY_PING_PERIOD_MS)
+            self._context.wake_at(now + BUSY_PING_PERIOD_MS)
             for instance in link.users:
                 self._kill_script(instance)
         link.last_pong = now
-        self._machine.end_checks()
-        # A routine reply changes nothing, and a peer's link is shared by all masters.
-        if not self._machine.steady or link.ping_sent or any(user.flags for user in link.users):
-            self._machine.advance_masters(link)
+        self._context.end_checks()
 
     def _kill_script(self, instance: Instance) -> None:
         """Send SCRIPT KILL to an instance that is down because a script blocks it."""
         if instance.has(S_DOWN) and not instance.has(SCRIPT_KILL_SENT):
-            argv = [self._machine.command(instance, "SCRIPT"), b"KILL"]
-            self._machine.request(instance, argv)
+            argv = [self._context.command(instance, "SCRIPT"), b"KILL"]
+            self._context.request(instance, argv)
             instance.flags |= SCRIPT_KILL_SENT
-
-    def _process_info_reply(self, instance: Instance, reply: Reply) -> None:
-        """Process the reply to INFO."""
-        instance.info_pending = False
-        instance.link.refused_at = 0
-        if isinstance(reply, bytes | bytearray) and isinstance(instance, Master | ReplicaInstance):
-            instance.info = bytes(reply).decode("utf-8", "replace")
-            info = parse_instance_info(instance.info)
-            if self._machine.identities.check(instance, info):
-                self._machine.roles.refresh(instance, info)
-                if instance.sync is not None and instance in instance.link.users:
-                    self._machine.wake_at(self._machine.now + self._info_period(instance))
-            else:
-                instance.info_refreshed = self._machine.now

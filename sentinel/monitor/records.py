@@ -29,10 +29,15 @@ lets a master remove its last replica, it requires a reply on a new connection.
 # Compiled by mypyc.
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from sentrio.node.replication.sync.protocol.messages import VoteRequest
 from sentrio.node.replication.sync.protocol.timing import MAX_ROUND_TRIP_MS
 from sentrio.sentinel.monitor import election
+from sentrio.sentinel.monitor.abort import abort_failover
+from sentrio.sentinel.monitor.context import MonitorContext
+from sentrio.sentinel.monitor.failover import FailoverLeader
+from sentrio.sentinel.monitor.hello import HelloPublisher
 from sentrio.sentinel.monitor.in_sync import (
     find_status,
     find_successor,
@@ -40,6 +45,10 @@ from sentrio.sentinel.monitor.in_sync import (
     is_async,
     is_current_master,
 )
+from sentrio.sentinel.monitor.links import InstanceLinks
+from sentrio.sentinel.monitor.master_switch import MasterSwitch
+from sentrio.sentinel.monitor.monitoring import Monitoring
+from sentrio.sentinel.monitor.promotion import Promotion
 from sentrio.sentinel.monitor.selection import may_have_candidate
 from sentrio.sentinel.monitor.state import (
     FAILOVER_IN_PROGRESS,
@@ -48,16 +57,7 @@ from sentrio.sentinel.monitor.state import (
     ReplicaInstance,
 )
 from sentrio.sentinel.monitor.sync_status import LOADING, SyncStatus
-from sentrio.sentinel.monitor.timing import PROMOTION_MS
 
-if TYPE_CHECKING:
-    from sentrio.node.replication.sync.protocol.messages import VoteRequest
-    from sentrio.sentinel.monitor.machine import SentinelMachine
-
-REWRITE_DELAY_MS: Final = 500  # the delay between a role change and CONFIG REWRITE
-# How long to wait for a node's INFO to show it as the master, after the sentinels have recorded its
-# promotion.
-SUCCESSOR_TIMEOUT_MS: Final = PROMOTION_MS
 # A master's ballots are ignored once it has left a PING unanswered for this long.
 PROBE_TIMEOUT_MS: Final = MAX_ROUND_TRIP_MS
 # How long after a master's SDOWN its requests to change the in-sync set are still ignored, so that
@@ -71,9 +71,24 @@ class RecordFollower:
     A shard's *record* names its master and its in-sync set. The sentinels store it.
     """
 
-    def __init__(self, machine: SentinelMachine) -> None:
-        self._machine = machine
-        self._state = machine.state
+    def __init__(
+        self,
+        context: MonitorContext,
+        links: InstanceLinks,
+        hellos: HelloPublisher,
+        monitoring: Monitoring,
+        promotion: Promotion,
+        master_switch: MasterSwitch,
+        failover: FailoverLeader,
+    ) -> None:
+        self._context = context
+        self._links = links
+        self._hellos = hellos
+        self._monitoring = monitoring
+        self._promotion = promotion
+        self._master_switch = master_switch
+        self._failover = failover
+        self._state = context.state
 
     # Inputs: the nodes' vote requests and INFO replies.
 
@@ -84,23 +99,23 @@ class RecordFollower:
         unreachable master are ignored for a while if a replica could replace it. Otherwise the
         master could remove that replica from the in-sync set.
         """
-        machine = self._machine
+        context = self._context
         master = self._find_sender(request)
         if master is None:
             return True
-        master.settled_at = machine.now if request.is_settled else 0
+        master.settled_at = context.now if request.is_settled else 0
         if request.is_settled and request.ballot is None and master.cluster is not None:
             return True
         link = master.link
-        has_candidate = may_have_candidate(master, machine.timings, machine.now)
+        has_candidate = may_have_candidate(master, context.timings, context.now)
         proposal = request.proposal
         if has_candidate and proposal is not None and len(proposal.members) == 1:
             self._probe_again(master, proposal.epoch)
         if not link.ping_sent:
-            if link.commands_open and machine.now - link.last_ping > PROBE_TIMEOUT_MS:
-                machine.monitoring.ping(master)
+            if link.commands_open and context.now - link.last_ping > PROBE_TIMEOUT_MS:
+                self._monitoring.ping(master)
             return True
-        silence = machine.now - link.ping_sent
+        silence = context.now - link.ping_sent
         is_unreached = silence > PROBE_TIMEOUT_MS or link.last_available <= master.probed_at
         is_overdue = silence >= master.options.down_after + REPLACEMENT_TIMEOUT_MS
         return link.is_busy or is_overdue or not (is_unreached and has_candidate)
@@ -111,9 +126,9 @@ class RecordFollower:
         A firewall may block new connections while the established ones keep working.
         """
         if master.probed_epoch != epoch:
-            master.probed_epoch, master.probed_at = epoch, self._machine.now
-            self._machine.links.drop_commands(master.link)
-            self._machine.links.connect_now(master)
+            master.probed_epoch, master.probed_at = epoch, self._context.now
+            self._links.drop_commands(master.link)
+            self._links.connect_now(master)
 
     def _find_sender(self, request: VoteRequest) -> Master | None:
         """Return the monitored master that sent a request, if its in-sync set has replicas."""
@@ -128,7 +143,6 @@ class RecordFollower:
 
     def process_vote(self, shard: str, *, is_new_client: bool) -> None:
         """Reload a shard's record after a SYNC-VOTE request."""
-        machine = self._machine
         for master in list(self._state.masters.values()):
             if (master.sync_shard or master.name) != shard:
                 continue
@@ -136,9 +150,9 @@ class RecordFollower:
                 # The record has changed or a node has just started. Request INFO now instead of
                 # waiting for the next period.
                 for server in (master, *master.replicas.values()):
-                    machine.links.connect_now(server)
-                    machine.monitoring.request_info(server, even_if_pending=True)
-                machine.wake_soon()
+                    self._links.connect_now(server)
+                    self._monitoring.request_info(server, even_if_pending=True)
+                self._context.wake_soon()
 
     def load_record(self, master: Master) -> bool:
         """Update ``master.record`` from this sentinel's votes. Return whether it has changed.
@@ -152,7 +166,7 @@ class RecordFollower:
             return False
         master.record = new
         if old is not None and new is not None and new.master_epoch > old.master_epoch:
-            master.promotion_recorded_at = self._machine.now
+            master.promotion_recorded_at = self._context.now
         return True
 
     def note_status(self, server: Master | ReplicaInstance, status: SyncStatus | None) -> None:
@@ -163,8 +177,8 @@ class RecordFollower:
             master.has_served &= server is not master
             return
         if old is None or old.state != status.state:
-            server.sync_state_since = self._machine.now
-            self._machine.wake_soon()
+            server.sync_state_since = self._context.now
+            self._context.wake_soon()
         if status.shard and (server is master or not master.sync_shard):
             master.sync_shard = status.shard
         self.load_record(master)
@@ -181,16 +195,6 @@ class RecordFollower:
             return False
         return has_in_sync_set(master)
 
-    def is_replaced(self, master: Master) -> bool:
-        """Return whether a master needs no failover, because another node has been promoted."""
-        if find_successor(master) is not None:
-            return True
-        until = master.promotion_recorded_at + SUCCESSOR_TIMEOUT_MS
-        if master.promotion_recorded_at and self._machine.now < until:
-            self._machine.wake_at(until)
-            return True
-        return False
-
     def advance(self, master: Master) -> None:
         """Follow the shard's record, which names its master under synchronous replication.
 
@@ -199,7 +203,7 @@ class RecordFollower:
         """
         self.load_record(master)
         if master.rewrite_at:
-            self._persist_roles(master)
+            self._promotion.persist_roles_if_due(master)
         if not self.decides_roles(master):
             return
         if is_current_master(master, master):
@@ -210,49 +214,47 @@ class RecordFollower:
             self._switch(master, successor)
 
     def _switch(self, master: Master, successor: ReplicaInstance) -> None:
-        machine = self._machine
         assert master.cluster is None, "the catalog names the master of a shard"
         if successor is master.promoted:
-            machine.failover.promoted(master, successor)
+            self._failover.promoted(master, successor)
         else:
             self._adopt(master, successor)
         for replica in master.replicas.values():
             is_connected = replica.link.commands_open and replica.is_identified
-            if is_connected and not machine.roles.follows(replica, master):
-                machine.roles.point(replica)
+            if is_connected and not self._context.follows(replica, master):
+                self._promotion.correct(replica)
 
     def _adopt(self, master: Master, successor: ReplicaInstance) -> None:
         """Switch to a master that this sentinel has not promoted."""
-        machine = self._machine
+        context = self._context
         if master.has(FAILOVER_IN_PROGRESS):
-            machine.failover.abort(
-                master, "-failover-abort-master-changed", election.MASTER_CHANGED
+            abort_failover(
+                context, master, "-failover-abort-master-changed", election.MASTER_CHANGED
             )
         if master.leader_epoch > master.config_epoch:
             # Use the same epoch that the leader of the failover announces.
             master.config_epoch = master.leader_epoch
         else:
-            machine.learn_epoch(master, max(self._state.current_epoch, master.config_epoch) + 1)
+            context.learn_epoch(master, max(self._state.current_epoch, master.config_epoch) + 1)
             master.config_epoch = self._state.current_epoch
-        machine.emit_event("warning", "+recorded-master", successor)
+        context.emit_event("warning", "+recorded-master", successor)
         old = master.address
-        machine.master_switch.switch(master, successor.address)
-        machine.master_switch.run_script(master, "observer", "start", old, successor.address)
-        machine.hello.publish_soon(master)
+        self._master_switch.switch(master, successor.address)
+        self._master_switch.run_script(master, "observer", "start", old, successor.address)
+        self._hellos.publish_soon(master)
 
     def _repair(self, master: Master) -> None:
-        machine = self._machine
         for replica in master.replicas.values():
             if not self._is_misdirected(replica):
                 replica.misdirected_since = 0
                 continue
-            replica.misdirected_since = replica.misdirected_since or machine.now
+            replica.misdirected_since = replica.misdirected_since or self._context.now
             if master.info_refreshed < replica.misdirected_since:
                 # Confirm the master's role with a fresh INFO first. The replica may know of a newer
                 # master.
-                machine.monitoring.request_info(master)
+                self._monitoring.request_info(master)
             else:
-                machine.roles.point(replica)
+                self._promotion.correct(replica)
 
     def _is_misdirected(self, replica: ReplicaInstance) -> bool:
         """Return whether an INFO since the last correction shows a wrong role or master."""
@@ -266,23 +268,4 @@ class RecordFollower:
         status = find_status(master, replica)
         if status is not None and status.is_member and replica.master_link_up:
             return False  # the replica follows this master, but under another address
-        return not self._machine.roles.follows(replica, master)
-
-    # Persisting roles in the servers' config files.
-
-    def persist_roles_soon(self, master: Master) -> None:
-        """Schedule CONFIG REWRITE on a standalone master and its replicas."""
-        assert master.cluster is None, "cluster nodes save their roles themselves"
-        if not master.rewrite_at:
-            master.rewrite_at = self._machine.now + REWRITE_DELAY_MS
-            self._machine.wake_at(master.rewrite_at)
-
-    def _persist_roles(self, master: Master) -> None:
-        machine = self._machine
-        if machine.now < master.rewrite_at:
-            machine.wake_at(master.rewrite_at)
-            return
-        master.rewrite_at = 0
-        for server in (master, *master.replicas.values()):
-            if server.sync is not None and server.link.commands_open and server.is_identified:
-                machine.request(server, [machine.command(server, "CONFIG"), b"REWRITE"])
+        return not self._context.follows(replica, master)

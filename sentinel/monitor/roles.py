@@ -15,9 +15,17 @@ With an in-sync set there is no need to wait, and :mod:`.records` corrects the r
 # Compiled by mypyc.
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from sentrio.sentinel.monitor.info import InstanceInfo
+from sentrio.node.protocol.resp import Reply
+from sentrio.sentinel.monitor.context import MonitorContext
+from sentrio.sentinel.monitor.discovery import InstanceDiscovery
+from sentrio.sentinel.monitor.failover import FailoverLeader
+from sentrio.sentinel.monitor.identity import Identities
+from sentrio.sentinel.monitor.info import InstanceInfo, parse_instance_info
+from sentrio.sentinel.monitor.monitoring import Monitoring
+from sentrio.sentinel.monitor.promotion import Promotion
+from sentrio.sentinel.monitor.records import RecordFollower
 from sentrio.sentinel.monitor.state import (
     FAILOVER_IN_PROGRESS,
     MASTER_REBOOT,
@@ -32,17 +40,11 @@ from sentrio.sentinel.monitor.state import (
     Master,
     ReplicaInstance,
 )
-from sentrio.sentinel.monitor.timing import PERIOD_MS, TICK_MS
-
-if TYPE_CHECKING:
-    from sentrio.sentinel.monitor.machine import SentinelMachine
+from sentrio.sentinel.monitor.timing import PERIOD_MS
 
 # How many periods between hellos (`Timings.publish_period`) to wait before demoting a replica that
 # unexpectedly reports the master role.
 CONVERT_DELAY_PERIODS: Final = 4
-# The minimum interval between two corrections of a replica's role or master. It is just below the
-# one-second INFO period of such a replica, so that each periodic INFO can trigger a retry.
-MIN_REPAIR_INTERVAL_MS: Final = PERIOD_MS - TICK_MS
 # The time that a failover's leader may need to notice that its promotion has succeeded.
 PROMOTION_DETECTION_MS: Final = PERIOD_MS
 
@@ -50,28 +52,57 @@ PROMOTION_DETECTION_MS: Final = PERIOD_MS
 class Roles:
     """Processes INFO replies, and corrects replicas that have a wrong role or master."""
 
-    def __init__(self, machine: SentinelMachine) -> None:
-        self._machine = machine
-        self._timings = machine.timings
+    def __init__(
+        self,
+        context: MonitorContext,
+        monitoring: Monitoring,
+        discovery: InstanceDiscovery,
+        identities: Identities,
+        promotion: Promotion,
+        failover: FailoverLeader,
+        records: RecordFollower,
+    ) -> None:
+        self._context = context
+        self._monitoring = monitoring
+        self._discovery = discovery
+        self._identities = identities
+        self._promotion = promotion
+        self._failover = failover
+        self._records = records
+        self._timings = context.timings
+
+    def process_info_reply(self, instance: Instance, reply: Reply) -> None:
+        """Process the reply to INFO, unless it comes from a foreign server."""
+        instance.info_pending = False
+        instance.link.refused_at = 0
+        if isinstance(reply, bytes | bytearray) and isinstance(instance, Master | ReplicaInstance):
+            instance.info = bytes(reply).decode("utf-8", "replace")
+            info = parse_instance_info(instance.info)
+            if self._identities.check(instance, info):
+                self.refresh(instance, info)
+                if instance.sync is not None and instance in instance.link.users:
+                    self._monitoring.plan_info(instance)
+            else:
+                instance.info_refreshed = self._context.now
 
     def refresh(self, instance: Master | ReplicaInstance, info: InstanceInfo) -> None:
         """Record what an instance reports about itself, and correct a wrong role or master."""
-        machine = self._machine
+        context = self._context
         is_standalone = isinstance(instance, Master) and instance.cluster is None
         if is_standalone and info.is_cluster_node and info.run_id != instance.run_id:
-            machine.log(
+            context.log(
                 "warning",
                 f"The master {instance.name} at {instance.address} is a cluster node, which "
                 "`sentinel monitor` cannot fail over. Use `sentinel monitor-cluster` for a managed "
                 "cluster. A plain cluster needs no sentinels.",
             )
         self._note_run_id(instance, info.run_id)
-        machine.records.note_status(instance, info.sync)
+        self._records.note_status(instance, info.sync)
         if isinstance(instance, Master):
             instance.handover_state = info.failover_state
             if instance.cluster is None:
                 for host, port in info.replicas:
-                    machine.discovery.add_replica(instance, host, port)
+                    self._discovery.add_replica(instance, host, port)
         else:
             instance.master_link_down_time = info.master_link_down_time
             instance.master_lacks_history = info.master_lacks_history
@@ -86,22 +117,22 @@ class Roles:
             )
             if info.role == "slave":
                 self._note_replication(instance, info)
-        instance.info_refreshed = machine.now
+        instance.info_refreshed = context.now
         role = info.role
         if not role:
             return
         if role != instance.role_reported:
-            instance.role_reported_since = machine.now
+            instance.role_reported_since = context.now
             instance.role_reported = role
             if role == "slave" and isinstance(instance, ReplicaInstance):
-                instance.conf_changed = machine.now
+                instance.conf_changed = context.now
             event = "+role-change" if role == instance.kind else "-role-change"
-            machine.emit_event("verbose", event, instance, f" new reported role is {role}")
-        if isinstance(instance, Master) or machine.is_tilted(instance.master):
+            context.emit_event("verbose", event, instance, f" new reported role is {role}")
+        if isinstance(instance, Master) or context.is_tilted(instance.master):
             return
         if instance.master.cluster is not None:
             self._disconnect_if_deposed(instance)
-        elif machine.records.decides_roles(instance.master):
+        elif self._records.decides_roles(instance.master):
             return
         elif role == "master":
             self._handle_promotion(instance)
@@ -117,24 +148,24 @@ class Roles:
         owes_replies = node.sync is not None and node.sync.is_holding_replies
         if node.is_deposed and node.role_reported == "slave" and not owes_replies:
             node.is_deposed = False
-            argv = [self._machine.command(node, "CLIENT"), b"KILL", b"TYPE", b"normal"]
-            self._machine.request(node, argv)
+            argv = [self._context.command(node, "CLIENT"), b"KILL", b"TYPE", b"normal"]
+            self._context.request(node, argv)
 
     def _note_run_id(self, instance: Master | ReplicaInstance, run_id: str) -> None:
         if not run_id or run_id == instance.run_id:
             return
         if instance.run_id:
-            self._machine.emit_event("notice", "+reboot", instance)
+            self._context.emit_event("notice", "+reboot", instance)
             if isinstance(instance, Master):
                 # The replicas may have data that the restarted master has lost.
-                self._machine.monitoring.request_replica_info(instance)
+                self._monitoring.request_replica_info(instance)
             if isinstance(instance, Master) and instance.options.reboot_down_after:
                 instance.flags |= MASTER_REBOOT
-                instance.reboot_since = self._machine.now
+                instance.reboot_since = self._context.now
         instance.run_id = run_id
 
     def _note_replication(self, replica: ReplicaInstance, info: InstanceInfo) -> None:
-        now = self._machine.now
+        now = self._context.now
         host, port = info.master_host, info.master_port
         if host is not None and host.lower() != replica.master_host.lower():
             replica.master_host = host
@@ -154,29 +185,16 @@ class Roles:
     # Replicas that report the role of a master.
 
     def _handle_promotion(self, replica: ReplicaInstance) -> None:
-        machine = self._machine
         master = replica.master
         if (
             replica.has(PROMOTED)
             and master.has(FAILOVER_IN_PROGRESS)
             and master.failover_state == WAIT_PROMOTION
         ):
-            if machine.failover.promotion.is_done(replica):
-                machine.failover.promoted(master, replica)
+            if self._promotion.is_done(replica):
+                self._failover.promoted(master, replica)
         elif not replica.has(PROMOTED) and self._may_convert(replica):
-            self.point(replica)
-
-    def point(self, replica: ReplicaInstance) -> None:
-        """Point a replica to its master, at most once per MIN_REPAIR_INTERVAL_MS."""
-        machine = self._machine
-        assert replica.master.cluster is None, "cluster nodes are never repointed"
-        assert not replica.link.reaches_other_node, "a foreign server keeps its data"
-        if replica.repaired_at and machine.now - replica.repaired_at < MIN_REPAIR_INTERVAL_MS:
-            return
-        replica.repaired_at = machine.now
-        event = "+convert-to-slave" if replica.role_reported == "master" else "+fix-slave-config"
-        machine.emit_event("notice", event, replica)
-        machine.failover.promotion.point(replica, replica.master.address)
+            self._promotion.correct(replica)
 
     def _may_convert(self, replica: ReplicaInstance) -> bool:
         """Return whether a replica that unexpectedly reports the master role may be demoted.
@@ -186,7 +204,7 @@ class Roles:
         provided that all other sentinels have sent a hello since the role changed, and no epoch has
         begun after the master's config epoch.
         """
-        now = self._machine.now
+        now = self._context.now
         master = replica.master
         period = self._timings.publish_period
         if not self.looks_sane(master):
@@ -198,7 +216,7 @@ class Roles:
         return (
             age > period + PROMOTION_DETECTION_MS
             and master.leader_epoch <= master.config_epoch
-            and self._machine.state.current_epoch <= master.config_epoch
+            and self._context.state.current_epoch <= master.config_epoch
             and all(
                 peer.last_hello_received > since
                 for peer in master.peers.values()
@@ -212,7 +230,7 @@ class Roles:
             master.role_reported == "master"
             and not master.has(S_DOWN | O_DOWN)
             and master.info_refreshed != 0
-            and self._machine.now - master.info_refreshed < self._timings.info_period * 2
+            and self._context.now - master.info_refreshed < self._timings.info_period * 2
         )
 
     def was_up_for(self, instance: Instance, duration: int) -> bool:
@@ -221,39 +239,33 @@ class Roles:
         (``sentinelRedisInstanceNoDownFor``.)
         """
         since = max(instance.s_down_since, instance.o_down_since)
-        return not since or self._machine.now - since > duration
+        return not since or self._context.now - since > duration
 
     # Replicas that report the expected role, but may follow the wrong master.
 
     def _repair(self, replica: ReplicaInstance) -> None:
         """Point a replica to its master, if it has followed a different master for too long."""
-        machine = self._machine
+        context = self._context
         master = replica.master
-        if self.follows(replica, master):
+        if context.follows(replica, master):
             return
         timeout = master.options.failover_timeout
         if (
             self.looks_sane(master)
             and self.was_up_for(replica, timeout)
-            and machine.now - replica.conf_changed > timeout
+            and context.now - replica.conf_changed > timeout
         ):
-            self.point(replica)
-
-    def follows(self, replica: ReplicaInstance, instance: Instance) -> bool:
-        """Return whether a replica reports that instance as its master."""
-        return replica.master_port == instance.address.port and self._machine.is_host(
-            instance.address, replica.master_host
-        )
+            self._promotion.correct(replica)
 
     def _follow_reconfiguration(self, replica: ReplicaInstance) -> None:
         """Record the progress of a replica that was pointed to the new master in a failover."""
-        machine = self._machine
+        context = self._context
         promoted = replica.master.promoted
         if promoted is None:
             return
-        if replica.has(RECONF_SENT) and self.follows(replica, promoted):
+        if replica.has(RECONF_SENT) and context.follows(replica, promoted):
             replica.flags = replica.flags & ~RECONF_SENT | RECONF_INPROG
-            machine.emit_event("notice", "+slave-reconf-inprog", replica)
+            context.emit_event("notice", "+slave-reconf-inprog", replica)
         if replica.has(RECONF_INPROG) and replica.master_link_up:
             replica.flags = replica.flags & ~RECONF_INPROG | RECONF_DONE
-            machine.emit_event("notice", "+slave-reconf-done", replica)
+            context.emit_event("notice", "+slave-reconf-done", replica)

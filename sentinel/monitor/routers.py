@@ -10,10 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.node.client.address import Address, parse_address
 from sentrio.node.protocol.resp import Error, Reply
+from sentrio.sentinel.monitor.context import MonitorContext
 from sentrio.sentinel.monitor.state import (
     S_DOWN,
     Instance,
@@ -22,9 +23,6 @@ from sentrio.sentinel.monitor.state import (
     ReplicaInstance,
 )
 from sentrio.sentinel.monitor.timing import PERIOD_MS
-
-if TYPE_CHECKING:
-    from sentrio.sentinel.monitor.machine import SentinelMachine
 
 # The polling period after a NOPERM error. It is long because each denied request adds to the node's
 # ACL LOG.
@@ -38,15 +36,15 @@ MAX_SILENCE_MS: Final = 7_000
 class RouterPoller:
     """Polls each cluster, and keeps ``MonitoredCluster.routers`` up to date."""
 
-    def __init__(self, machine: SentinelMachine) -> None:
-        self._machine = machine
+    def __init__(self, context: MonitorContext) -> None:
+        self._context = context
 
     def advance(self, cluster: MonitoredCluster) -> None:
         """Send CLUSTER ROUTERS to a node if it is due."""
-        machine = self._machine
-        if machine.now < cluster.routers_due - machine.early_send_ms:
+        context = self._context
+        if context.now < cluster.routers_due - context.early_send_ms:
             return
-        cluster.routers_due = machine.now + PERIOD_MS
+        cluster.routers_due = context.now + PERIOD_MS
         # Always ask the first healthy node, since two nodes may see the same router at different
         # addresses.
         for node in cluster.instances():
@@ -55,12 +53,12 @@ class RouterPoller:
                 return
 
     def _ask(self, node: Instance, on_reply: Callable[[Reply], None]) -> None:
-        request = [self._machine.command(node, "CLUSTER"), b"ROUTERS"]
-        self._machine.request(node, request, on_reply, is_urgent=True)
+        request = [self._context.command(node, "CLUSTER"), b"ROUTERS"]
+        self._context.request(node, request, on_reply, is_urgent=True)
 
     def _compare(self, cluster: MonitoredCluster, reply: Reply) -> None:
         if isinstance(reply, Error) and reply.text.startswith(b"NOPERM"):
-            cluster.routers_due = self._machine.now + DENIED_PERIOD_MS
+            cluster.routers_due = self._context.now + DENIED_PERIOD_MS
         if not isinstance(reply, list):
             return
         live = _list_live(reply)
@@ -86,9 +84,9 @@ class RouterPoller:
         if set(live) != set(former.live):
             cluster.routers = former.with_routers(live)
             names = ", ".join(map(str, live)) or "none"
-            self._machine.driver.log("notice", f"The live routers of {cluster.name}: {names}")
+            self._context.driver.log("notice", f"The live routers of {cluster.name}: {names}")
             if live and former.live:
-                self._machine.driver.redirect_clients(cluster, former)
+                self._context.driver.redirect_clients(cluster, former)
 
 
 def _is_healthy(node: Master | ReplicaInstance) -> bool:

@@ -15,15 +15,16 @@ Only a cluster that is recreated at the seed's address takes over the name.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.node.client.info import parse_info
 from sentrio.node.protocol.resp import Error, Reply
+from sentrio.sentinel.monitor.context import MonitorContext
+from sentrio.sentinel.monitor.links import InstanceLinks
+from sentrio.sentinel.monitor.monitoring import Monitoring
+from sentrio.sentinel.monitor.shard_follower import ShardFollower
 from sentrio.sentinel.monitor.shards import find_port
 from sentrio.sentinel.monitor.state import S_DOWN, MonitoredCluster, Seed
-
-if TYPE_CHECKING:
-    from sentrio.sentinel.monitor.machine import SentinelMachine
 
 SILENCE_PERIODS: Final = 2  # the ping periods for which a seed's answer stays valid
 
@@ -43,30 +44,39 @@ PLAIN: Final = (
 class CatalogFinder:
     """Sets ``MonitoredCluster.catalog``, and until then explains in ``problem`` what is missing."""
 
-    def __init__(self, machine: SentinelMachine) -> None:
-        self._machine = machine
-        self._state = machine.state
+    def __init__(
+        self,
+        context: MonitorContext,
+        links: InstanceLinks,
+        monitoring: Monitoring,
+        shards: ShardFollower,
+    ) -> None:
+        self._context = context
+        self._links = links
+        self._monitoring = monitoring
+        self._shards = shards
+        self._state = context.state
 
     def advance(self, cluster: MonitoredCluster) -> None:
         """Stay connected to the seed of a cluster without a catalog, and ask it once per period."""
         assert not cluster.catalog, "the seed is needed only to find the catalog"
-        machine = self._machine
-        seed = cluster.seed = cluster.seed or Seed(cluster, machine.now)
-        machine.links.drop_unresponsive(seed)
-        machine.links.maintain(seed)
+        context = self._context
+        seed = cluster.seed = cluster.seed or Seed(cluster, context.now)
+        self._links.drop_unresponsive(seed)
+        self._links.maintain(seed)
         if not self._is_recent(seed.link.last_pong):
             self._report(cluster, "warning", UNREACHABLE)
-        if not 0 <= machine.now - seed.link.last_ping < machine.timings.ping_period // 2:
+        if not 0 <= context.now - seed.link.last_ping < context.timings.ping_period // 2:
             self.ask(seed)
 
     def ask(self, seed: Seed) -> None:
         """Send CLUSTER INFO to a connected seed, unless a reply is outstanding."""
-        machine = self._machine
+        context = self._context
         if seed.link.commands_open and not seed.info_pending:
             seed.info_pending = True
-            machine.monitoring.ping(seed)
-            argv = [machine.command(seed, "CLUSTER"), b"INFO"]
-            machine.ask(seed, argv, partial(self._process_reply, seed), is_urgent=True)
+            self._monitoring.ping(seed)
+            argv = [context.command(seed, "CLUSTER"), b"INFO"]
+            context.ask(seed, argv, partial(self._process_reply, seed), is_urgent=True)
 
     def _process_reply(self, seed: Seed, reply: Reply) -> None:
         cluster = seed.cluster
@@ -76,7 +86,7 @@ class CatalogFinder:
             remedy = "Check that it is a cluster node, and the sentinel's auth-pass and auth-user."
             self._report(cluster, "warning", f"refuses CLUSTER INFO ({text}). {remedy}")
             return
-        seed.info_refreshed = self._machine.now
+        seed.info_refreshed = self._context.now
         fields = parse_info(bytes(reply))
         catalog = fields.get("cluster_catalog_id", "")
         if self._state.has_catalog(catalog):
@@ -100,7 +110,7 @@ class CatalogFinder:
             may_adopt = not self._is_recent(seed.info_refreshed)
         if may_adopt and any(
             find_port(self._state, node) == cluster.address.port
-            and self._machine.is_host(cluster.address, host)
+            and self._context.is_host(cluster.address, host)
             for node in self._state.catalogs[catalog].topology.nodes.values()
             for host in (node.ip, node.hostname)
         ):
@@ -116,22 +126,22 @@ class CatalogFinder:
     def disconnect(self, cluster: MonitoredCluster) -> None:
         """Close the connection to a cluster's seed, if there is one."""
         if cluster.seed is not None:
-            self._machine.links.release(cluster.seed)
+            self._links.release(cluster.seed)
             cluster.seed = None
 
     def _is_recent(self, time: int) -> bool:
-        validity = self._machine.timings.ping_period * SILENCE_PERIODS
-        return time != 0 and self._machine.now - time <= validity
+        validity = self._context.timings.ping_period * SILENCE_PERIODS
+        return time != 0 and self._context.now - time <= validity
 
     def _adopt(self, cluster: MonitoredCluster, catalog: str) -> None:
         cluster.catalog, cluster.problem = catalog, ""
         self.disconnect(cluster)
-        self._machine.log("notice", f"The cluster {cluster.name} has the catalog {catalog}")
-        self._machine.save()
-        self._machine.cluster_monitor.follow(cluster)
+        self._context.log("notice", f"The cluster {cluster.name} has the catalog {catalog}")
+        self._context.save()
+        self._shards.follow(cluster)
 
     def _report(self, cluster: MonitoredCluster, level: str, fault: str) -> None:
         problem = f"The node {cluster.address} {fault}"
         if problem != cluster.problem:
             cluster.problem = problem
-            self._machine.log(level, f"The cluster {cluster.name} is not monitored. {problem}")
+            self._context.log(level, f"The cluster {cluster.name} is not monitored. {problem}")

@@ -3,13 +3,11 @@
 # Compiled by mypyc.
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.sentinel.monitor.in_sync import has_in_sync_set, list_members
 from sentrio.sentinel.monitor.state import O_DOWN, S_DOWN, Master, ReplicaInstance
-
-if TYPE_CHECKING:
-    from sentrio.sentinel.monitor.machine import Timings
+from sentrio.sentinel.monitor.timing import Timings
 
 # A replica can be promoted only if it has answered PING within this many ping periods.
 PING_VALIDITY_PERIODS: Final = 5

@@ -10,6 +10,8 @@ in ``sentinel.c`` of Redis 7.2, since SENTINEL MASTERS, REPLICAS and SENTINELS r
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from ipaddress import ip_address
 from typing import Final
 
 from sentrio.catalog.acceptor import CatalogAcceptor
@@ -63,6 +65,16 @@ DEFAULT_REPLICA_PRIORITY: Final = 100
 RUN_ID_LENGTH: Final = 40
 SEPARATOR: Final = "/"  # separates the cluster's name from the shard's ID in a shard name
 SHARD_NAME_DIGITS: Final = 12  # how much of a shard's ID is in its name
+
+
+@lru_cache(maxsize=4096)
+def is_ip(host: str) -> bool:
+    """Return whether a host is an IPv4 or IPv6 address and not a name."""
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 class InstanceAddress:

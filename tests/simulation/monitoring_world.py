@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from typing import Protocol
 
-from sentrio.sentinel.monitor.machine import InstanceRequest
+from sentrio.sentinel.monitor.driver import InstanceRequest
 from sentrio.sentinel.monitor.state import Instance, MonitoredCluster
 from tests.simulation.hosts import Host
 from tests.simulation.machine_world import MachineWorld
@@ -59,7 +59,7 @@ class MonitoringWorld(MachineWorld):
         """Check what must hold after each step of a sentinel."""
         self._step()
         machine = sentinel.machine
-        if machine.deadline > machine.now + machine.timings.ping_period:
+        if machine.deadline > machine.context.now + machine.timings.ping_period:
             raise Broken(f"{sentinel.ip} plans its next step too late")
 
     # Elections.

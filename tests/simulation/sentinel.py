@@ -22,7 +22,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from sentrio.sentinel.monitor.machine import CommandRefused, InstanceRequest
+from sentrio.sentinel.monitor.driver import InstanceRequest
+from sentrio.sentinel.monitor.machine import CommandRefused
 from sentrio.sentinel.monitor.state import (
     FAILOVER_IN_PROGRESS,
     FORCE_FAILOVER,
@@ -194,8 +195,8 @@ class SentinelWorld(MonitoringWorld):
         # Its last report must not be from before the master's failure if a newer one was possible.
         server = self.servers[chosen.address.ip]
         told = sentinel.facts[chosen.address.ip][0]
-        age = (sentinel.machine.now - master.failover_state_since) / 1000
-        lost = self.timeline.now - (sentinel.machine.now - master.s_down_since) / 1000
+        age = (sentinel.machine.context.now - master.failover_state_since) / 1000
+        lost = self.timeline.now - (sentinel.machine.context.now - master.s_down_since) / 1000
         if master.has(S_DOWN) and told < lost - 0.01 and age < FRESHNESS and not server.paused:
             raise Broken(f"{sentinel.ip} chooses {chosen.name} by an outdated report")
 
@@ -217,7 +218,7 @@ class SentinelWorld(MonitoringWorld):
         down = int(facts.get("master_link_down_since_seconds", 0)) * 1000
         longest = 10 * self.down_after
         if master.has(S_DOWN):
-            longest += sentinel.machine.now - master.s_down_since
+            longest += sentinel.machine.context.now - master.s_down_since
             if master.role_reported == "slave":
                 longest = down  # the master is a replica: this link may be down for any time
         if down > longest:
@@ -244,7 +245,7 @@ class SentinelWorld(MonitoringWorld):
             and not self.network.is_cut(sentinel.ip, server.ip)
             and link.commands_open
             and not replica.has(S_DOWN)
-            and sentinel.machine.now - link.last_available <= VALID * 1000
+            and sentinel.machine.context.now - link.last_available <= VALID * 1000
         )
 
     def check(self, sentinel: Sentinel) -> None:
@@ -465,7 +466,7 @@ class SentinelWorld(MonitoringWorld):
                     return f"{sentinel.ip} has another epoch of {name}"
                 if master.has(FAILOVER_IN_PROGRESS):
                     return f"{sentinel.ip} is failing over {name}"
-                if sentinel.machine.tilt:
+                if sentinel.machine.context.tilt:
                     return f"{sentinel.ip} is in TILT"
                 if len(master.peers) != len(self.sentinels) - 1:
                     return f"{sentinel.ip} does not know all other sentinels"

@@ -8,7 +8,7 @@ from sentrio.node.replication.loss_bound import LossBound
 from sentrio.node.replication.sync.handover import Handover
 from sentrio.node.replication.sync.protocol.probation import Probation
 from sentrio.node.replication.sync.stalls import StallReports
-from sentrio.sentinel.monitor import machine
+from sentrio.sentinel.monitor import context
 from sentrio.sentinel.monitor.machine import SentinelMachine
 from sentrio.sentinel.monitor.records import RecordFollower
 from tests.plugins.suites import long
@@ -46,8 +46,8 @@ def test_a_successors_last_acknowledgement_does_not_remove_it() -> None:
 @pytest.mark.parametrize(
     ("fault", "part", "name", "complaint"),
     [
-        ("pause sentinels", machine, "has_in_sync_set", "has not served"),
-        ("step clocks", machine, "has_in_sync_set", "has not served"),
+        ("pause sentinels", context, "has_in_sync_set", "has not served"),
+        ("step clocks", context, "has_in_sync_set", "has not served"),
         ("flapping replica", Probation, "is_running", "of the time"),
         ("full master", Handover, "begin_if_needed", "has not served|MISCONF"),
         ("stalled master", Handover, "begin_if_needed", "has kept its role"),

@@ -137,11 +137,11 @@ def _hand_over_at_once(failover: Failover) -> None:
 
 def _vote_for_all(election: LeaderElection, master: Master, epoch: int, run_id: str) -> None:
     """Vote for every sentinel that asks."""
-    machine = election._machine
-    machine.learn_epoch(master, epoch)
+    context = election._context
+    context.learn_epoch(master, epoch)
     master.leader = run_id
     master.leader_epoch = epoch
-    machine.save()
+    context.save()
 
 
 def _rank_by_id(replica: ReplicaInstance) -> tuple[int, str]:

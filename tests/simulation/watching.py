@@ -13,15 +13,12 @@ from sentrio.node.protocol.words import split_words
 from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS
 from sentrio.sentinel.config_file import ConfigReader, format_state
 from sentrio.sentinel.connections import STATELESS_COMMANDS
+from sentrio.sentinel.monitor.driver import ConnectionType, InstanceRequest
 from sentrio.sentinel.monitor.links import HELLO_CHANNEL
-from sentrio.sentinel.monitor.machine import (
-    ConnectionType,
-    InstanceRequest,
-    SentinelMachine,
-    Timings,
-)
+from sentrio.sentinel.monitor.machine import SentinelMachine
 from sentrio.sentinel.monitor.router_choices import RouterChoices
 from sentrio.sentinel.monitor.state import Instance, InstanceLink, MonitoredCluster, SentinelState
+from sentrio.sentinel.monitor.timing import Timings
 from tests.simulation.hosts import Host, Wire
 from tests.simulation.timeline import Planned
 
@@ -144,7 +141,7 @@ class Sentinel(Host):
         return [text for _, text, force in format_state(self.machine.state) if force]
 
     def _save_now(self) -> None:
-        self.machine.unsaved = False
+        self.machine.context.unsaved = False
         self._serial += 1
         self._written = self._serial
         self.disk = self._lines()
@@ -152,9 +149,9 @@ class Sentinel(Host):
 
     def _hold_unsaved(self) -> None:
         """Begin to save. Nothing that reveals the state is sent until the save is complete."""
-        if not self.machine.unsaved or not self.alive:
+        if not self.machine.context.unsaved or not self.alive:
             return
-        self.machine.unsaved = False
+        self.machine.context.unsaved = False
         self._serial += 1
         number = self._unsaved = self._serial
         content = self._lines()
@@ -287,7 +284,7 @@ class Sentinel(Host):
         assert isinstance(message, list)
         reply = self._execute(message)
         # Everything is saved before a client receives its reply, which is done at once here.
-        if self.machine.unsaved or self._unsaved:
+        if self.machine.context.unsaved or self._unsaved:
             if self._crashes("before"):
                 return
             self._save_now()

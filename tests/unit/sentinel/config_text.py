@@ -6,8 +6,7 @@ from pathlib import Path
 
 from sentrio.node.config import Config, make_config
 from sentrio.sentinel.config_file import ConfigReader
-from sentrio.sentinel.monitor.machine import is_ip
-from sentrio.sentinel.monitor.state import SentinelState
+from sentrio.sentinel.monitor.state import SentinelState, is_ip
 
 NOW = 1_700_000_000_000
 

@@ -14,7 +14,7 @@ from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS
 from sentrio.sentinel.connections import OutboundConnections
-from sentrio.sentinel.monitor.machine import ConnectionType, InstanceRequest
+from sentrio.sentinel.monitor.driver import ConnectionType, InstanceRequest
 from sentrio.sentinel.monitor.state import InstanceAddress, InstanceLink, Master
 from tests.support.engine.inprocess import FakeClock
 

@@ -119,11 +119,11 @@ def test_wall_clock_jump_causes_tilt(desk: Desk) -> None:
         desk.clock.ns += 100_000_000
         desk.clock.start += step - 0.1
         desk.driver.run_tick()
-        assert not machine.tilt
+        assert not machine.context.tilt
     desk.clock.ns += 100_000_000
     desk.clock.start -= 5
     desk.driver.run_tick()
-    assert machine.tilt
+    assert machine.context.tilt
     assert "+tilt #tilt mode entered" in desk.log
     reply = desk.client("INFO", "sentinel")
     assert isinstance(reply, bytes)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from sentrio.node.protocol.resp import Map, Reply
-from sentrio.sentinel.monitor.machine import Timings
+from sentrio.sentinel.monitor.timing import Timings
 from sentrio.sentinel.scripts import MAX_QUEUED, MAX_RUNNING, ScriptProcess, ScriptQueue
 from sentrio.testing import scale_timeout
 

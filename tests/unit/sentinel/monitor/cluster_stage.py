@@ -13,8 +13,10 @@ from sentrio.node.protocol.resp import Reply
 from sentrio.node.protocol.slots import parse_slots
 from sentrio.node.protocol.words import split_words
 from sentrio.sentinel.config_file import ConfigReader, format_state
-from sentrio.sentinel.monitor.machine import InstanceRequest, SentinelMachine, Timings
+from sentrio.sentinel.monitor.driver import InstanceRequest
+from sentrio.sentinel.monitor.machine import SentinelMachine
 from sentrio.sentinel.monitor.state import InstanceLink, Master, MonitoredCluster, SentinelState
+from sentrio.sentinel.monitor.timing import Timings
 from tests.unit.sentinel.monitor.stage import IP, ME, Stage, master_info, replica_info, run_id
 from tests.unit.sentinel.monitor.sync_stage import store_record, sync_info
 
@@ -46,7 +48,7 @@ class ClusterStage(Stage):
             statements.append(Statement("sentinel", words[1:], "file", number, line))
         state = SentinelState("")
         ConfigReader(state, lambda host: host, self.now).read(statements)
-        self.machine = SentinelMachine(state, Timings(), self, self.machine.random)
+        self.machine = SentinelMachine(state, Timings(), self, self.machine.context.random)
         self.machine.begin(self.now)
         self.run(0)
 

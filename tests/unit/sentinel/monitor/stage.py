@@ -11,13 +11,9 @@ from collections.abc import Sequence
 from random import Random
 
 from sentrio.node.protocol.resp import Reply
+from sentrio.sentinel.monitor.driver import ConnectionType, InstanceRequest
 from sentrio.sentinel.monitor.links import HELLO_CHANNEL
-from sentrio.sentinel.monitor.machine import (
-    ConnectionType,
-    InstanceRequest,
-    SentinelMachine,
-    Timings,
-)
+from sentrio.sentinel.monitor.machine import SentinelMachine
 from sentrio.sentinel.monitor.router_choices import RouterChoices
 from sentrio.sentinel.monitor.state import (
     Instance,
@@ -28,6 +24,7 @@ from sentrio.sentinel.monitor.state import (
     ReplicaInstance,
     SentinelState,
 )
+from sentrio.sentinel.monitor.timing import Timings
 
 ME = "m" * 40
 IP = "10.0.0.1"

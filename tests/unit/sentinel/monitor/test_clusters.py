@@ -37,7 +37,7 @@ def test_each_shard_is_monitored(stage: ClusterStage) -> None:
 def test_no_node_is_asked_for_the_topology(stage: ClusterStage) -> None:
     stage.run(30_000)
     assert {text for _, text in stage.sent} == {"CLUSTER ROUTERS"}
-    assert stage.machine.steady
+    assert stage.machine.context.steady
 
 
 def test_a_takeover_ends_when_the_catalog_names_the_replica(stage: ClusterStage) -> None:

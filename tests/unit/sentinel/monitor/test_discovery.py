@@ -57,10 +57,10 @@ def test_own_unknown_and_malformed_hellos_are_ignored() -> None:
 
 def test_the_newest_epoch_is_taken_over_and_saved() -> None:
     stage = Stage()
-    stage.machine.unsaved = False
+    stage.machine.context.unsaved = False
     stage.hear(2000, epoch=7)
     assert stage.machine.state.current_epoch == 7
-    assert stage.machine.unsaved
+    assert stage.machine.context.unsaved
     assert stage.events == ["+new-epoch 7"]
 
 

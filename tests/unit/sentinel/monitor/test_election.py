@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from sentrio.sentinel.monitor.machine import Timings
 from sentrio.sentinel.monitor.state import FAILOVER_IN_PROGRESS, O_DOWN, WAIT_START
+from sentrio.sentinel.monitor.timing import Timings
 from tests.unit.sentinel.monitor.stage import IP, MASTER, ME, Stage, run_id
 
 TURN = Timings().election_turn
@@ -19,14 +19,14 @@ def vote(stage: Stage, epoch: int, who: str) -> tuple[str, int]:
 
 def test_one_vote_in_an_epoch() -> None:
     stage = Stage()
-    stage.machine.unsaved = False
+    stage.machine.context.unsaved = False
     assert vote(stage, 5, OTHER) == (OTHER, 5)
-    assert stage.machine.unsaved
+    assert stage.machine.context.unsaved
     assert stage.events == ["+new-epoch 5", f"+vote-for-leader {OTHER} 5"]
-    stage.machine.unsaved = False
+    stage.machine.context.unsaved = False
     assert vote(stage, 5, THIRD) == (OTHER, 5)
     assert vote(stage, 4, THIRD) == (OTHER, 5)
-    assert not stage.machine.unsaved
+    assert not stage.machine.context.unsaved
     assert vote(stage, 6, THIRD) == (THIRD, 6)
 
 

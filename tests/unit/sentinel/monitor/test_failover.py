@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from sentrio.node.protocol.resp import Error
-from sentrio.sentinel.monitor.machine import CommandRefused, InstanceRequest
+from sentrio.sentinel.monitor.driver import InstanceRequest
+from sentrio.sentinel.monitor.machine import CommandRefused
 from sentrio.sentinel.monitor.selection import select_replica
 from sentrio.sentinel.monitor.state import (
     FAILOVER_IN_PROGRESS,
@@ -79,7 +80,7 @@ def test_failover_events_match_redis() -> None:
     stage.events.clear()
     stage.infos[1002] = master_info(1002, 1001)
     stage.hellos.clear()
-    stage.machine.unsaved = False
+    stage.machine.context.unsaved = False
     stage.run(100)
     assert stage.events == [
         f"+role-change {chosen} new reported role is master".replace("+", "-", 1),
@@ -89,7 +90,7 @@ def test_failover_events_match_redis() -> None:
     ]
     assert stage.master.current_address.port == 1002
     assert stage.master.config_epoch == 1
-    assert stage.machine.unsaved
+    assert stage.machine.context.unsaved
     assert stage.take_sent(1001) == configuration(IP, "1002")
     assert stage.scripts == [["/bin/script", "mymaster", "leader", "start", IP, "1000", IP, "1002"]]
     # Hellos are sent at once, not when they are due.
@@ -417,8 +418,8 @@ def test_a_deposed_master_is_the_last_resort(answers: bool, has_keys: bool) -> N
 @pytest.mark.parametrize("at", ["election", "promotion"])
 def test_a_failure_can_be_simulated(at: str) -> None:
     stage = Stage(1001)
-    stage.machine.crash_after_election = at == "election"
-    stage.machine.crash_after_promotion = at == "promotion"
+    stage.machine.context.crash_after_election = at == "election"
+    stage.machine.context.crash_after_promotion = at == "promotion"
     begin(stage)
     assert stage.crashed is (at == "election")
     if at == "promotion":
@@ -502,7 +503,7 @@ def test_a_master_that_queues_nothing_is_demoted_without_a_transaction(
     requests: list[InstanceRequest] = []
     monkeypatch.setattr(stage, "send", lambda link, request: requests.append(request))
     replica = stage.replica(1001)
-    stage.machine.failover.promotion.point(replica, stage.master.address)
+    stage.machine.promotion.point(replica, stage.master.address)
     refused, queued = requests[1], [request.argv for request in requests[1:5]]
     requests.clear()
     stage.machine.process_reply(replica.link, refused, Error(b"OOM command not allowed"), stage.now)

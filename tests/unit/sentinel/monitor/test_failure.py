@@ -175,8 +175,8 @@ def test_backward_clock_jump_causes_tilt_but_pings_continue() -> None:
 def test_a_jump_of_the_wall_clock_causes_tilt_as_well() -> None:
     stage = Stage(peers=0)
     stage.machine.report_clock_jump(stage.now)
-    assert stage.machine.tilt
-    assert stage.machine.tilt_since == stage.now
+    assert stage.machine.context.tilt
+    assert stage.machine.context.tilt_since == stage.now
 
 
 def test_late_tick_does_not_cause_sdown() -> None:

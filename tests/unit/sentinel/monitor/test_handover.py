@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from sentrio.node.protocol.resp import Error
+from sentrio.sentinel.monitor.driver import InstanceRequest
 from sentrio.sentinel.monitor.handover import CATCH_UP_TIMEOUT_MS, SWAP_TIMEOUT_MS
 from sentrio.sentinel.monitor.info import parse_instance_info
-from sentrio.sentinel.monitor.machine import CommandRefused, InstanceRequest
+from sentrio.sentinel.monitor.machine import CommandRefused
 from sentrio.sentinel.monitor.state import InstanceLink
 from tests.unit.sentinel.monitor.stage import IP, MASTER, Stage, master_info, replica_info
 

@@ -26,7 +26,7 @@ def test_replicas_are_found_by_info_and_sentinels_by_hello() -> None:
     assert stage.replica(1001).offset == 10
     assert stage.replica(1001).priority == 100
     assert stage.replica(1001).master_link_up
-    assert stage.machine.unsaved
+    assert stage.machine.context.unsaved
     assert stage.machine.check_quorum(stage.master) == (3, True, True)
 
 
@@ -82,7 +82,7 @@ def test_renamed_commands_are_sent_by_their_new_names() -> None:
     assert stage.count["GUESS"] >= 2
     assert "INFO" not in stage.count
     stage.take_sent(1001)
-    stage.machine.failover.promotion.point(stage.replica(1001), InstanceAddress(IP, MASTER))
+    stage.machine.promotion.point(stage.replica(1001), InstanceAddress(IP, MASTER))
     assert stage.take_sent(1001) == [
         "MULTI",
         f"FOLLOW {IP} {MASTER}",
@@ -250,8 +250,8 @@ def test_a_name_is_resolved_again_before_each_attempt() -> None:
     stage.run(2000)
     assert named.link.commands_open
     assert named.address.ip == "10.0.0.77"
-    assert stage.machine.is_host(named.address, "DB.example")
-    assert stage.machine.is_host(named.address, "10.0.0.77")
+    assert stage.machine.context.is_host(named.address, "DB.example")
+    assert stage.machine.context.is_host(named.address, "10.0.0.77")
 
 
 def test_the_link_to_a_sentinel_follows_its_name_although_the_old_address_answers() -> None:

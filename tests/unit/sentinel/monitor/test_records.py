@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sentrio.sentinel.monitor.records import REWRITE_DELAY_MS
+from sentrio.sentinel.monitor.promotion import REWRITE_DELAY_MS
 from tests.unit.sentinel.monitor.stage import IP, MASTER, master_info, run_id
 from tests.unit.sentinel.monitor.sync_stage import SHARD, SyncStage, store_record, sync_info
 

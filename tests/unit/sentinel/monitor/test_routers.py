@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from sentrio.node.protocol.resp import Reply
-from sentrio.sentinel.monitor.machine import InstanceRequest
+from sentrio.sentinel.monitor.driver import InstanceRequest
 from sentrio.sentinel.monitor.state import InstanceLink
 from tests.unit.sentinel.monitor.cluster_stage import SEED, ClusterStage
 

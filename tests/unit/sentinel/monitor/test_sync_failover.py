@@ -363,7 +363,7 @@ def test_tilt_does_not_delay_a_failover(
         stage.machine.monitor("other", InstanceAddress(IP, 1500), 2, stage.now)
     disturb(stage)
     stage.run(100)
-    assert stage.machine.tilt == has_async_master
+    assert stage.machine.context.tilt == has_async_master
     stage.crash_master()
     assert measure_detection(stage) <= 10
     assert stage.machine.is_master_down(IP, MASTER, 0, "*", stage.now)[0]
