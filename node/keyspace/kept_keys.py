@@ -76,7 +76,7 @@ class KeptKey:
             return
         if self.journal is not None:
             assert isinstance(value, Collection)
-            self.journal.roll_back(value)
+            value.roll_back(self.journal)
         self.db.put(self.key, value)
         self.db.set_clock(self.key, self.clock)
         if self.deadline is not None:

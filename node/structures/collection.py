@@ -150,6 +150,13 @@ class Collection:
         """Return an empty :class:`Journal`, or None if a rollback needs a copy of the value."""
         return None
 
+    def roll_back(self, journal: Journal) -> None:
+        """Restore the state at :meth:`make_journal`, including the encoding and `memory`.
+
+        The caller has already closed the journal, and set ``self.journal`` to None.
+        """
+        raise NotImplementedError
+
     def drain(self, budget: int) -> bool:
         """Delete about `budget` elements (up to a few dozen more) and return whether none are left.
 

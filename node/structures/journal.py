@@ -3,12 +3,9 @@
 # Compiled by mypyc.
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from mypy_extensions import mypyc_attr
-
-if TYPE_CHECKING:
-    from sentrio.node.structures.collection import Collection
 
 RECORD_BYTES: Final = 100
 """The approximate memory of one record in a journal, besides the strings that it holds."""
@@ -20,7 +17,7 @@ class Journal:
 
     While ``Collection.journal`` is set, each method that changes the collection records the old
     state first. A journal refers to elements by name, ID or index, because defragmentation may
-    replace the objects that hold them.
+    replace the objects that hold them. `Collection.roll_back` restores what it has recorded.
 
     - ``size``: the approximate memory of the records, in bytes.
     - ``is_discarded``: no key holds the collection any more, so a commit must free it.
@@ -34,10 +31,3 @@ class Journal:
 
     def close(self) -> None:
         """Stop recording. This is called before a rollback, and at a commit."""
-
-    def roll_back(self, value: Collection) -> None:
-        """Restore ``value``, including its encoding and ``memory``.
-
-        The caller has already set ``value.journal`` to None.
-        """
-        raise NotImplementedError

@@ -33,6 +33,11 @@ class ModuleValue(Collection):
     def make_journal(self) -> ModuleJournal:
         return ModuleJournal(self)
 
+    def roll_back(self, journal: Journal) -> None:
+        kept = cast("ModuleJournal", journal)
+        self.content = kept.content
+        self.memory = kept.memory
+
 
 class ModuleJournal(Journal):
     """The old content of a module's value, kept for a rollback.
@@ -42,22 +47,17 @@ class ModuleJournal(Journal):
     own undo.
     """
 
-    __slots__ = ("content", "is_copy", "_memory")
+    __slots__ = ("content", "is_copy", "memory")
 
     def __init__(self, value: ModuleValue) -> None:
         self.size = 0
         self.is_discarded = False
         self.content = value.content
         self.is_copy = False
-        self._memory = value.memory
+        self.memory = value.memory
 
     def keep_copy(self, content: Any) -> None:
         """Keep ``content``, a copy of the old content, instead of the original object."""
         self.content = content
         self.is_copy = True
-        self.size = self._memory
-
-    def roll_back(self, value: Collection) -> None:
-        target = cast("ModuleValue", value)
-        target.content = self.content
-        target.memory = self._memory
+        self.size = self.memory

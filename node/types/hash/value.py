@@ -12,6 +12,7 @@ from mypy_extensions import mypyc_attr
 
 from sentrio.node.structures.collection import Limits, Packable
 from sentrio.node.structures.fields import ALL_BUCKETS, EMPTY_BYTES, make_fields
+from sentrio.node.structures.journal import Journal
 from sentrio.node.structures.sampling import random_name, random_names, sample_names
 from sentrio.node.structures.table import scan_buckets
 from sentrio.node.types.hash.field_deadlines import NO_DEADLINE, FieldDeadlines
@@ -153,10 +154,27 @@ class Hash(Packable):
     def make_journal(self) -> HashJournal | None:
         # A hash with a single bucket keeps insertion order, and a journal cannot restore that
         # order. Return None for such a hash, so that it is copied for the rollback instead.
-        return None if self.fields.size == 1 else HashJournal(self)
+        if self.fields.size == 1:
+            return None
+        return HashJournal(self.compact, self.deadlines is not None)
+
+    def roll_back(self, journal: Journal) -> None:
+        kept = cast("HashJournal", journal)
+        for field, old in kept.values.items():
+            if old is None:
+                self.delete(field)
+            else:
+                self.set(field, old)
+        if kept.deadlines is None:
+            self.deadlines = None
+        else:
+            for field, deadline in kept.deadlines.items():
+                self.set_deadline(field, deadline)
+        self.compact = kept.compact
+        self.measure()
 
     def _keep(self, field: bytes) -> None:
-        cast("HashJournal", self.journal).keep(self, field)
+        cast("HashJournal", self.journal).keep(self.fields, field)
 
     # Deadlines.
 

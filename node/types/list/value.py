@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, cast
 from mypy_extensions import mypyc_attr
 
 from sentrio.node.structures.collection import Limits, Packable
+from sentrio.node.structures.journal import Journal
 from sentrio.node.types.list.elements import EMPTY_BYTES, make_elements
 from sentrio.node.types.list.undo import ListJournal
 
@@ -227,6 +228,14 @@ class List(Packable):
 
     def make_journal(self) -> ListJournal:
         return ListJournal(self.elements.compact)
+
+    def roll_back(self, journal: Journal) -> None:
+        kept = cast("ListJournal", journal)
+        while kept.splices:
+            splice = kept.splices.pop()
+            self.elements.splice(splice.index, splice.index + splice.added, splice.removed)
+        self.compact = kept.compact
+        self.measure()
 
     def _keep(self, index: int, added: int, removed: list[bytes]) -> None:
         cast("ListJournal", self.journal).keep(index, added, removed)

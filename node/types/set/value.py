@@ -13,6 +13,7 @@ from mypy_extensions import mypyc_attr
 from sentrio.node.protocol.number import is_integer
 from sentrio.node.structures.collection import Limits, Packable
 from sentrio.node.structures.fields import ALL_BUCKETS
+from sentrio.node.structures.journal import Journal
 from sentrio.node.structures.sampling import random_name, random_names, sample_names
 from sentrio.node.structures.table import scan_buckets
 from sentrio.node.types.set.members import EMPTY_BYTES, HASHTABLE, INTSET, LISTPACK, make_members
@@ -185,6 +186,17 @@ class Set(Packable):
         # A set with a single bucket keeps insertion order, and a journal cannot restore that order.
         # Return None for such a set, so that it is copied for the rollback instead.
         return None if self.elements.size == 1 else SetJournal(self.form)
+
+    def roll_back(self, journal: Journal) -> None:
+        kept = cast("SetJournal", journal)
+        self.form = HASHTABLE  # avoids conversions while the members are restored
+        for member, existed in kept.existed.items():
+            if existed:
+                self.add(member)
+            else:
+                self.remove(member)
+        self.form = kept.form
+        self.measure()
 
     def _keep(self, member: bytes, existed: bool) -> None:
         cast("SetJournal", self.journal).keep(member, existed)

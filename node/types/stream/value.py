@@ -12,6 +12,7 @@ from typing import Final, cast
 from mypy_extensions import i64, mypyc_attr
 
 from sentrio.node.structures.collection import Collection, Limits
+from sentrio.node.structures.journal import Journal
 from sentrio.node.types.stream.consumer_group import (
     CONSUMER_BYTES,
     PENDING_BYTES,
@@ -495,7 +496,33 @@ class Stream(Collection):
     # The undo journal.
 
     def make_journal(self) -> StreamJournal:
-        return StreamJournal(self)
+        return StreamJournal(
+            self.length,
+            self.first_id,
+            self.last_id,
+            self.max_deleted_id,
+            self.entries_added,
+            self.memory,
+            self.producers,
+        )
+
+    def roll_back(self, journal: Journal) -> None:
+        kept = cast("StreamJournal", journal)
+        while kept.splices:
+            splice = kept.splices.pop()
+            self.blocks[splice.index : splice.index + splice.added] = splice.removed
+        for name, group in kept.groups.items():
+            if group is None:
+                self.groups.pop(name, None)
+            else:
+                self.groups[name] = group.roll_back()
+        self.producers = kept.restore_producers(self.producers)
+        self.length = kept.length
+        self.first_id = kept.first_id
+        self.last_id = kept.last_id
+        self.max_deleted_id = kept.max_deleted_id
+        self.entries_added = kept.entries_added
+        self.memory = kept.memory
 
     def _get_journal(self) -> StreamJournal:
         return cast("StreamJournal", self.journal)

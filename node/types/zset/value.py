@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, cast
 from mypy_extensions import i64, mypyc_attr
 
 from sentrio.node.structures.collection import Limits, Packable
+from sentrio.node.structures.journal import Journal
 from sentrio.node.structures.sampling import random_name, random_names, sample_names
 from sentrio.node.structures.table import scan_buckets, scan_keys
 from sentrio.node.types.zset.large_scores import LargeScores
@@ -196,6 +197,19 @@ class SortedSet(Packable):
 
     def make_journal(self) -> SortedSetJournal:
         return SortedSetJournal(self.compact)
+
+    def roll_back(self, journal: Journal) -> None:
+        kept = cast("SortedSetJournal", journal)
+        self.compact = False
+        # Remove the changed members and add them back. Updating them in place would not restore the
+        # sign of a zero score, because `add` treats 0 and -0 as equal.
+        for member in kept.scores:
+            self.remove(member)
+        for member, score in kept.scores.items():
+            if score is not None:
+                self.add(member, score)
+        self.compact = kept.compact
+        self.measure()
 
     def _keep(self, member: bytes, score: float | None) -> None:
         cast("SortedSetJournal", self.journal).keep(member, score)
