@@ -7,14 +7,11 @@ import contextlib
 import socket
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import RequestParser
 from sentrio.node.system.wire import SocketWire, Wire
-
-if TYPE_CHECKING:
-    from sentrio.node.server.event_loop import EventLoop
 
 # A client that half-closes its socket does so right after its last request. A close that comes
 # later than this means that the client has given up.
@@ -22,11 +19,30 @@ MAX_HALF_CLOSE_DELAY_MS: Final = 500
 TCP_CORK: Final[int] = vars(socket).get("TCP_CORK", 0)  # only Linux has it
 
 
+class ConnectionOwner:
+    """What a connection needs from the event loop.
+
+    This is a base class and not a Protocol, whose members mypyc would look up by name.
+    """
+
+    def __init__(self) -> None:
+        # Connections that may have replies to send or a backlog to execute.
+        self.pending: list[Connection] = []
+
+    def wake(self) -> None:
+        """Arrange for ``pending`` to be served soon."""
+        raise NotImplementedError
+
+    def drop(self, connection: Connection) -> None:
+        """Close a connection at once."""
+        raise NotImplementedError
+
+
 class Connection:
     """A client's connection: the socket, requests to execute, and replies to send."""
 
     __slots__ = (
-        "loop",
+        "owner",
         "sock",
         "wire",
         "fd",
@@ -52,16 +68,21 @@ class Connection:
     )
 
     def __init__(
-        self, loop: EventLoop, sock: socket.socket, session: Session, wire: Wire | None = None
+        self,
+        owner: ConnectionOwner,
+        sock: socket.socket,
+        session: Session,
+        wire: Wire,
+        max_bulk_size: int,
     ) -> None:
-        self.loop = loop
+        self.owner = owner
         self.sock = sock
-        self.wire: Wire = wire or loop.open_wire(sock)
+        self.wire = wire
         # The key in `EventLoop.connections`, equal to `session.socket.fd`. It is the socket's
         # descriptor, or negative if the socket was closed while requests are still being executed.
         self.fd = sock.fileno()
         self.session = session
-        self.parser = RequestParser(loop.limits.bulk_size)
+        self.parser = RequestParser(max_bulk_size)
         # Requests that arrived while the client was blocked, or that exceeded the number of
         # requests that one client may execute before others are served. Unless the client is
         # blocked, nothing more is read until they have been executed.
@@ -142,13 +163,13 @@ class Connection:
         """Have the event loop serve this client, after a message was queued or it was unblocked."""
         if not self.is_pending and not self.closed:
             self.is_pending = True
-            self.session.active = self.loop.engine.keyspace.now
-            self.loop.pending.append(self)
-            self.loop.wake()
+            self.session.active = self.session.engine.keyspace.now
+            self.owner.pending.append(self)
+            self.owner.wake()
 
     def close(self) -> None:
         """Disconnect the client at once, discarding its requests and replies."""
-        self.loop.drop(self)
+        self.owner.drop(self)
 
     def close_socket(self) -> None:
         """Close the socket.

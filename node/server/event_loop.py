@@ -50,7 +50,7 @@ from sentrio.node.keyspace.key_table import PREFETCH_BATCH
 from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_error
 from sentrio.node.server.barriers import Barriers
 from sentrio.node.server.confirmer import Confirmer
-from sentrio.node.server.connection import Connection
+from sentrio.node.server.connection import Connection, ConnectionOwner
 from sentrio.node.server.limits import MIN_LINK_INPUT_BYTES, ConnectionLimits, NetworkStatistics
 from sentrio.node.server.read_handlers import ReadHandlers
 from sentrio.node.system.network import Network
@@ -106,7 +106,7 @@ REQUESTS_PER_CLOCK_READ: Final = 64
 TCP_KEEPIDLE: Final[int] = vars(socket).get("TCP_KEEPIDLE") or vars(socket)["TCP_KEEPALIVE"]
 
 
-class EventLoop:
+class EventLoop(ConnectionOwner):
     """The event loop for a server's client sockets: accepts, reads, executes and replies.
 
     The event loop owns the listeners and one :class:`~.connection.Connection` per client. It passes
@@ -137,6 +137,7 @@ class EventLoop:
     """
 
     def __init__(self, engine: Engine, network: Network) -> None:
+        super().__init__()
         self.engine = engine
         self.limits = ConnectionLimits()
         self.statistics = NetworkStatistics()
@@ -172,8 +173,6 @@ class EventLoop:
         self._turn_end = 0  # when the current turn ends, in monotonic nanoseconds
         # (descriptor, events) that the poller has reported, and that have not been handled yet.
         self._ready: list[tuple[int, int]] = []
-        # Connections that may have replies to send or a backlog to execute.
-        self.pending: list[Connection] = []
         # Connections whose backlog can be executed, in the order in which they are served.
         self.runnable: deque[Connection] = deque()
 
@@ -300,7 +299,10 @@ class EventLoop:
             self.statistics.refused += 1
             _send_and_close(wire or SocketWire(sock), sock, TOO_MANY_CLIENTS)
             return None
-        connection = Connection(self, sock, self.engine.open_session(), wire)
+        session = self.engine.open_session()
+        connection = Connection(
+            self, sock, session, wire or self.open_wire(sock), self.limits.bulk_size
+        )
         self.connections[connection.fd] = connection
         try:
             self._set_up(connection, peer, outbound)

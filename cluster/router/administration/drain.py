@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from sentrio.cluster.router.execution.coordination import Coordination
     from sentrio.node.server.connection import Connection
     from sentrio.node.server.server import Server
-    from sentrio.node.system.network import Network
 
 POLL_INTERVAL_SECONDS: Final = 0.01
 # How long a stopping router keeps accepting connections, so that sentinels and load balancers have
@@ -146,7 +145,7 @@ class Drain:
         connections = self._server.loop.connections.values()
         for connection in connections:
             if connection not in self._connections:
-                self._connections[connection] = ClosingConnection(connection, self._server.network)
+                self._connections[connection] = ClosingConnection(connection, self._server)
         return [self._connections[connection] for connection in connections]
 
     def _advance(self, progress: float) -> None:
@@ -173,12 +172,12 @@ class Drain:
 class ClosingConnection:
     """A client's connection during a drain. ``closure`` is None while requests are accepted."""
 
-    def __init__(self, connection: Connection, network: Network) -> None:
+    def __init__(self, connection: Connection, server: Server) -> None:
         self.connection = connection
         self.closure: Closure | None = None
-        self._loop = connection.loop
+        self._loop = server.loop
         self._session = connection.session
-        self._count_undelivered = network.count_undelivered
+        self._count_undelivered = server.network.count_undelivered
         self._held_since = 0.0  # when a held reply was first seen; 0 if there is none
         self._hold_at = 0.0  # when replies may be held again
         self._linger_end = 0.0  # when to close the socket; 0 until its write side is shut down

@@ -640,8 +640,9 @@ class Arrival(Visitor):
     def __init__(self, server: LocalServer, address: bytes = b"127.0.0.1:1001") -> None:
         super().__init__(server, address)
         self.ends = socket.socketpair()
-        loop = server.server.loop
-        self.connection = Connection(loop, self.ends[0], self.session)
+        loop = self._loop = server.server.loop
+        wire = loop.open_wire(self.ends[0])
+        self.connection = Connection(loop, self.ends[0], self.session, wire, loop.limits.bulk_size)
         self.session.socket.fd = self.connection.fd
         self.welcome = all(check(self.connection) for check in loop.accept_checks)
         loop.connections[self.connection.fd] = self.connection
@@ -649,7 +650,7 @@ class Arrival(Visitor):
     def close(self) -> None:
         """Disconnect the client."""
         super().close()
-        self.connection.loop.connections.pop(self.session.socket.fd, None)
+        self._loop.connections.pop(self.session.socket.fd, None)
         for end in self.ends:
             end.close()
 
