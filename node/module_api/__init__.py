@@ -24,12 +24,13 @@ from sentrio.node.module_api.background import Handle
 from sentrio.node.module_api.context import Context
 from sentrio.node.module_api.database_view import DatabaseView
 from sentrio.node.module_api.foreign import parse_saved_fields
-from sentrio.node.module_api.module import Module, ShardFunction
+from sentrio.node.module_api.module import Module
 from sentrio.node.module_api.observer import Observer
 from sentrio.node.module_api.replies import encode_reply
 from sentrio.node.module_api.saved_fields import SavedFields
 from sentrio.node.module_api.server import Server
 from sentrio.node.module_api.setting import Setting
+from sentrio.node.module_api.shard_function import ShardFunction
 from sentrio.node.module_api.signature import Key
 from sentrio.node.module_api.value_type import ValueType
 from sentrio.node.protocol.number import format_double, parse_float, parse_integer

@@ -129,7 +129,9 @@ class Modules(Component):
         """Load a module completely or not at all. Raises ModuleError and ConfigFileError."""
         engine, declared = self.engine, module._declared
         self._check_conflicts(module)
-        server = ModuleServer(module.name, arguments, self.background, self.coroutines)
+        server = ModuleServer(
+            module.name, arguments, self.background, self.coroutines, declared.shard_callbacks
+        )
         engine.config.declare(declared.directives)
         try:
             self._configure(module, settings)

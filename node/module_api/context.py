@@ -18,11 +18,11 @@ from sentrio.node.module_api import shards
 from sentrio.node.module_api.invocation import Invocation
 from sentrio.node.module_api.replies import make_result, make_word
 from sentrio.node.module_api.shard_call import offload_call
+from sentrio.node.module_api.shard_function import ShardFunction
 from sentrio.node.module_api.value_type import ValueType
 from sentrio.node.protocol.resp import ReplyError
 
 if TYPE_CHECKING:
-    from sentrio.node.module_api.module import ShardFunction
     from sentrio.node.module_api.server import Server
 
 T = TypeVar("T")
@@ -347,7 +347,11 @@ class Context:
 
             total = sum(map(int, await ctx.gather(count_here, b"")))
         """
-        return shards.gather(self, function, request)
+        server = self.server
+        local_call = server._bind(function, self, request)
+        return shards.gather(
+            server._coroutines, self._invocation, server.name, function, request, local_call
+        )
 
     def call_offloadable(self, function: Callable[[], bytes]) -> Awaitable[bytes]:
         """Call a function on this server, and return its result.
@@ -364,7 +368,7 @@ class Context:
 
             words = await ctx.call_offloadable(merge)
         """
-        return shards.call_offloadable(self, function)
+        return shards.call_offloadable(self.server._coroutines, self._invocation, function)
 
     def update_metadata(self, changes: Mapping[bytes, bytes | None]) -> Awaitable[None]:
         """Change entries of :attr:`Server.metadata` on all shards. None deletes an entry.

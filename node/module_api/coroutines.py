@@ -31,7 +31,7 @@ from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 from sentrio.node.server.waiting import wait_for_script
 
 if TYPE_CHECKING:
-    from sentrio.node.module_api.shards import Shards
+    from sentrio.node.module_api.shard_function import Shards
     from sentrio.node.server.server import Server
 
 PAUSE_POLL_SECONDS: Final = 0.01

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, Literal, NamedTuple, TypeVar
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, Literal, TypeVar
 
 from sentrio.node.acl.categories import CATEGORIES
 from sentrio.node.config import Directive
@@ -15,8 +15,9 @@ from sentrio.node.keyspace.data_type import DataType
 from sentrio.node.module_api.context import Context
 from sentrio.node.module_api.foreign import CommandTranslator, RecordTranslator, Translations
 from sentrio.node.module_api.handler import Handler
-from sentrio.node.module_api.server import Server
+from sentrio.node.module_api.server import Server, ShardCallback
 from sentrio.node.module_api.setting import S, Setting, make_directive
+from sentrio.node.module_api.shard_function import ShardFunction
 from sentrio.node.module_api.signature import (
     describe_syntax,
     find_arity,
@@ -40,17 +41,8 @@ SaveCallback = Callable[[Server], Iterable[tuple[bytes, bytes]]]
 RestoreCallback = Callable[[Server, Mapping[bytes, list[bytes]]], None]
 LinkLister = Callable[[Server, bytes, Any], list[bytes]]
 RenamePreparer = Callable[[bytes, bytes], list[bytes]]
-ShardCallback = Callable[[Context, bytes], bytes | Awaitable[bytes]]
 
 NAME: Final = re.compile(r"[\w.-]+", re.ASCII)
-
-
-class ShardFunction(NamedTuple):
-    """The result of :meth:`Module.shard_function`, which :meth:`Context.gather` takes."""
-
-    name: str
-    function: ShardCallback
-    is_write: bool
 
 
 class Declarations:
@@ -63,6 +55,7 @@ class Declarations:
         self.sections: dict[str, InfoCallback] = {}
         self.info_fields: dict[str, InfoField] = {}  # by their names in INFO
         self.shard_functions: dict[str, ShardFunction] = {}
+        self.shard_callbacks: dict[ShardFunction, ShardCallback] = {}
         self.on_load: list[Callback] = []
         self.on_metadata: list[Callback] = []
         self.translations = Translations()
@@ -536,13 +529,32 @@ class Module:
         """
         since = self.version if unchanged_since is None else unchanged_since
 
-        def declare(function: ShardCallback) -> ShardFunction:
-            functions = self._declared.shard_functions
-            name = function.__name__ if since == 1 else f"{function.__name__}@{since}"
-            if name in functions:
+        def declare(callback: ShardCallback) -> ShardFunction:
+            function = ShardFunction(callback.__name__, write=write, unchanged_since=since)
+            self.implement(function)(callback)
+            return function
+
+        return declare
+
+    def implement(self, function: ShardFunction) -> Callable[[ShardCallback], ShardCallback]:
+        """Return a decorator like :meth:`shard_function`, for an existing :class:`ShardFunction`.
+
+        Raises ValueError if a function of the same name is already declared.
+
+        Example::
+
+            @module.implement(COUNT)
+            def count_here(ctx: Context, request: bytes) -> bytes:
+                return b"%d" % len(ctx.server.database(ctx.db))
+        """
+
+        def declare(callback: ShardCallback) -> ShardCallback:
+            name = function.name
+            if name in self._declared.shard_functions:
                 raise ValueError(f"The shard function {name} is declared twice: rename one of them")
-            functions[name] = ShardFunction(name, function, write)
-            return functions[name]
+            self._declared.shard_functions[name] = function
+            self._declared.shard_callbacks[function] = callback
+            return callback
 
         return declare
 

@@ -20,8 +20,11 @@ from sentrio.node.module_api.invocation import SessionPool
 from sentrio.node.module_api.observer import Observer, ObserverAdapter
 from sentrio.node.module_api.parser import Parser
 from sentrio.node.module_api.setting import S, Setting
+from sentrio.node.module_api.shard_call import BoundShardFunction
+from sentrio.node.module_api.shard_function import ShardFunction
 
 T = TypeVar("T")
+ShardCallback = Callable[[Context, bytes], bytes | Awaitable[bytes]]
 
 
 class Server:
@@ -32,13 +35,19 @@ class Server:
     """
 
     def __init__(
-        self, name: str, arguments: Sequence[str], background: Background, coroutines: Coroutines
+        self,
+        name: str,
+        arguments: Sequence[str],
+        background: Background,
+        coroutines: Coroutines,
+        shard_callbacks: Mapping[ShardFunction, ShardCallback],
     ) -> None:
         self.name = name
         self.arguments = tuple(arguments)
         self._engine = background.engine
         self._background = background
         self._coroutines = coroutines
+        self._shard_callbacks = shard_callbacks
         self._binding = Binding(self, SessionPool())
         self._states: dict[object, Any] = {}
         self._handles: set[Handle] = set()
@@ -217,6 +226,15 @@ class Server:
         handle = Handle(self._handles, partial(self._background.tasks.pop, task))
         self._background.add_task(task)
         return handle
+
+    def _bind(self, function: ShardFunction, ctx: Context, request: bytes) -> BoundShardFunction:
+        """Return the call of a shard function on this server. Raises LookupError if it has none."""
+        if function not in self._shard_callbacks:
+            raise LookupError(
+                f"The module {self.name} lacks the shard function {function.name}: "
+                "add it with @module.implement"
+            )
+        return partial(self._shard_callbacks[function], ctx, request)
 
     def _revert(self, function: Callable[[], None]) -> None:
         """Call a module's rollback callback. Log any exception, so that the rollback continues."""

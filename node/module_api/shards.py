@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
 
 from sentrio.node.module_api.coroutines import Coroutines
 from sentrio.node.module_api.execution import (
@@ -16,53 +15,42 @@ from sentrio.node.module_api.execution import (
 )
 from sentrio.node.module_api.invocation import Invocation
 from sentrio.node.module_api.metadata import Changes
-from sentrio.node.module_api.shard_call import call_here
+from sentrio.node.module_api.shard_call import BoundShardFunction, call_here
+from sentrio.node.module_api.shard_function import ShardFunction, Shards
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError
 
-if TYPE_CHECKING:
-    from sentrio.node.module_api.context import Context
-    from sentrio.node.module_api.module import ShardFunction
 
+async def gather(
+    coroutines: Coroutines,
+    invocation: Invocation,
+    module: str,
+    function: ShardFunction,
+    request: bytes,
+    local_call: BoundShardFunction,
+) -> list[bytes]:
+    """Implement :meth:`Context.gather`. Raises ReplyError, RuntimeError and TypeError.
 
-class Shards(Protocol):
-    """The shards of a cluster. The async methods run in a task, and raise ReplyError."""
-
-    @property
-    def is_alone(self) -> bool:
-        """Whether this node serves all keys of the cluster at this moment."""
-
-    async def gather(
-        self, execution: AsyncExecution, module: str, function: ShardFunction, request: bytes
-    ) -> list[bytes]:
-        """Call a shard function on all shards. Together, the results cover each key once."""
-
-    async def update_metadata(self, execution: AsyncExecution, changes: Changes) -> None:
-        """Change the module metadata on all shards.
-
-        Raises StartOver if the command has seen an outdated version of the metadata.
-        """
-
-
-async def gather(ctx: Context, function: ShardFunction, request: bytes) -> list[bytes]:
-    """Implement :meth:`Context.gather`. Raises ReplyError, RuntimeError and TypeError."""
-    coroutines = ctx.server._coroutines
-    execution = _find_coordinator(coroutines, ctx._invocation, function.is_write)
+    ``local_call`` runs the function on this node.
+    """
+    execution = _find_coordinator(coroutines, invocation, function.is_write)
     if execution.is_relayed and not function.is_write:
-        results: list[bytes] = await relay(RelayedCall(ctx.server.name, function.name, request))
+        results: list[bytes] = await relay(RelayedCall(module, function.name, request))
         return results
     shards = _find_shards(coroutines, execution)
     if shards is None or shards.is_alone:
-        result = await call_here(execution, partial(function.function, ctx, request))
+        result = await call_here(execution, local_call)
         if shards is None or shards.is_alone:  # slots may have moved away during the call
             return [result]
     _check_can_wait(execution)
-    return await suspend(partial(shards.gather, execution, ctx.server.name, function, request))
+    return await suspend(partial(shards.gather, execution, module, function, request))
 
 
-async def call_offloadable(ctx: Context, function: Callable[[], bytes]) -> bytes:
+async def call_offloadable(
+    coroutines: Coroutines, invocation: Invocation, function: Callable[[], bytes]
+) -> bytes:
     """Implement :meth:`Context.call_offloadable`. Raises ReplyError, RuntimeError and TypeError."""
-    execution = _find_coordinator(ctx.server._coroutines, ctx._invocation, False)
+    execution = _find_coordinator(coroutines, invocation, False)
     return await call_here(execution, function)
 
 

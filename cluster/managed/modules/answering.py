@@ -19,8 +19,8 @@ from sentrio.node.module_api.component import Modules
 from sentrio.node.module_api.context import Context
 from sentrio.node.module_api.execution import Exclusions, suspend
 from sentrio.node.module_api.invocation import Invocation
-from sentrio.node.module_api.module import ShardFunction
 from sentrio.node.module_api.shard_call import await_result, call_here
+from sentrio.node.module_api.shard_function import ShardFunction
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Reply, ReplyError
 from sentrio.node.protocol.slots import iterate_slots
@@ -124,7 +124,7 @@ class Answering:
         self._answer = ShardAnswer(b"", self._find_served(), True, [])
         if not self._answer.slots:
             return self._answer.encode()
-        call = partial(self._function.function, self._ctx, self._request.argument)
+        call = self._ctx.server._bind(self._function, self._ctx, self._request.argument)
         result = await await_result(call)
         return self._answer._replace(result=result).encode()
 

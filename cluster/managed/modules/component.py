@@ -29,7 +29,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.module_api.component import Modules
 from sentrio.node.module_api.execution import AsyncExecution
 from sentrio.node.module_api.metadata import Changes, parse_revision
-from sentrio.node.module_api.module import ShardFunction
+from sentrio.node.module_api.shard_function import ShardFunction
 from sentrio.node.protocol.resp import Reply, ReplyError
 from sentrio.node.protocol.slots import SLOTS
 
@@ -42,7 +42,7 @@ MALFORMED: Final = b"ERR The request for a module is malformed"
 
 
 class ClusterShards(Component):
-    """Implements :class:`sentrio.node.module_api.shards.Shards`, and answers other nodes."""
+    """Implements `Shards` for the module API, and answers other nodes."""
 
     def __init__(self, server: Server, cluster: ManagedCluster, modules: Modules) -> None:
         super().__init__(server.engine)
