@@ -8,10 +8,10 @@ from typing import Any, Final
 from sentrio.cluster.operator.backup.verification import TYPES
 from sentrio.node.composition import BUNDLED_MODULES
 from sentrio.node.keyspace.data_type import TypeRegistry
-from sentrio.node.modules.json.declaration import DOCUMENT
 from sentrio.node.modules.json.document import to_text
+from sentrio.node.modules.json.registration import DOCUMENT
 from sentrio.node.modules.timeseries.chunks import find_offset
-from sentrio.node.modules.timeseries.declaration import SERIES
+from sentrio.node.modules.timeseries.registration import SERIES
 from sentrio.node.modules.timeseries.series import Series
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.payload import dump, load

@@ -41,7 +41,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.module_api.metadata import INITIAL, Entries, Revision
-from sentrio.node.modules.search.declaration import INDEX_PREFIX
+from sentrio.node.modules.search.registration import INDEX_PREFIX
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import ALL_SLOTS, key_slot

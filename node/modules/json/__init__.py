@@ -1,4 +1,6 @@
-"""JSON documents, compatible with RedisJSON. Only :mod:`.declaration` is imported at the start.
+"""JSON documents, compatible with RedisJSON.
+
+Only the commands (:mod:`.declaration`) and the type (:mod:`.registration`) are imported at first.
 
 - :mod:`.commands`: the arguments and replies of each command.
 - :mod:`.path`: JSONPath.

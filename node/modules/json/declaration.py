@@ -1,54 +1,15 @@
-"""The data type and the commands of the JSON module. The rest is imported at its first use."""
+"""The commands of the JSON module. Their implementation is imported at its first use."""
 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from sentrio.node.module_api import OK, Arguments, Context, Key, Module, Reply, ValueType
+from sentrio.node.module_api import OK, Arguments, Context, Key, Reply
 from sentrio.node.modules.json import deferred
+from sentrio.node.modules.json.registration import DOCUMENT, module
 
-if TYPE_CHECKING:
-    from sentrio.node.modules.json.document import Document
-
-module: Final = Module("ReJSON", version=80800, category="json")
-
-SMALL_OVERHEAD_BYTES: Final = 48
-LARGE_OVERHEAD_BYTES: Final = 200
-
-
-def measure(value: Document) -> int:
-    """Return a document's bytes of memory without its tree, which the cache accounts for."""
-    return len(value) + (SMALL_OVERHEAD_BYTES if type(value) is bytes else LARGE_OVERHEAD_BYTES)
-
-
-def _save(value: Document) -> bytes:
-    return deferred.document.to_text(value)
-
-
-def _load_text(data: bytes) -> Document:
-    return deferred.document.from_text(data)
-
-
-def _load_cbor(data: bytes) -> Document:
-    return deferred.document.from_cbor(data)
-
-
-def _copy(value: Document) -> Document:
-    return deferred.document.make_document(deferred.document.to_text(value))
-
-
-DOCUMENT: Final[ValueType[Document]] = module.data_type(
-    "ReJSON-RL",
-    version=3,
-    save=_save,
-    load=_load_text,
-    other_versions={4: _load_cbor},
-    measure=measure,
-    copy=_copy,
-    rewrite=lambda key, value: [[b"JSON.SET", key, b"$", _save(value)]],
-    reverts_edits=True,
-)
+__all__ = ["module"]
 
 COMPLEXITY: Final = "O(N), where N is the size of the document or, if it is hot, of the values used"
 read: Final = partial(module.command, complexity=COMPLEXITY, categories="read")
@@ -67,7 +28,7 @@ write: Final = partial(
 def set_value(ctx: Context, key: Key, path: bytes, value: bytes, *options: bytes) -> Reply:
     """Set the JSON value at a path."""
     if not options and path in (b"$", b"."):  # by far the most common form
-        ctx.set(key, DOCUMENT, _load_text(value))
+        ctx.set(key, DOCUMENT, deferred.document.from_text(value))
         return OK
     return deferred.writing.set_value(ctx, key, path, value, options)
 

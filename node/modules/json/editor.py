@@ -11,9 +11,9 @@ from typing import Final
 
 from sentrio.node.module_api import Context, ReplyError
 from sentrio.node.modules.json.cache import TreeCache, load_tree
-from sentrio.node.modules.json.declaration import DOCUMENT
 from sentrio.node.modules.json.document import Document, LargeDocument, make_document
 from sentrio.node.modules.json.path import Match
+from sentrio.node.modules.json.registration import DOCUMENT
 from sentrio.node.modules.json.reversal import Reversal
 from sentrio.node.modules.json.text import TOO_DEEP, deserialize, pack, serialize
 from sentrio.node.modules.json.tree import MAX_DEPTH, Json, measure_depth, measure_memory

@@ -1,6 +1,6 @@
 """Bloom filters, cuckoo filters and count-min sketches, compatible with RedisBloom.
 
-Only :mod:`.declaration` is imported at the start.
+Only the commands (:mod:`.declaration`) and the types (:mod:`.registration`) are imported at first.
 
 - :mod:`.commands`: the arguments and replies of each command.
 - :mod:`.bloom`, :mod:`.cuckoo` and :mod:`.count_min`: the data structures.

@@ -1,4 +1,4 @@
-"""The data types, directives and commands of filters and sketches.
+"""The commands of filters and sketches.
 
 The rest of the module is imported at its first use. Flags and ACL categories follow `rebloom.c` and
 `rm_cms.c` in RedisBloom.
@@ -7,122 +7,13 @@ The rest of the module is imported at its first use. Flags and ACL categories fo
 from __future__ import annotations
 
 from functools import partial
-from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from sentrio.node.module_api import Arguments, Context, Key, Module, Reply, ValueType, parse_float
+from sentrio.node.module_api import Arguments, Context, Key, Reply
 from sentrio.node.modules.probabilistic import deferred
+from sentrio.node.modules.probabilistic.registration import module
 
-if TYPE_CHECKING:
-    from sentrio.node.modules.probabilistic.bloom import BloomFilter
-    from sentrio.node.modules.probabilistic.count_min import CountMinSketch
-    from sentrio.node.modules.probabilistic.cuckoo import CuckooFilter
-
-module: Final = Module("bf", version=80800, category="bloom")
-
-# Data types. The lambdas delay the import of `formats` until a value is saved or loaded.
-# ruff: noqa: PLW0108
-
-_data_type: Final = partial(
-    module.data_type, measure=attrgetter("memory"), fields=True, reverts_edits=True
-)
-BLOOM: Final[ValueType[BloomFilter]] = _data_type(
-    "MBbloom--",
-    version=4,
-    save=lambda value: deferred.formats.save_bloom(value),
-    load=lambda fields: deferred.formats.load_bloom(fields),
-    rewrite=lambda key, value: deferred.formats.rewrite_bloom(key, value),
-)
-CUCKOO: Final[ValueType[CuckooFilter]] = _data_type(
-    "MBbloomCF",
-    version=4,
-    save=lambda value: deferred.formats.save_cuckoo(value),
-    load=lambda fields: deferred.formats.load_cuckoo(fields),
-    rewrite=lambda key, value: deferred.formats.rewrite_cuckoo(key, value),
-)
-SKETCH: Final[ValueType[CountMinSketch]] = _data_type(
-    "CMSk-TYPE",
-    save=lambda value: deferred.formats.save_sketch(value),
-    load=lambda fields: deferred.formats.load_sketch(fields),
-)
-
-# Directives.
-
-MAX_CAPACITY: Final = 1 << 30
-MAX_EXPANSION: Final = 32768
-MAX_BUCKET_SIZE: Final = 255
-MAX_ITERATIONS: Final = 65535
-
-
-def _check_error_rate(text: str) -> None:
-    if not 0 < (parse_float(text.encode(errors="replace")) or 0) < 1:
-        raise ValueError("Value for `bf-error-rate` must be in the range (0.000000, 1.000000)")
-
-
-BF_ERROR_RATE: Final = module.directive(
-    "bf-error-rate",
-    "0.01",
-    "The default false-positive rate of a Bloom filter. A rate above 0.25 counts as 0.25.",
-    check=_check_error_rate,
-)
-BF_CAPACITY: Final = module.directive(
-    "bf-initial-size",
-    100,
-    "The default capacity of a Bloom filter.",
-    minimum=1,
-    maximum=MAX_CAPACITY,
-)
-BF_EXPANSION: Final = module.directive(
-    "bf-expansion-factor",
-    2,
-    "The default factor between the capacities of a Bloom filter's layers. 0: no scaling.",
-    minimum=0,
-    maximum=MAX_EXPANSION,
-)
-MAX_BYTES: Final = module.directive(
-    "bf-max-bytes",
-    512 * 1024 * 1024,
-    "The size up to which commands create or grow a filter or a count-min sketch.",
-    minimum=1,
-    maximum=1 << 40,
-)
-CF_BUCKET_SIZE: Final = module.directive(
-    "cf-bucket-size",
-    2,
-    "The default number of items in a bucket of a cuckoo filter.",
-    minimum=1,
-    maximum=MAX_BUCKET_SIZE,
-)
-CF_CAPACITY: Final = module.directive(
-    "cf-initial-size",
-    1024,
-    "The default capacity of a cuckoo filter. It must be at least twice `cf-bucket-size`.",
-    minimum=2,
-    maximum=MAX_CAPACITY,
-)
-CF_ITERATIONS: Final = module.directive(
-    "cf-max-iterations",
-    20,
-    "The default number of evictions after which a cuckoo filter grows.",
-    minimum=1,
-    maximum=MAX_ITERATIONS,
-)
-CF_EXPANSION: Final = module.directive(
-    "cf-expansion-factor",
-    1,
-    "The default factor between the sizes of a cuckoo filter's layers. 0: no scaling.",
-    minimum=0,
-    maximum=MAX_EXPANSION,
-)
-CF_MAX_LAYERS: Final = module.directive(
-    "cf-max-expansions",
-    32,
-    "The number of layers at which a cuckoo filter refuses further items.",
-    minimum=1,
-    maximum=65536,
-)
-
-# Commands.
+__all__ = ["module"]
 
 _read: Final = partial(module.command, categories="read", fast=True)
 _write: Final = partial(module.command, categories="write", write=True, deterministic=True)

@@ -1,6 +1,7 @@
 """Secondary indexes of hashes and JSON documents: the FT.* commands of Redis 8.
 
-- :mod:`.declaration`: the commands. Everything else is imported at first use.
+- :mod:`.declaration`: the commands. :mod:`.registration`: the directives and the data type.
+  :mod:`.shard_functions`: the calls between shards. Everything else is imported at first use.
 - :mod:`.schema`: what FT.CREATE defines. Definitions are replicated, and each server indexes its
   own keys. Snapshots contain the indexes as a cache (:mod:`.saving`, :mod:`.records`).
 - :mod:`.catalog`: a server's indexes. An :mod:`.indexer` keeps each :mod:`.index` up to date.

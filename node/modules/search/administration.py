@@ -7,7 +7,7 @@ from typing import Final
 from msgspec import msgpack
 
 from sentrio.node.module_api import OK, Arguments, Context, Reply, ReplyError
-from sentrio.node.modules.search import declaration
+from sentrio.node.modules.search import registration, shard_functions
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.catalog import (
     UNKNOWN_INDEX,
@@ -18,16 +18,16 @@ from sentrio.node.modules.search.catalog import (
     find_index,
     find_indexer,
 )
-from sentrio.node.modules.search.declaration import (
+from sentrio.node.modules.search.entries import list_index_entries
+from sentrio.node.modules.search.errors import refuse
+from sentrio.node.modules.search.expiry import IS_EXPIRING
+from sentrio.node.modules.search.query.matching import find_visible
+from sentrio.node.modules.search.registration import (
     ALIAS_PREFIX,
     EXPIRY_PREFIX,
     INDEX_PREFIX,
     INDEXED_DB,
 )
-from sentrio.node.modules.search.entries import list_index_entries
-from sentrio.node.modules.search.errors import refuse
-from sentrio.node.modules.search.expiry import IS_EXPIRING
-from sentrio.node.modules.search.query.matching import find_visible
 from sentrio.node.modules.search.schema import parse_schema
 
 DELETE_BATCH_KEYS: Final = 128
@@ -36,9 +36,9 @@ MAY_NOT_DELETE: Final = (
 )
 _UNFINISHED: Final = b"unfinished"
 _OPTIONS: Final = {
-    b"TIMEOUT": declaration.TIMEOUT,
-    b"DEFAULT_DIALECT": declaration.DEFAULT_DIALECT,
-    b"MAXSEARCHRESULTS": declaration.MAX_RESULTS,
+    b"TIMEOUT": registration.TIMEOUT,
+    b"DEFAULT_DIALECT": registration.DEFAULT_DIALECT,
+    b"MAXSEARCHRESULTS": registration.MAX_RESULTS,
 }
 
 
@@ -87,7 +87,7 @@ async def drop(ctx: Context, name: bytes, option: bytes) -> Reply:
             raise ReplyError("REFUSED The documents of an index are in database 0: select it")
         # Check that the metadata can be changed, so that a refused drop deletes no documents.
         await ctx.update_metadata({})
-        while _UNFINISHED in await ctx.gather(declaration.delete_documents, name):
+        while _UNFINISHED in await ctx.gather(shard_functions.DELETE_DOCUMENTS, name):
             await ctx.checkpoint()
     elif option:  # older clients send an empty string
         raise ReplyError("Unknown argument")

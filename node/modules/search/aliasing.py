@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from sentrio.node.module_api import Arguments, Context, Reply, ReplyError
-from sentrio.node.modules.search.declaration import ALIAS_PREFIX
+from sentrio.node.modules.search.registration import ALIAS_PREFIX
 
 
 async def follow_alias(

@@ -13,16 +13,16 @@ from msgspec import DecodeError, msgpack
 
 from sentrio.node.module_api import Context, Handle, Observer, ReplyError, Server
 from sentrio.node.modules.search.budget import TIMED_OUT
-from sentrio.node.modules.search.declaration import (
+from sentrio.node.modules.search.expiry import IndexExpiry
+from sentrio.node.modules.search.index import Index
+from sentrio.node.modules.search.indexer import Indexer
+from sentrio.node.modules.search.registration import (
     ALIAS_PREFIX,
     BUILD_TIMEOUT,
     INDEX_PREFIX,
     INDEXED_DB,
     TIMEOUT,
 )
-from sentrio.node.modules.search.expiry import IndexExpiry
-from sentrio.node.modules.search.index import Index
-from sentrio.node.modules.search.indexer import Indexer
 from sentrio.node.modules.search.schema import Schema, parse_schema
 from sentrio.node.modules.search.word_tables import SKIPPED_PREFIX
 

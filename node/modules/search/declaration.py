@@ -1,4 +1,4 @@
-"""The commands and directives of search.
+"""The commands and callbacks of search.
 
 Each function imports its implementation only when it is called. A server without indexes therefore
 does not load numpy and faiss, and runs even if those packages are not installed.
@@ -8,52 +8,29 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.node.module_api import (
     Arguments,
     Context,
     Key,
-    Module,
     Reply,
     ReplyError,
-    SavedField,
     SavedFields,
     Server,
-    ValueType,
+)
+from sentrio.node.modules.search import shard_functions
+from sentrio.node.modules.search.registration import (
+    DELETING,
+    EXPIRY_PREFIX,
+    INDEX_PREFIX,
+    INDEXED_DB,
+    SAVES_INDEXES,
+    SUGGESTIONS,
+    module,
 )
 
-if TYPE_CHECKING:
-    from sentrio.node.modules.search.suggestions.dictionary import SuggestionDictionary
-
-module = Module("search", version=80800)
-
-INDEXED_DB: Final = 0  # indexes cover this database, whichever one a client has selected
-
-# The name prefixes of the module's metadata entries.
-INDEX_PREFIX: Final = b"index:"
-ALIAS_PREFIX: Final = b"alias:"
-EXPIRY_PREFIX: Final = b"expiry:"
-DELETING: Final = b"deleting"  # the value of that entry once a temporary index has expired
-
-TIMEOUT: Final = module.directive(
-    "search-timeout", 500, "Milliseconds after which a query fails. 0: no limit.", minimum=0
-)
-BUILD_TIMEOUT: Final = module.directive(
-    "search-build-timeout",
-    5000,
-    "Milliseconds that a query waits for an index that is being built. 0: no limit.",
-    minimum=0,
-)
-SAVES_INDEXES: Final = module.directive(
-    "search-save-indexes", True, "Whether snapshots contain indexes of texts, vectors and shapes."
-)
-DEFAULT_DIALECT: Final = module.directive(
-    "search-default-dialect", 1, "The dialect of queries that state none.", minimum=1, maximum=4
-)
-MAX_RESULTS: Final = module.directive(
-    "search-max-search-results", 1_000_000, "The highest LIMIT of FT.SEARCH.", minimum=0
-)
+__all__ = ["module"]
 
 
 class _Usage:
@@ -184,21 +161,21 @@ async def get_documents(ctx: Context, index: bytes, documents: list[bytes]) -> R
     return await get_documents(ctx, index, documents)
 
 
-@module.shard_function(unchanged_since=1)
+@module.implement(shard_functions.READ_DOCUMENTS)
 async def read_documents(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search import documents
 
     return await documents.read_documents(ctx, request)
 
 
-@module.shard_function(write=True, unchanged_since=1)
+@module.implement(shard_functions.DELETE_DOCUMENTS)
 def delete_documents(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search import administration
 
     return administration.delete_documents(ctx, request)
 
 
-@module.shard_function(unchanged_since=1)
+@module.implement(shard_functions.LIST_UNEXPIRED)
 def list_unexpired(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search import catalog
 
@@ -296,7 +273,7 @@ async def describe_index(ctx: Context, index: bytes) -> Reply:
     return await inspection.describe_index(ctx, index)
 
 
-@module.shard_function(unchanged_since=1)
+@module.implement(shard_functions.DESCRIBE_SHARD)
 async def describe_shard(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search import inspection
 
@@ -311,7 +288,7 @@ async def list_tags(ctx: Context, index: bytes, field: bytes) -> Reply:
     return await inspection.list_tags(ctx, index, field)
 
 
-@module.shard_function(unchanged_since=1)
+@module.implement(shard_functions.LIST_SHARD_TAGS)
 async def list_shard_tags(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search import inspection
 
@@ -385,21 +362,21 @@ async def search(ctx: Context, index: bytes, query: bytes, args: Arguments) -> R
     return await follow_alias(ctx, index, args, lambda: searching.search(ctx, index, query, args))
 
 
-@module.shard_function(unchanged_since=2)
+@module.implement(shard_functions.SEARCH_SHARD)
 async def search_shard(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.searching import command as searching
 
     return await searching.search_shard(ctx, request)
 
 
-@module.shard_function(unchanged_since=2)
+@module.implement(shard_functions.MEASURE_SHARD)
 async def measure_shard(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.query import statistics
 
     return await statistics.measure_shard(ctx, request)
 
 
-@module.shard_function(unchanged_since=1)
+@module.implement(shard_functions.FIND_TOP_SCORE)
 async def find_top_score(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.query import normalization
 
@@ -484,7 +461,7 @@ async def check_spelling(ctx: Context, index: bytes, query: bytes, args: Argumen
     return await spelling.check(ctx, index, query, args)
 
 
-@module.shard_function(unchanged_since=1)
+@module.implement(shard_functions.CHECK_SHARD_SPELLING)
 async def check_shard_spelling(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search import spelling
 
@@ -492,38 +469,6 @@ async def check_shard_spelling(ctx: Context, request: bytes) -> bytes:
 
 
 # Suggestions.
-
-
-def _save_suggestions(dictionary: SuggestionDictionary) -> Iterator[list[SavedField]]:
-    from sentrio.node.modules.search.suggestions import saving
-
-    return saving.save(dictionary)
-
-
-def _rewrite_suggestions(key: bytes, dictionary: SuggestionDictionary) -> Iterator[list[bytes]]:
-    from sentrio.node.modules.search.suggestions import saving
-
-    return saving.rewrite(key, dictionary)
-
-
-def _load_suggestions(version: int, fields: SavedFields) -> SuggestionDictionary:
-    from sentrio.node.modules.search.suggestions import saving
-
-    return saving.load(version, fields)
-
-
-SUGGESTIONS: Final[ValueType[SuggestionDictionary]] = module.data_type(
-    "trietype0",
-    version=1,
-    fields=True,
-    save=_save_suggestions,
-    load=partial(_load_suggestions, 1),
-    other_versions={version: partial(_load_suggestions, version) for version in (0, 2)},
-    measure=lambda dictionary: dictionary.memory,
-    copy=lambda dictionary: dictionary.copy(),
-    rewrite=_rewrite_suggestions,
-    reverts_edits=True,
-)
 
 
 @module.command(
@@ -605,28 +550,28 @@ async def aggregate(ctx: Context, index: bytes, query: bytes, args: Arguments) -
     )
 
 
-@module.shard_function(unchanged_since=2)
+@module.implement(shard_functions.AGGREGATE_SHARD)
 async def aggregate_shard(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.aggregation import execution
 
     return await execution.aggregate_shard(ctx, request)
 
 
-@module.shard_function(unchanged_since=2)
+@module.implement(shard_functions.MATCH_FOR_CURSOR)
 async def match_for_cursor(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.aggregation import streaming
 
     return await streaming.match_shard(ctx, request)
 
 
-@module.shard_function(unchanged_since=1)
+@module.implement(shard_functions.LIST_CURSOR_KEYS)
 def list_cursor_keys(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.aggregation import streaming
 
     return streaming.list_shard_keys(ctx, request)
 
 
-@module.shard_function(unchanged_since=1)
+@module.implement(shard_functions.FORGET_CURSOR)
 def forget_cursor(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.aggregation import streaming
 
@@ -659,7 +604,7 @@ async def delete_cursor(ctx: Context, index: bytes, cursor_id: int) -> Reply:
     return await cursors.delete(ctx, index, cursor_id)
 
 
-@module.shard_function(unchanged_since=3)
+@module.implement(shard_functions.ADVANCE_CURSOR)
 def advance_cursor(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.aggregation import cursors
 
@@ -684,7 +629,7 @@ async def search_hybrid(ctx: Context, index: bytes, args: Arguments) -> Reply:
     return await follow_alias(ctx, index, args, lambda: hybrid.search(ctx, index, args))
 
 
-@module.shard_function(unchanged_since=2)
+@module.implement(shard_functions.RANK_SHARD)
 async def rank_shard(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search.aggregation import hybrid
 
@@ -706,7 +651,7 @@ async def profile(ctx: Context, index: bytes, args: Arguments) -> Reply:
     return await profiling.profile(ctx, index, args)
 
 
-@module.shard_function(unchanged_since=1)
+@module.implement(shard_functions.PROFILE_SEARCH_SHARD)
 async def profile_search_shard(ctx: Context, request: bytes) -> bytes:
     from sentrio.node.modules.search import profiling
 

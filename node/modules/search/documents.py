@@ -7,7 +7,7 @@ from typing import TypeAlias
 from msgspec import msgpack
 
 from sentrio.node.module_api import Context, Reply
-from sentrio.node.modules.search import declaration
+from sentrio.node.modules.search import shard_functions
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.catalog import find_index, open_index
 from sentrio.node.modules.search.errors import refuse
@@ -23,7 +23,9 @@ async def get_documents(ctx: Context, name: bytes, keys: list[bytes]) -> Reply:
     if index.schema.is_json:
         raise refuse(b"FT.MGET ON JSON")
     found: Hashes = {}
-    for reply in await ctx.gather(declaration.read_documents, msgpack.encode((index.name, keys))):
+    for reply in await ctx.gather(
+        shard_functions.READ_DOCUMENTS, msgpack.encode((index.name, keys))
+    ):
         found |= msgpack.decode(reply, type=Hashes)
     rows = {key: [part for pair in each.items() for part in pair] for key, each in found.items()}
     return [rows.get(key) for key in keys]

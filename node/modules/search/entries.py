@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from sentrio.node.modules.search.declaration import ALIAS_PREFIX, EXPIRY_PREFIX, INDEX_PREFIX
+from sentrio.node.modules.search.registration import ALIAS_PREFIX, EXPIRY_PREFIX, INDEX_PREFIX
 from sentrio.node.modules.search.word_tables import SKIPPED_PREFIX, SYNONYMS_PREFIX, WordTable
 
 

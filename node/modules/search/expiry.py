@@ -25,10 +25,10 @@ from typing import Final
 from msgspec import msgpack
 
 from sentrio.node.module_api import Context, Handle, ReplyError, Server
-from sentrio.node.modules.search import declaration
-from sentrio.node.modules.search.declaration import DELETING, EXPIRY_PREFIX, INDEXED_DB
+from sentrio.node.modules.search import shard_functions
 from sentrio.node.modules.search.entries import list_index_entries
 from sentrio.node.modules.search.indexer import Indexer
+from sentrio.node.modules.search.registration import DELETING, EXPIRY_PREFIX, INDEXED_DB
 
 CLOSING: Final = b"closing"
 INTERVAL_SECONDS: Final = 0.25
@@ -149,7 +149,7 @@ class IndexExpiry:
         due = [name for name, stage in stages.items() if stage or self._is_ready(name)]
         if not due:
             return
-        replies = await ctx.gather(declaration.list_unexpired, msgpack.encode(due))
+        replies = await ctx.gather(shard_functions.LIST_UNEXPIRED, msgpack.encode(due))
         objections = {name for reply in replies for name in msgpack.decode(reply)}
         changes: dict[bytes, bytes | None] = {}
         for name in due:

@@ -8,7 +8,7 @@ from typing import Final
 from msgspec import Struct, msgpack
 
 from sentrio.node.module_api import Arguments, Context, Reply, ReplyError
-from sentrio.node.modules.search import declaration
+from sentrio.node.modules.search import shard_functions
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.catalog import UNKNOWN_INDEX, catch_up, find_index, open_index
 from sentrio.node.modules.search.indexer import Indexer
@@ -38,7 +38,7 @@ async def describe_index(ctx: Context, name: bytes) -> Reply:
     """Execute FT.INFO."""
     index = find_index(ctx, name, UNKNOWN_INDEX)
     schema = index.schema
-    replies = await ctx.gather(declaration.describe_shard, index.name)
+    replies = await ctx.gather(shard_functions.DESCRIBE_SHARD, index.name)
     info = {
         "index_name": index.name,
         "index_options": [flag for flag in INDEX_FLAGS if flag in schema.flags],
@@ -152,7 +152,7 @@ async def list_tags(ctx: Context, name: bytes, field_name: bytes) -> Reply:
     field = find_index(ctx, name).schema.fields.get(field_name)
     if field is None or field.type != "TAG":
         raise ReplyError("No such field" if field is None else "Not a tag field")
-    replies = await ctx.gather(declaration.list_shard_tags, msgpack.encode((name, field_name)))
+    replies = await ctx.gather(shard_functions.LIST_SHARD_TAGS, msgpack.encode((name, field_name)))
     tags = {tag for reply in replies for tag in msgpack.decode(reply, type=list[bytes])}
     return tags if ctx.protocol == 3 else sorted(tags)
 

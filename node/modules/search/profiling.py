@@ -7,7 +7,7 @@ from typing import Any
 from msgspec import msgpack
 
 from sentrio.node.module_api import Arguments, Context, Reply, ReplyError
-from sentrio.node.modules.search import declaration
+from sentrio.node.modules.search import shard_functions
 from sentrio.node.modules.search.aggregation import hybrid
 from sentrio.node.modules.search.aggregation.command import prepare
 from sentrio.node.modules.search.aggregation.execution import compute_result
@@ -79,7 +79,7 @@ async def _search(ctx: Context, name: bytes, args: Arguments) -> tuple[Any, Prof
     budget = make_budget(ctx, request.options, is_profiled=True)
 
     async def gather_pages(ctx: Context, request: SearchRequest) -> list[Page]:
-        replies = await ctx.gather(declaration.profile_search_shard, msgpack.encode(request))
+        replies = await ctx.gather(shard_functions.PROFILE_SEARCH_SHARD, msgpack.encode(request))
         parts = [msgpack.decode(reply, type=tuple[Page, Profile]) for reply in replies]
         profiles.shards = [each for _, each in parts]
         budget.end_stage(b"Network", sum(len(page.hits) for page, _ in parts))

@@ -6,9 +6,9 @@ from __future__ import annotations
 from typing import Any, Final, TypeAlias
 
 from sentrio.node.module_api import DatabaseView, ReplyError
-from sentrio.node.modules.json.declaration import DOCUMENT
 from sentrio.node.modules.json.document import to_text, to_tree
 from sentrio.node.modules.json.path import compile_path
+from sentrio.node.modules.json.registration import DOCUMENT
 from sentrio.node.modules.json.text import serialize
 from sentrio.node.modules.search.schema import Field, Schema
 

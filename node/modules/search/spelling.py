@@ -14,7 +14,7 @@ from msgspec import Struct, field, msgpack
 from pyroaring import BitMap
 
 from sentrio.node.module_api import Arguments, Context, Reply, ReplyError, Status, parse_integer
-from sentrio.node.modules.search import declaration
+from sentrio.node.modules.search import shard_functions
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.catalog import find_index, open_index
 from sentrio.node.modules.search.errors import refuse
@@ -74,7 +74,7 @@ async def check(ctx: Context, name: bytes, text: bytes, args: Arguments) -> Repl
     for dictionary in (*request.included, *request.excluded):
         if not open_dictionary(ctx, dictionary).list_entries():
             raise ReplyError(b"Dict does not exist: " + dictionary)
-    replies = await ctx.gather(declaration.check_shard_spelling, msgpack.encode(request))
+    replies = await ctx.gather(shard_functions.CHECK_SHARD_SPELLING, msgpack.encode(request))
     shards = [msgpack.decode(reply, type=tuple[int, list[_Candidates]]) for reply in replies]
     doc_count = max(1, sum(count for count, _ in shards))
     results = []

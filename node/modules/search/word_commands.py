@@ -7,7 +7,7 @@ from typing import Final
 
 from sentrio.node.module_api import OK, Context, Reply, ReplyError
 from sentrio.node.modules.search.catalog import find_index
-from sentrio.node.modules.search.declaration import INDEXED_DB
+from sentrio.node.modules.search.registration import INDEXED_DB
 from sentrio.node.modules.search.suggestions.dictionary import decode_entry, encode_entry
 from sentrio.node.modules.search.word_tables import (
     DICTIONARY_PREFIX,

@@ -1,6 +1,6 @@
 """Time series, compatible with RedisTimeSeries.
 
-Only :mod:`.declaration` and its :mod:`.defaults` are imported at the start.
+Only :mod:`.declaration`, :mod:`.registration` and :mod:`.defaults` are imported at the start.
 
 What a key stores:
 

@@ -13,8 +13,8 @@ from sentrio.node.module_api import Context
 from sentrio.node.modules.timeseries import links
 from sentrio.node.modules.timeseries.aggregators import TWA, Accumulator
 from sentrio.node.modules.timeseries.chunks import SAMPLE_BYTES, pack_sample
-from sentrio.node.modules.timeseries.declaration import SERIES
 from sentrio.node.modules.timeseries.ranges import NO_SAMPLE, RangeBudget, RangeQuery, SampleScan
+from sentrio.node.modules.timeseries.registration import SERIES
 from sentrio.node.modules.timeseries.series import BucketPrefix, CompactionRule, Series
 
 

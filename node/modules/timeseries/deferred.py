@@ -9,18 +9,10 @@ from importlib import import_module
 from types import ModuleType
 from typing import TYPE_CHECKING
 
-__all__ = ["gathering", "joining", "links", "reading", "rules", "saving", "writing"]
+__all__ = ["gathering", "joining", "links", "reading", "rules", "writing"]
 
 if TYPE_CHECKING:
-    from sentrio.node.modules.timeseries import (
-        gathering,
-        joining,
-        links,
-        reading,
-        rules,
-        saving,
-        writing,
-    )
+    from sentrio.node.modules.timeseries import gathering, joining, links, reading, rules, writing
 else:
 
     def __getattr__(name: str) -> ModuleType:

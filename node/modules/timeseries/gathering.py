@@ -37,7 +37,6 @@ from sentrio.node.modules.timeseries.aggregators import (
     TWA,
 )
 from sentrio.node.modules.timeseries.chunks import SAMPLE_BYTES
-from sentrio.node.modules.timeseries.declaration import SERIES, find_open_buckets, select_series
 from sentrio.node.modules.timeseries.grouping import GroupReducer
 from sentrio.node.modules.timeseries.labels import LabelFilter, LabelIndex, parse_filters
 from sentrio.node.modules.timeseries.links import is_remote, pack_open
@@ -59,6 +58,7 @@ from sentrio.node.modules.timeseries.reading import (
     make_last_reply,
     select_latest,
 )
+from sentrio.node.modules.timeseries.registration import FIND_OPEN_BUCKETS, SELECT_SERIES, SERIES
 from sentrio.node.modules.timeseries.series import Labels, Series
 from sentrio.node.modules.timeseries.values import encode_rows
 
@@ -331,7 +331,7 @@ async def select(ctx: Context, command: str, words: Sequence[bytes]) -> Reply:
     entries, remote = await _gather_entries(ctx, command, words, {})
     if remote:
         buckets: Buckets = {}
-        for result in await ctx.gather(find_open_buckets, msgpack.encode(remote)):
+        for result in await ctx.gather(FIND_OPEN_BUCKETS, msgpack.encode(remote)):
             buckets |= msgpack.decode(result, type=Buckets)
         entries, _ = await _gather_entries(ctx, command, words, buckets)
     entries.sort(key=itemgetter(0))
@@ -354,7 +354,7 @@ async def _gather_entries(
     entries: list[Entry] = []
     remote: Sources = {}
     request = msgpack.encode((command, words, ctx.protocol, buckets))
-    for result in await ctx.gather(select_series, request):
+    for result in await ctx.gather(SELECT_SERIES, request):
         found, sources = msgpack.decode(result, type=tuple[list[Entry], Sources])
         entries += found
         remote |= sources

@@ -12,8 +12,8 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from sentrio.node.module_api import DatabaseView
-from sentrio.node.modules.timeseries.declaration import SERIES
 from sentrio.node.modules.timeseries.options import make_error
+from sentrio.node.modules.timeseries.registration import SERIES
 from sentrio.node.modules.timeseries.series import Labels, Series
 
 SCAN_COUNT: Final = 256

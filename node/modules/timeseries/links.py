@@ -19,8 +19,8 @@ from msgspec import Struct, msgpack
 from sentrio.node.module_api import OK, Context, Reply, ReplyError, key_slot, parse_integer
 from sentrio.node.modules.timeseries.aggregators import AGGREGATOR_NAMES, AGGREGATORS, Accumulator
 from sentrio.node.modules.timeseries.chunks import SAMPLE_BYTES, pack_sample
-from sentrio.node.modules.timeseries.declaration import SERIES
 from sentrio.node.modules.timeseries.options import make_arity_error, make_error, parse_time
+from sentrio.node.modules.timeseries.registration import SERIES
 from sentrio.node.modules.timeseries.series import CompactionRule, Series
 
 DESTINATION_EVENT: Final = b"ts.add:dest"

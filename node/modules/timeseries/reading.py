@@ -19,7 +19,6 @@ from sentrio.node.modules.timeseries.chunks import (
     find_offset,
     pack_sample,
 )
-from sentrio.node.modules.timeseries.declaration import SERIES
 from sentrio.node.modules.timeseries.links import NO_SUCH_KEY, WRONG_TYPE
 from sentrio.node.modules.timeseries.options import (
     OptionWords,
@@ -36,6 +35,7 @@ from sentrio.node.modules.timeseries.ranges import (
     compute_rows,
     make_rows_reply,
 )
+from sentrio.node.modules.timeseries.registration import SERIES
 from sentrio.node.modules.timeseries.series import POLICY_NAMES, Series
 from sentrio.node.modules.timeseries.values import encode_rows
 

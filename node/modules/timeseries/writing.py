@@ -24,16 +24,6 @@ from sentrio.node.module_api import (
 from sentrio.node.modules.timeseries import compaction, links
 from sentrio.node.modules.timeseries.aggregators import AGGREGATORS, Accumulator
 from sentrio.node.modules.timeseries.compaction import StaleBuckets
-from sentrio.node.modules.timeseries.declaration import (
-    CHUNK_SIZE,
-    DEFAULT_RULES,
-    DUPLICATE_POLICY,
-    ENCODING_OF_RULES,
-    IGNORE_DIFFERENCE,
-    IGNORE_MS,
-    RETENTION,
-    SERIES,
-)
 from sentrio.node.modules.timeseries.defaults import DefaultRule, parse_default_rules
 from sentrio.node.modules.timeseries.options import (
     POLICIES,
@@ -45,6 +35,16 @@ from sentrio.node.modules.timeseries.options import (
     parse_settings,
 )
 from sentrio.node.modules.timeseries.reading import find_series, get_series
+from sentrio.node.modules.timeseries.registration import (
+    CHUNK_SIZE,
+    DEFAULT_RULES,
+    DUPLICATE_POLICY,
+    ENCODING_OF_RULES,
+    IGNORE_DIFFERENCE,
+    IGNORE_MS,
+    RETENTION,
+    SERIES,
+)
 from sentrio.node.modules.timeseries.series import (
     BLOCK,
     KEEP_FIRST,

@@ -17,8 +17,8 @@ from sentrio.node.modules.json.commands.targets import (
     offload_result,
     read_values,
 )
-from sentrio.node.modules.json.declaration import DOCUMENT, measure
 from sentrio.node.modules.json.path import ROOTS, is_legacy
+from sentrio.node.modules.json.registration import DOCUMENT, measure
 from sentrio.node.modules.json.text import parse, serialize
 from sentrio.node.modules.json.tree import Json, are_equal
 

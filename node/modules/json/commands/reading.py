@@ -16,10 +16,10 @@ from sentrio.node.modules.json.commands.targets import (
     offload_result,
     read_values,
 )
-from sentrio.node.modules.json.declaration import DOCUMENT
 from sentrio.node.modules.json.document import Document, to_text
 from sentrio.node.modules.json.layout import Layout
 from sentrio.node.modules.json.path import ROOTS, Evaluation, compile_path, is_legacy
+from sentrio.node.modules.json.registration import DOCUMENT
 from sentrio.node.modules.json.text import serialize
 from sentrio.node.modules.json.tree import Json
 

@@ -7,10 +7,10 @@ from typing import Final
 
 from sentrio.node.module_api import Context, Reply, ReplyError
 from sentrio.node.modules.json.cache import load_tree
-from sentrio.node.modules.json.declaration import DOCUMENT
 from sentrio.node.modules.json.document import Document
 from sentrio.node.modules.json.editor import Editor
 from sentrio.node.modules.json.path import Path, compile_path
+from sentrio.node.modules.json.registration import DOCUMENT
 from sentrio.node.modules.json.tree import Json, count_values
 
 NO_KEY: Final = "ERR could not perform this operation on a key that doesn't exist"

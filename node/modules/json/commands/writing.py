@@ -8,11 +8,11 @@ from typing import Final
 from sentrio.node.module_api import OK, Arguments, Context, Reply, ReplyError
 from sentrio.node.modules.json.cache import load_tree
 from sentrio.node.modules.json.commands.targets import open_editor
-from sentrio.node.modules.json.declaration import DOCUMENT
 from sentrio.node.modules.json.document import make_document
 from sentrio.node.modules.json.editor import Editor, check_insertion
 from sentrio.node.modules.json.path import ROOTS, Match, compile_path, keep_outermost
 from sentrio.node.modules.json.precision import FLOAT_TYPES
+from sentrio.node.modules.json.registration import DOCUMENT
 from sentrio.node.modules.json.text import canonicalize, deserialize, parse, serialize
 from sentrio.node.modules.json.tree import Json
 

@@ -17,7 +17,7 @@ from sentrio.node.module_api import (
     parse_float,
     parse_integer,
 )
-from sentrio.node.modules.probabilistic import declaration, formats
+from sentrio.node.modules.probabilistic import formats, registration
 from sentrio.node.modules.probabilistic.bloom import (
     EXACT_SIZE,
     NO_SCALING,
@@ -26,8 +26,8 @@ from sentrio.node.modules.probabilistic.bloom import (
     make_layer,
 )
 from sentrio.node.modules.probabilistic.commands import values
-from sentrio.node.modules.probabilistic.declaration import BLOOM, MAX_CAPACITY, MAX_EXPANSION
 from sentrio.node.modules.probabilistic.journal import CellJournal
+from sentrio.node.modules.probabilistic.registration import BLOOM, MAX_CAPACITY, MAX_EXPANSION
 
 MAX_ERROR_RATE: Final = 0.25
 MAX_RESERVE_OPTIONS: Final = 3  # words
@@ -49,10 +49,10 @@ class _BloomSettings:
 
 def _read_defaults(ctx: Context) -> _BloomSettings:
     server = ctx.server
-    error = parse_float(server.get(declaration.BF_ERROR_RATE).encode())
+    error = parse_float(server.get(registration.BF_ERROR_RATE).encode())
     assert error is not None
-    expansion = server.get(declaration.BF_EXPANSION)
-    return _BloomSettings(error, server.get(declaration.BF_CAPACITY), expansion, expansion == 0)
+    expansion = server.get(registration.BF_EXPANSION)
+    return _BloomSettings(error, server.get(registration.BF_CAPACITY), expansion, expansion == 0)
 
 
 def _create(ctx: Context, settings: _BloomSettings) -> BloomFilter:

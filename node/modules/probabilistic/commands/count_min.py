@@ -24,7 +24,7 @@ from sentrio.node.modules.probabilistic.count_min import (
     make_sketch,
     merge_sketches,
 )
-from sentrio.node.modules.probabilistic.declaration import SKETCH
+from sentrio.node.modules.probabilistic.registration import SKETCH
 
 NO_KEY: Final = "CMS: key does not exist"
 BAD_DIMENSIONS: Final = "CMS: invalid init arguments"

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from sentrio.node.module_api import OK, Arguments, Context, Reply, ReplyError, Status, parse_integer
-from sentrio.node.modules.probabilistic import declaration, formats
+from sentrio.node.modules.probabilistic import formats, registration
 from sentrio.node.modules.probabilistic.commands import values
 from sentrio.node.modules.probabilistic.cuckoo import (
     CuckooFilter,
@@ -15,14 +15,14 @@ from sentrio.node.modules.probabilistic.cuckoo import (
     round_up,
     write_slots,
 )
-from sentrio.node.modules.probabilistic.declaration import CUCKOO, MAX_CAPACITY
 from sentrio.node.modules.probabilistic.journal import CellJournal
+from sentrio.node.modules.probabilistic.registration import CUCKOO, MAX_CAPACITY
 
 # The options of CF.RESERVE: the directive with the default, the minimum and the maximum of each.
 OPTIONS: Final = {
-    "MAXITERATIONS": (declaration.CF_ITERATIONS, 1, declaration.MAX_ITERATIONS),
-    "BUCKETSIZE": (declaration.CF_BUCKET_SIZE, 1, declaration.MAX_BUCKET_SIZE),
-    "EXPANSION": (declaration.CF_EXPANSION, 0, declaration.MAX_EXPANSION),
+    "MAXITERATIONS": (registration.CF_ITERATIONS, 1, registration.MAX_ITERATIONS),
+    "BUCKETSIZE": (registration.CF_BUCKET_SIZE, 1, registration.MAX_BUCKET_SIZE),
+    "EXPANSION": (registration.CF_EXPANSION, 0, registration.MAX_EXPANSION),
 }
 MAX_ADDED_LAYERS: Final = 1024
 """The number of layers that one request may add. Redis checks `cf-max-expansions` only before a
@@ -122,7 +122,7 @@ def _parse_capacity(ctx: Context, word: bytes) -> int:
     capacity = parse_integer(word)
     if capacity is None:
         raise ReplyError(BAD_CAPACITY)
-    minimum = 1 if ctx.is_replaying else 2 * ctx.server.get(declaration.CF_BUCKET_SIZE)
+    minimum = 1 if ctx.is_replaying else 2 * ctx.server.get(registration.CF_BUCKET_SIZE)
     if not minimum <= capacity <= MAX_CAPACITY:
         raise ReplyError(f"Capacity must be in the range [cf-bucket-size * 2, {MAX_CAPACITY}]")
     return capacity
@@ -139,10 +139,10 @@ def _add_many(
     cuckoo = ctx.get(key, CUCKOO)
     logged = []
     if cuckoo is None:
-        capacity = capacity or ctx.server.get(declaration.CF_CAPACITY)
+        capacity = capacity or ctx.server.get(registration.CF_CAPACITY)
         cuckoo = _create(ctx, capacity, *_parse_options(ctx, ()))
         logged.append(_describe_creation(key, cuckoo))
-    if len(cuckoo.arrays) >= ctx.server.get(declaration.CF_MAX_LAYERS) and not ctx.is_replaying:
+    if len(cuckoo.arrays) >= ctx.server.get(registration.CF_MAX_LAYERS) and not ctx.is_replaying:
         raise ReplyError("Maximum expansions reached")
     cuckoo, journal = values.begin_edit(ctx, key, CUCKOO, cuckoo)
     max_layers = len(cuckoo.arrays) + MAX_ADDED_LAYERS

@@ -10,8 +10,8 @@ from sentrio.node.module_api import Context, ReplyError, ValueType
 from sentrio.node.modules.probabilistic.bloom import BloomFilter
 from sentrio.node.modules.probabilistic.count_min import CountMinSketch
 from sentrio.node.modules.probabilistic.cuckoo import CuckooFilter
-from sentrio.node.modules.probabilistic.declaration import MAX_BYTES
 from sentrio.node.modules.probabilistic.journal import CellJournal, restore_cells
+from sentrio.node.modules.probabilistic.registration import MAX_BYTES
 
 V = TypeVar("V", BloomFilter, CuckooFilter, CountMinSketch)
 

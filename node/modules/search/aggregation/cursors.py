@@ -18,7 +18,7 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from sentrio.node.module_api import OK, Context, Handle, Reply, ReplyError, Server
-from sentrio.node.modules.search import declaration
+from sentrio.node.modules.search import shard_functions
 from sentrio.node.modules.search.aggregation.request import CursorOptions
 from sentrio.node.modules.search.aggregation.rows import Result, format_result, measure_rows
 from sentrio.node.modules.search.aggregation.streaming import (
@@ -304,7 +304,7 @@ async def _advance_anywhere(ctx: Context, request: CursorRead) -> CursorPage | N
 
 
 async def _ask_shards(ctx: Context, request: CursorRead) -> CursorPage | None:
-    replies = await ctx.gather(declaration.advance_cursor, msgpack.encode(request))
+    replies = await ctx.gather(shard_functions.ADVANCE_CURSOR, msgpack.encode(request))
     return next((msgpack.decode(reply, type=CursorPage) for reply in replies if reply), None)
 
 

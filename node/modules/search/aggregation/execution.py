@@ -8,7 +8,7 @@ import numpy as np
 from msgspec import Struct, msgpack
 
 from sentrio.node.module_api import Context
-from sentrio.node.modules.search import declaration
+from sentrio.node.modules.search import shard_functions
 from sentrio.node.modules.search.aggregation.distribution import run_on_merged, run_on_shard
 from sentrio.node.modules.search.aggregation.loader import SCORE
 from sentrio.node.modules.search.aggregation.plan import Plan
@@ -61,7 +61,7 @@ async def compute_result(ctx: Context, request: AggregateRequest) -> tuple[Resul
     """Run an aggregation. The profiles are empty unless the request asks for them."""
     index = find_index(ctx, request.index)
     started = ctx.server.monotonic()
-    replies = await ctx.gather(declaration.aggregate_shard, msgpack.encode(request))
+    replies = await ctx.gather(shard_functions.AGGREGATE_SHARD, msgpack.encode(request))
     outputs = [msgpack.decode(reply, type=_ProfiledData) for reply in replies]
     profiles = Profiles([output.profile for output in outputs])
     if ctx.is_sharded:

@@ -12,7 +12,7 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from sentrio.node.module_api import Arguments, Context, Reply, ReplyError
-from sentrio.node.modules.search import declaration
+from sentrio.node.modules.search import registration, shard_functions
 from sentrio.node.modules.search.aggregation.cursors import Cursors
 from sentrio.node.modules.search.aggregation.hybrid_request import HybridRequest, take_request
 from sentrio.node.modules.search.aggregation.loader import KEY, SCORE
@@ -106,7 +106,7 @@ def _make_plan(ctx: Context, index: Index, request: HybridRequest) -> Plan:
 
 async def _gather_rankings(ctx: Context, request: HybridRequest) -> list[_Rankings]:
     request.statistics = await gather_statistics(ctx, request.index, request.text, request.options)
-    replies = await ctx.gather(declaration.rank_shard, msgpack.encode(request))
+    replies = await ctx.gather(shard_functions.RANK_SHARD, msgpack.encode(request))
     return [msgpack.decode(reply, type=_Rankings) for reply in replies]
 
 
@@ -143,7 +143,7 @@ def _finish(
 ) -> bytes:
     """Fuse the rankings and run the steps. Return the encoded result and its profile."""
     # A short TIMEOUT limits only the searches, so that what they have found can still be returned.
-    timeouts = request.options.timeout_ms, ctx.server.get(declaration.TIMEOUT)
+    timeouts = request.options.timeout_ms, ctx.server.get(registration.TIMEOUT)
     options = replace(request.options, timeout_ms=max(timeouts) if all(timeouts) else 0)
     budget = make_budget(ctx, options, request.is_profiled, waited_ms)
     plan = _make_plan(ctx, find_index(ctx, request.index), request)

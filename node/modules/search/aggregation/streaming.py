@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from pyroaring import BitMap
 
 from sentrio.node.module_api import Context, ReplyError
-from sentrio.node.modules.search import declaration
+from sentrio.node.modules.search import shard_functions
 from sentrio.node.modules.search.aggregation.clauses import LimitClause
 from sentrio.node.modules.search.aggregation.execution import compute_result, list_fields
 from sentrio.node.modules.search.aggregation.plan import Plan
@@ -115,7 +115,7 @@ async def match_unvisited(
     Return the number of matches, and the source with these matches. Raises ReplyError.
     """
     message = msgpack.encode((source.request, source.token, source.lease_seconds, visited))
-    replies = await ctx.gather(declaration.match_for_cursor, message)
+    replies = await ctx.gather(shard_functions.MATCH_FOR_CURSOR, message)
     shards = [msgpack.decode(reply, type=tuple[int, _ShardMatches]) for reply in replies]
     unread = [matches for count, matches in shards if count]
     return sum(count for count, _ in shards), replace(source, unread=unread)
@@ -131,7 +131,7 @@ async def compute_batch(ctx: Context, source: RowSource, wanted: int) -> RowBatc
     batch, unread = _split_off(source.unread, size)
     message = msgpack.encode((source.request.index, source.token, batch, source.lease_seconds))
     found: dict[int, list[bytes]] = {}
-    for reply in await ctx.gather(declaration.list_cursor_keys, message):
+    for reply in await ctx.gather(shard_functions.LIST_CURSOR_KEYS, message):
         found |= msgpack.decode(reply, type=dict[int, list[bytes]])
     if len(found) < len(batch):
         raise CursorLost
@@ -176,7 +176,7 @@ def _split_off(
 async def close_stream(ctx: Context, index: bytes, token: int) -> None:
     """Let the shards drop their logs. A shard that cannot be reached waits for the lease to end."""
     with suppress(ReplyError):
-        await ctx.gather(declaration.forget_cursor, msgpack.encode((index, token)))
+        await ctx.gather(shard_functions.FORGET_CURSOR, msgpack.encode((index, token)))
 
 
 # The part that runs on each shard.

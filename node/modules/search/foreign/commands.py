@@ -14,9 +14,9 @@ from msgspec import msgpack
 
 from sentrio.node.module_api import Arguments, parse_saved_fields
 from sentrio.node.modules.search.catalog import decode_statements
-from sentrio.node.modules.search.declaration import ALIAS_PREFIX, INDEX_PREFIX
 from sentrio.node.modules.search.foreign.records import check_definition, encode_index
 from sentrio.node.modules.search.foreign.saved_index import read_index
+from sentrio.node.modules.search.registration import ALIAS_PREFIX, INDEX_PREFIX
 from sentrio.node.modules.search.schema import parse_schema
 from sentrio.node.modules.search.word_tables import DICTIONARY_PREFIX, SYNONYMS_PREFIX, WordTable
 from sentrio.node.modules.search.words import fold_case

@@ -8,8 +8,8 @@ from typing import Final
 from msgspec import msgpack
 
 from sentrio.node.module_api import ReplyError, SavedFields
-from sentrio.node.modules.search.declaration import ALIAS_PREFIX, INDEX_PREFIX
 from sentrio.node.modules.search.foreign.saved_index import SavedIndex, read_index, take_text
+from sentrio.node.modules.search.registration import ALIAS_PREFIX, INDEX_PREFIX
 from sentrio.node.modules.search.schema import parse_schema
 from sentrio.node.modules.search.word_tables import encode_dictionary, encode_synonyms
 

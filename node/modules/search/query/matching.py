@@ -32,7 +32,7 @@ from sentrio.node.modules.search.query.nodes import (
     VectorRange,
 )
 from sentrio.node.modules.search.query.options import QueryOptions
-from sentrio.node.modules.search.query.positions import locate_children
+from sentrio.node.modules.search.query.positions import NodeMatches, locate_children
 from sentrio.node.modules.search.query.proximity import find_close
 from sentrio.node.modules.search.query.terms import find_terms
 
@@ -169,7 +169,8 @@ class Matches:
             return within
         slop = inf if node.slop < 0 else node.slop
         docs = BitMap()
-        for ids, words in locate_children(self, node, to_ids(within)):
+        nodes = NodeMatches(self.found, self.terms)
+        for ids, words in locate_children(self.index, self.budget, nodes, node, to_ids(within)):
             is_close = find_close(words, len(ids), slop, node.in_order, self.budget.check_timeout)
             docs |= to_bitmap(ids[is_close])
         return docs

@@ -7,8 +7,8 @@ from typing import Final
 from msgspec import Struct, field
 
 from sentrio.node.module_api import Arguments, Context, ReplyError, parse_integer
-from sentrio.node.modules.search.declaration import DEFAULT_DIALECT, TIMEOUT
 from sentrio.node.modules.search.errors import refuse, take_integer, take_list, take_value
+from sentrio.node.modules.search.registration import DEFAULT_DIALECT, TIMEOUT
 from sentrio.node.modules.search.schema import take_language
 
 SCORERS: Final = (

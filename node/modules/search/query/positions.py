@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final, NamedTuple
 
 import numpy as np
+from pyroaring import BitMap
 
+from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.fields.columns import Ids, to_bitmap, to_ids
+from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.query.nodes import Combination, Node, Optional, TextMatch
 from sentrio.node.modules.search.query.proximity import DOC_SHIFT, Places
 from sentrio.node.modules.search.query.terms import is_in_scope, list_words
-
-if TYPE_CHECKING:
-    from sentrio.node.modules.search.query.matching import Matches
 
 # The limit for the words in a batch's documents times the words in the query. It bounds the memory
 # of a query, and keeps the arrays in the CPU cache.
@@ -24,26 +24,33 @@ WORD_NS: Final = 3
 NOWHERE: Final[Places] = np.empty(0, np.int64)
 
 
+class NodeMatches(NamedTuple):
+    """What the nodes of a query have matched in an index (see :class:`.matching.Matches`)."""
+
+    found: dict[Node, BitMap]
+    terms: dict[Node, dict[bytes, BitMap]]
+
+
 def locate_children(
-    matches: Matches, group: Combination, ids: Ids
+    index: Index, budget: Budget, matches: NodeMatches, group: Combination, ids: Ids
 ) -> Iterator[tuple[Ids, list[Places]]]:
     """Split ascending document IDs into batches, and yield each with the places of each child.
 
     Places are defined in :mod:`.proximity`. In an index with NOOFFSETS, words have no places.
     Raises ReplyError if the query times out.
     """
-    if b"NOOFFSETS" in matches.index.schema.flags:
+    if b"NOOFFSETS" in index.schema.flags:
         yield ids, [NOWHERE]
         return
     sizes = np.ones(len(ids))
-    for text in matches.index.texts.values():
+    for text in index.texts.values():
         sizes += text.lengths.take(ids)
     leaves = _count_leaves(group)
-    matches.budget.charge(leaves * (DOC_NS * len(ids) + WORD_NS * int(sizes.sum())))
+    budget.charge(leaves * (DOC_NS * len(ids) + WORD_NS * int(sizes.sum())))
     ends, start = sizes.cumsum(), 0
     while start < len(ids):
         stop = int(ends.searchsorted(ends[start] + MAX_BATCH_CELLS // leaves, "right"))
-        batch = _Batch(matches, ids[start:stop])
+        batch = _Batch(index, budget, matches, ids[start:stop])
         yield ids[start:stop], [batch.locate(child) for child in group.children]
         start = stop
 
@@ -57,7 +64,9 @@ def _count_leaves(node: Node) -> int:
 class _Batch:
     """The words of some documents in all TEXT fields."""
 
-    def __init__(self, matches: Matches, ids: Ids) -> None:
+    def __init__(self, index: Index, budget: Budget, matches: NodeMatches, ids: Ids) -> None:
+        self._index = index
+        self._budget = budget
         self._matches = matches
         self._ids = ids
         # For each field: the term IDs of all documents in one array, the offset at which each
@@ -65,7 +74,7 @@ class _Batch:
         self._fields: dict[bytes, tuple[Ids, Places, Places]] = {}
         docs = ids.tolist()
         starts = np.arange(len(ids), dtype=np.int64) << DOC_SHIFT
-        for name, text in matches.index.texts.items():
+        for name, text in index.texts.items():
             words, sizes = text.read_words(docs)
             ends = sizes.cumsum()
             starts += sizes  # as in Redis, positions continue from one field to the next
@@ -73,7 +82,7 @@ class _Batch:
 
     def locate(self, node: Node) -> Places:
         """Return the places of a node's words, in the documents that match the node."""
-        self._matches.budget.check_timeout()
+        self._budget.check_timeout()
         if isinstance(node, TextMatch):
             return self._locate_terms(node)
         if isinstance(node, Optional):
@@ -87,7 +96,7 @@ class _Batch:
         return places.compress(is_matching[places >> DOC_SHIFT])
 
     def _locate_terms(self, node: TextMatch) -> Places:
-        index, terms = self._matches.index, self._matches.terms[node]
+        index, terms = self._index, self._matches.terms[node]
         parts = []
         for name, (words, ends, shifts) in self._fields.items():
             if is_in_scope(index, name, node.scope):

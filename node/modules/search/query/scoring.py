@@ -27,7 +27,7 @@ from sentrio.node.modules.search.query.nodes import (
     Union,
 )
 from sentrio.node.modules.search.query.options import QueryOptions
-from sentrio.node.modules.search.query.positions import locate_children
+from sentrio.node.modules.search.query.positions import NodeMatches, locate_children
 from sentrio.node.modules.search.query.proximity import measure_spreads
 from sentrio.node.modules.search.query.statistics import Statistics, measure, name_term
 from sentrio.node.modules.search.query.terms import list_lookups
@@ -193,7 +193,8 @@ class _Scorer:
             return np.ones(len(matches.docs))
         ids = to_ids(matches.docs)
         parts = [np.empty(0)]
-        for batch, words in locate_children(matches, root, ids):
+        nodes = NodeMatches(matches.found, matches.terms)
+        for batch, words in locate_children(matches.index, matches.budget, nodes, root, ids):
             parts.append(measure_spreads(words, len(batch), matches.budget.check_timeout))
         spreads = np.concatenate(parts)
         # Without a distance, the divisor is one less than the number of conditions that match.

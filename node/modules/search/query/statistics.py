@@ -9,7 +9,7 @@ from msgspec import Struct, msgpack
 from pyroaring import BitMap
 
 from sentrio.node.module_api import Context
-from sentrio.node.modules.search import declaration
+from sentrio.node.modules.search import shard_functions
 from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.catalog import open_index
 from sentrio.node.modules.search.fields.columns import to_ids
@@ -62,7 +62,7 @@ async def gather_statistics(
     """Return the statistics of a cluster for a query, or None on a single server."""
     if not ctx.is_sharded:
         return None
-    replies = await ctx.gather(declaration.measure_shard, msgpack.encode((name, text, options)))
+    replies = await ctx.gather(shard_functions.MEASURE_SHARD, msgpack.encode((name, text, options)))
     parts = [msgpack.decode(reply, type=Statistics) for reply in replies]
     frequencies: Counter[bytes] = Counter()
     for part in parts:
@@ -71,7 +71,7 @@ async def gather_statistics(
     totals = Statistics(doc_count, sum(part.length for part in parts), dict(frequencies))
     if options.scorer == b"BM25STD.NORM":
         request = msgpack.encode((name, text, options, totals))
-        replies = await ctx.gather(declaration.find_top_score, request)
+        replies = await ctx.gather(shard_functions.FIND_TOP_SCORE, request)
         totals.top_score = max(map(msgpack.decode, replies))
     return totals
 

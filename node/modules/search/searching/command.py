@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from msgspec import msgpack
 
 from sentrio.node.module_api import Arguments, Context, Reply
-from sentrio.node.modules.search import declaration
+from sentrio.node.modules.search import shard_functions
 from sentrio.node.modules.search.budget import Budget, TooSlow
 from sentrio.node.modules.search.catalog import find_index, open_index
 from sentrio.node.modules.search.query.statistics import gather_statistics
@@ -52,7 +52,7 @@ async def search_cluster(
 
 
 async def _gather_pages(ctx: Context, request: SearchRequest) -> list[Page]:
-    replies = await ctx.gather(declaration.search_shard, msgpack.encode(request))
+    replies = await ctx.gather(shard_functions.SEARCH_SHARD, msgpack.encode(request))
     return [msgpack.decode(reply, type=Page) for reply in replies]
 
 

@@ -7,11 +7,11 @@ from typing import Final
 from msgspec import Struct
 
 from sentrio.node.module_api import Arguments, Context, ReplyError, parse_integer
-from sentrio.node.modules.search.declaration import MAX_RESULTS
 from sentrio.node.modules.search.errors import refuse, take_list
 from sentrio.node.modules.search.index import Index
 from sentrio.node.modules.search.query.options import QueryOptions, make_options, take_option
 from sentrio.node.modules.search.query.statistics import Statistics
+from sentrio.node.modules.search.registration import MAX_RESULTS
 from sentrio.node.modules.search.searching.markup import Markup, take_markup
 
 _FLAGS: Final = {

@@ -7,8 +7,8 @@ from math import isnan
 from typing import Final
 
 from sentrio.node.module_api import Arguments, Context, Reply, ReplyError, parse_float
-from sentrio.node.modules.search.declaration import SUGGESTIONS
 from sentrio.node.modules.search.errors import MISSING, NOT_CONVERTIBLE, OUT_OF_BOUNDS
+from sentrio.node.modules.search.registration import SUGGESTIONS
 from sentrio.node.modules.search.suggestions.completion import Completion, round_to_single
 from sentrio.node.modules.search.suggestions.dictionary import (
     Suggestion,

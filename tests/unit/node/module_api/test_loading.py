@@ -186,4 +186,5 @@ def test_a_node_imports_only_the_declarations_of_bundled_modules() -> None:
     assert not {"faiss", "msgspec", "numpy", "orjson", "pyroaring", "Stemmer"} & set(names)
     bundled = {name.rpartition(".")[2] for name in names if ".node.modules." in name}
     modules = {"json", "probabilistic", "search", "timeseries"}
-    assert bundled == {*modules, "declaration", "defaults", "deferred"}
+    files = {"declaration", "defaults", "deferred", "registration", "shard_functions"}
+    assert bundled == modules | files

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from sentrio.node.modules.json.declaration import LARGE_OVERHEAD_BYTES, SMALL_OVERHEAD_BYTES
+from sentrio.node.modules.json.registration import LARGE_OVERHEAD_BYTES, SMALL_OVERHEAD_BYTES
 from sentrio.node.modules.json.scanner import compact
 from sentrio.node.modules.json.text import parse, serialize
 from tests.differential.grammar import Step, steps
