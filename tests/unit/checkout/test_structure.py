@@ -1,7 +1,7 @@
 """Rules for the product's structure that `./run check` does not enforce.
 
-import-linter leaves out the imports under TYPE_CHECKING. These tests apply the layers of some
-packages to those imports as well.
+import-linter leaves out the imports under TYPE_CHECKING. These tests count them, as well as the
+imports within functions.
 """
 
 from __future__ import annotations
@@ -13,18 +13,32 @@ import tomllib
 from collections import defaultdict
 from functools import cache
 from graphlib import TopologicalSorter
+from importlib.util import resolve_name
 from pathlib import Path
 from typing import Any, Final
 
 import pytest
 
 from tests.support.checkout.installation import ROOT
+from tests.support.checkout.optional_parts import OPTIONAL_PARTS
 
 LAYERED_PACKAGES: Final = (
     "sentrio.cluster",
     "sentrio.cluster.member",
     "sentrio.cluster.router",
     "sentrio.node.engine",
+)
+# Modules may import each other in a cycle only within one of these groups.
+CYCLIC_GROUPS: Final = (
+    # mypyc calls a concrete class directly, so an interface would slow down every request. The
+    # engine's contract lists its upward imports one by one.
+    r"node\.keyspace\.\w+",
+    # These public classes appear in each other's signatures: a `Context` has a `Server`, whose
+    # timers take a `Context`, and a `ServerProcess` is a `FaultTarget`, which lists processes.
+    r"node\.module_api\.(context|handler|server)",
+    r"testing\.(outages|process|target)",
+    # The state and the steps of replication refer to each other.
+    r"node\.replication\..+",
 )
 SHARED_CLASS_NAMES: Final = {
     # The public API has the names that its users expect.
@@ -37,21 +51,41 @@ SHARED_CLASS_NAMES: Final = {
 
 
 @cache
-def list_imports(package: str) -> frozenset[tuple[str, str]]:
+def list_modules() -> dict[str, Path]:
+    """Return the file of each module, by a name such as `sentrio.node.__init__`."""
+    walk = os.walk(ROOT / "sentrio", followlinks=True)
+    paths = [Path(top, name) for top, _, names in walk for name in names if name.endswith(".py")]
+    return {".".join(path.relative_to(ROOT).with_suffix("").parts): path for path in paths}
+
+
+def find_module(name: str) -> str | None:
+    """Return the module that a dotted name denotes or belongs to, or None if it is not ours."""
+    parent = name.rpartition(".")[0]
+    candidates = name, f"{name}.__init__", parent, f"{parent}.__init__"
+    return next(filter(list_modules().__contains__, candidates), None)
+
+
+@cache
+def list_imported(module: str) -> frozenset[str]:
+    """Return our other modules that a module imports anywhere in its code."""
+    names = []
+    for node in ast.walk(ast.parse(list_modules()[module].read_text())):
+        if isinstance(node, ast.Import):
+            names += [alias.name for alias in node.names]
+        elif isinstance(node, ast.ImportFrom):
+            base = resolve_name("." * node.level + (node.module or ""), module.rpartition(".")[0])
+            names += [f"{base}.{alias.name}" for alias in node.names]
+    return frozenset(filter(None, map(find_module, names))) - {module}
+
+
+def is_within(module: str, package: str) -> bool:
+    return f"{module}.".startswith(f"{package}.")
+
+
+def list_imports(package: str) -> set[tuple[str, str]]:
     """Return the imports within a package, as pairs of the importing and the imported module."""
-    folder = ROOT.joinpath(*package.split(".")[1:])
-    paths = {
-        ".".join((package, *path.relative_to(folder).with_suffix("").parts)): path
-        for path in folder.rglob("*.py")
-    }
-    return frozenset(
-        (module, imported)
-        for module, path in paths.items()
-        for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.ImportFrom)
-        for imported in (node.module, *(f"{node.module}.{alias.name}" for alias in node.names))
-        if imported is not None and imported in paths
-    )
+    modules = {module for module in list_modules() if is_within(module, package)}
+    return {(module, other) for module in modules for other in list_imported(module) & modules}
 
 
 def find_contract(package: str) -> dict[str, Any]:
@@ -66,14 +100,33 @@ def list_exceptions(package: str) -> set[tuple[str, ...]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("package", LAYERED_PACKAGES)
-def test_modules_form_no_import_cycle_apart_from_the_listed_exceptions(package: str) -> None:
-    imports = list_imports(package) - list_exceptions(package)
+def test_modules_form_no_import_cycle_apart_from_the_listed_exceptions() -> None:
+    imports = list_imports("sentrio") - list_exceptions("sentrio.node.engine")
     assert imports
+
+    def find_group(module: str) -> str:
+        name = module.removeprefix("sentrio.")
+        return next((group for group in CYCLIC_GROUPS if re.fullmatch(group, name)), name)
+
     sorter: TopologicalSorter[str] = TopologicalSorter()
     for module, imported in imports:
-        sorter.add(module, imported)
+        if find_group(module) != find_group(imported):
+            sorter.add(find_group(module), find_group(imported))
     sorter.prepare()  # raises CycleError
+
+
+@pytest.mark.slow
+def test_exactly_the_listed_places_use_the_parts_that_can_be_left_out() -> None:
+    def find_place(module: str) -> str:
+        name = module.removeprefix("sentrio.")
+        return next((part for part in OPTIONAL_PARTS if is_within(name, part)), name)
+
+    users: defaultdict[str, set[str]] = defaultdict(set)
+    for module, path in list_modules().items():
+        named = re.findall(r'"(sentrio\.[\w.]+)', path.read_text())  # as for `import_module`
+        for used in (*list_imported(module), *named):
+            users[find_place(used)].add(find_place(module))
+    assert {part: users[part] - {part} for part in OPTIONAL_PARTS} == OPTIONAL_PARTS
 
 
 @pytest.mark.parametrize("package", LAYERED_PACKAGES)
