@@ -11,17 +11,13 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
+from sentrio.node.bundle import BUNDLED_MODULES
 from sentrio.node.config import Config
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.key_transfer.component import Migration
 from sentrio.node.keyspace.data_type import DataType
-from sentrio.node.module_api import Module
 from sentrio.node.module_api.component import Modules
-from sentrio.node.modules.json.declaration import module as json_module
-from sentrio.node.modules.probabilistic.declaration import module as probabilistic_module
-from sentrio.node.modules.search.declaration import module as search_module
-from sentrio.node.modules.timeseries.declaration import module as timeseries_module
 from sentrio.node.persistence import dump
 from sentrio.node.persistence.aof import AppendOnlyFile
 from sentrio.node.persistence.child import ForkChild
@@ -86,12 +82,6 @@ DATA_TYPES: Final[Sequence[DataType]] = (
     SET_TYPE,
     ZSET_TYPE,
     STREAM_TYPE,
-)
-BUNDLED_MODULES: Final[Sequence[Module]] = (
-    json_module,
-    search_module,
-    probabilistic_module,
-    timeseries_module,
 )
 # The commands for keys of any type.
 KEY_GROUPS: Final[Sequence[Group]] = (commands.GROUP, dump.GROUP, expiry_commands.GROUP, sort.GROUP)

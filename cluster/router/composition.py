@@ -13,7 +13,8 @@ from sentrio.cluster.router.router import Router
 from sentrio.cluster.router.sessions.unsupported import CLUSTER_GROUP
 from sentrio.cluster.router.workers.main import MainProcess
 from sentrio.cluster.router.workers.siblings import Siblings
-from sentrio.node.composition import BUNDLED_MODULES, DATA_GROUPS
+from sentrio.node.bundle import BUNDLED_MODULES
+from sentrio.node.composition import DATA_GROUPS
 from sentrio.node.engine.component import Component, find_component
 from sentrio.node.engine.guards import STAGE_ROUTE
 from sentrio.node.key_transfer import component as key_transfer

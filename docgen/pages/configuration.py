@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from docgen.pages.markdown import format_table
-from sentrio.node.composition import BUNDLED_MODULES
+from sentrio.node.bundle import BUNDLED_MODULES
 from sentrio.node.config import directives, ignored, make_config
 from sentrio.node.config.directive import Directive, Memory
 from sentrio.node.config.syntax import format_memory

@@ -31,7 +31,8 @@ from sentrio.cluster.operator.backup.users import Users, parse_users
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.cli.replies import format_key
 from sentrio.cluster.operator.model.errors import Refused
-from sentrio.node.composition import BUNDLED_MODULES, DATA_TYPES
+from sentrio.node.bundle import BUNDLED_MODULES
+from sentrio.node.composition import DATA_TYPES
 from sentrio.node.module_api.foreign import Translations
 from sentrio.node.module_api.metadata import (
     INITIAL,

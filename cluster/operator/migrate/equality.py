@@ -6,7 +6,7 @@ import json
 from typing import Any, Final
 
 from sentrio.cluster.operator.backup.verification import TYPES
-from sentrio.node.composition import BUNDLED_MODULES
+from sentrio.node.bundle import BUNDLED_MODULES
 from sentrio.node.keyspace.data_type import TypeRegistry
 from sentrio.node.modules.json.document import to_text
 from sentrio.node.modules.json.registration import DOCUMENT

@@ -20,11 +20,11 @@ from sentrio.cluster.operator.model.topology import Member, Topology
 from sentrio.cluster.operator.resharding.mover import MAX_KEYS_SHOWN, format_typed_keys
 from sentrio.cluster.operator.resharding.planning import group_by_route
 from sentrio.cluster.placement.balancing import Move
+from sentrio.node.bundle import BUNDLED_MODULES
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
-from sentrio.node.composition import BUNDLED_MODULES
 from sentrio.node.persistence.unsupported import SKIP_DIRECTIVE
 from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.node.rdb.format import HASH_LISTPACK_EX, HASH_METADATA, VALKEY_HASH

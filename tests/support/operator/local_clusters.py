@@ -42,18 +42,24 @@ class Up:
         return self.process.wait(scale_timeout(LIMIT))
 
 
-def up_words(port: int | str, folder: Path) -> list[str]:
+def up_words(port: int | str, folder: Path, program: Sequence[str] = SENTRIO) -> list[str]:
     """Return the command line."""
-    return [*SENTRIO, "up", "--port", str(port), "--dir", str(folder)]
+    return [*program, "up", "--port", str(port), "--dir", str(folder)]
 
 
 @contextmanager
-def up(port: int | str, folder: Path, *words: str, before: Sequence[str] = ()) -> Iterator[Up]:
+def up(
+    port: int | str,
+    folder: Path,
+    *words: str,
+    before: Sequence[str] = (),
+    program: Sequence[str] = SENTRIO,
+) -> Iterator[Up]:
     """Run the command, prefixed with the words in ``before``, and end it with the context."""
     path = folder.parent / f"output-{random.randrange(10**9)}"
     with path.open("wb") as output:
         process = subprocess.Popen(
-            [*before, *up_words(port, folder), *words],
+            [*before, *up_words(port, folder, program), *words],
             stdout=output,
             stderr=subprocess.STDOUT,
             env={**os.environ, "PYTHONUNBUFFERED": "1"},
