@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.modules import Module, Observer, Server
+from sentrio.modules import Context, Module, Observer, Server, ShardFunction
 from sentrio.node.config import ConfigFileError
 from sentrio.node.config.rewriting import rewrite_text
 from tests.support.clients.wire import OK, Error
@@ -178,6 +178,21 @@ def test_faults_in_callbacks_fail_no_command() -> None:
         finish_tasks(server)
         assert int(server.info("everything")["used_memory_dataset"]) >= 1_000_000
         assert server.engine.statistics.unexpected == 3
+
+
+def test_a_shard_function_can_get_its_body_after_its_callers_but_only_once() -> None:
+    module = Module("echo")
+    echo = ShardFunction("echo", unchanged_since=1)
+
+    @module.command("echo.all")
+    async def echo_all(ctx: Context, word: bytes) -> list[bytes]:
+        return await ctx.gather(echo, word)
+
+    body = module.implement(echo)(lambda ctx, request: request)
+    with pytest.raises(ValueError, match="echo is declared twice"):
+        module.implement(echo)(body)
+    with serve(module) as server:
+        assert server.connect()("ECHO.ALL", "hi") == [b"hi"]
 
 
 def test_a_node_imports_only_the_declarations_of_bundled_modules() -> None:
