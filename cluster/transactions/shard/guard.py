@@ -3,6 +3,7 @@
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import Final
 
 from sentrio.cluster.member.routing import Redirector
@@ -45,26 +46,40 @@ IS_LOCKED: Final = Error(
     b"TRYAGAIN The slot is locked by a transaction over several slots. If this lasts, a shard of "
     b"that transaction has no master, and `sentrio status` names it."
 )
-# What a request may wait for, other than a lock.
-NOTHING: Final = -1
-COMMITS: Final = -2  # the ends of the parts that were prepared when the request arrived
-PROGRESS: Final = -3  # a large transaction's turn, before its writes may be undone again
-LISTINGS: Final = -4  # the ends of the parts that a waiting KEYS or DBSIZE would not see
 # LONG_WAIT_NS for COMMITS. It is longer, since a request that is resent has to wait for newer
 # parts.
 LONG_COMMIT_WAIT_NS: Final = 5 * LONG_WAIT_NS
 
 
-class _Reservation:
-    """A request that has been waiting since ``began_ns`` for ``lock`` to be released."""
+class _HeldLock:
+    """A request needs ``lock``, and a transaction holds a lock that conflicts with it."""
 
-    __slots__ = ("lock", "is_exclusive", "began_ns", "serial", "wait", "is_stale")
+    __slots__ = ("lock", "is_exclusive")
 
-    def __init__(
-        self, lock: int, is_exclusive: bool, began_ns: int, serial: int, wait: Wait
-    ) -> None:
+    def __init__(self, lock: int, is_exclusive: bool) -> None:
         self.lock = lock
-        self.is_exclusive = is_exclusive
+        self.is_exclusive = is_exclusive  # whether the request needs it exclusively
+
+
+class _Awaited(Enum):
+    """What a request may wait for, other than a lock."""
+
+    COMMITS = auto()  # the ends of the parts that were prepared when the request arrived
+    PROGRESS = auto()  # a large transaction's turn, before its writes may be undone again
+    LISTINGS = auto()  # the ends of the parts that a waiting KEYS or DBSIZE would not see
+
+
+_Reason = _HeldLock | _Awaited
+"""Why a request cannot run now."""
+
+
+class _Reservation:
+    """A request that has been waiting since ``began_ns``. A lock in ``reason`` is reserved."""
+
+    __slots__ = ("reason", "began_ns", "serial", "wait", "is_stale")
+
+    def __init__(self, reason: _Reason, began_ns: int, serial: int, wait: Wait) -> None:
+        self.reason = reason
         self.began_ns = began_ns
         self.serial = serial  # the participant's, when the request arrived
         self.wait = wait
@@ -112,17 +127,16 @@ class LockGuard:
                 self._participant.note_release(argv[2])
         if self._may_conflict(command):
             for each, words in list_requests(session, command, argv):
-                lock = self._find_conflict(session, each, words)
-                if lock != NOTHING:
-                    reply = self._postpone(session, command, argv, lock, not each.flags & READONLY)
+                reason = self._admit(session, each, words)
+                if reason is not None:
+                    reply = self._postpone(session, command, argv, reason)
                     if each.traits & traits.SNAPSHOT and reply is NO_REPLY:
                         self._listings[session] = self.waiting[session].serial
                     return reply
-            if (
-                command.traits & traits.RUNS_QUEUE
-                and (lock := self._find_watched_lock(session)) != NOTHING
-            ):
-                return self._postpone(session, command, argv, lock, False)
+            if command.traits & traits.RUNS_QUEUE:
+                watched = self._find_watch_conflict(session)
+                if watched is not None:
+                    return self._postpone(session, command, argv, watched)
         if self.waiting and self._should_yield(session, command, argv):
             return self._yield(session, command, argv)
         if self.waiting or self._yielded:
@@ -141,10 +155,12 @@ class LockGuard:
         if session.retry is None or self._engine.suspension.is_active:
             return False
         wanted = set(b" ".join(argv[MODE_INDEX + 1 : ENDING_INDEX]).split())
-        return any(
-            b"%d" % each.lock in wanted and not self._locks.find_holder(each.lock, True)
-            for each in self.waiting.values()
-        )
+        for reservation in self.waiting.values():
+            reason = reservation.reason
+            if isinstance(reason, _HeldLock) and b"%d" % reason.lock in wanted:
+                if not self._locks.find_holder(reason.lock, True):
+                    return True
+        return False
 
     def _yield(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Run a transaction's request right after the waiting ones, so that it need not fail."""
@@ -158,56 +174,71 @@ class LockGuard:
             return len(self._participant.parts) > 0 or len(self._participant.outcomes) > 0
         return self._locks.has_holders() and not command.traits & traits.IGNORES_LOCKS
 
-    def _find_conflict(self, session: Session, command: Command, argv: list[bytes]) -> int:
-        """Return the lock that a command must wait for, or one of the negative constants."""
+    def _admit(self, session: Session, command: Command, argv: list[bytes]) -> _Reason | None:
+        """Return why a command must wait, or else undo the uncommitted writes that it would see."""
         if command.traits & traits.CHANGES_SLOT:
-            number = parse_integer(argv[2])
-            if number is None or not 0 <= number < SLOTS:
-                return NOTHING
-            return number if self._participant.is_using(1 << number) else NOTHING
+            return self._find_slot_conflict(command, argv[2])
         if (
             not self._locks.has_holders()
             or command.traits & traits.IGNORES_LOCKS
             or command.has_shard_channels
         ):
-            return NOTHING
-        is_exclusive = not command.flags & READONLY
+            return None
         keys = self._redirector.list_keys(command, argv)
+        if keys:
+            return self._find_key_conflict(session, command, keys)
+        if command.traits & traits.SNAPSHOT:
+            session.marked_requests = 0  # writes have not been kept in order since the mark
+        reason = self._find_keyless_conflict(session, command)
+        if reason is None and _reads_without_locks(command):
+            self._in_place.undo_all()
+        return reason
+
+    # Why a request must wait. These methods change nothing.
+
+    def _find_slot_conflict(self, command: Command, word: bytes) -> _HeldLock | None:
+        slot = parse_integer(word)
+        if slot is None or not 0 <= slot < SLOTS or not self._participant.is_using(1 << slot):
+            return None
+        return _HeldLock(slot, not command.flags & READONLY)
+
+    def _find_key_conflict(
+        self, session: Session, command: Command, keys: list[bytes]
+    ) -> _Reason | None:
+        is_exclusive = not command.flags & READONLY
         needs_slot = _may_use_whole_slot(session, command)
         # A module's function may use the keys that its own transaction has locked.
         writer = self._in_place.writer
         for key in keys:
             if needs_slot:
                 if self._locks.find_holder(key_slot(key), is_exclusive, writer):
-                    return key_slot(key)
+                    return _HeldLock(key_slot(key), is_exclusive)
             elif self._locks.find_key_holder(key, is_exclusive, writer):
-                return key_lock(key)
-        if keys:
-            return LISTINGS if is_exclusive and self._would_overtake(session) else NOTHING
+                return _HeldLock(key_lock(key), is_exclusive)
+        return _Awaited.LISTINGS if is_exclusive and self._would_overtake(session) else None
+
+    def _find_keyless_conflict(self, session: Session, command: Command) -> _Reason | None:
         if command.traits & traits.STATISTICS:
-            return COMMITS if self._should_delay_info(session) else NOTHING
-        if command.traits & traits.SNAPSHOT:
-            session.marked_requests = 0  # writes have not been kept in order since the mark
-        if command.flags & NO_MANDATORY_KEYS:
-            # A script that declares no keys may use any key, so it must wait for all locks. A
-            # router's script need not wait, because it is rolled back if it uses a locked key.
-            if session.is_proxy:
-                return NOTHING
-        elif not command.flags & WRITE:
-            if self._awaits_metadata(command):
-                return WHOLE_SHARD
-            sees_data = command.flags & READONLY != 0 or command.traits & traits.INSPECTS != 0
-            if (sees_data or command.traits & traits.SYNCS) and self._find_unapplied(session):
-                if command.flags & READONLY or not self._awaits_only_in_doubt(session):
-                    return COMMITS
-            # A router's INFO follows CLUSTER COVERAGE, and counts only the committed keys.
-            if (sees_data or command.traits & traits.PRECEDES_COUNT) and session.wake is not None:
-                if not self._in_place.may_undo():
-                    return PROGRESS
-            if sees_data:
-                self._engine.keyspace.hide_uncommitted()
-            return NOTHING
-        return WHOLE_SHARD if self._locks.find_holder(WHOLE_SHARD, is_exclusive) else NOTHING
+            return _Awaited.COMMITS if self._should_delay_info(session) else None
+        # A script that declares no keys may use any key, so it must wait for all locks. A router's
+        # script need not wait, because it is rolled back if it uses a locked key.
+        if command.flags & NO_MANDATORY_KEYS and session.is_proxy:
+            return None
+        is_exclusive = not command.flags & READONLY
+        if command.flags & (NO_MANDATORY_KEYS | WRITE):
+            holder = self._locks.find_holder(WHOLE_SHARD, is_exclusive)
+            return _HeldLock(WHOLE_SHARD, is_exclusive) if holder else None
+        if self._awaits_metadata(command):
+            return _HeldLock(WHOLE_SHARD, is_exclusive)
+        sees_data = _reads_without_locks(command)
+        if (sees_data or command.traits & traits.SYNCS) and self._find_unapplied(session):
+            if command.flags & READONLY or not self._awaits_only_in_doubt(session):
+                return _Awaited.COMMITS
+        # A router's INFO follows CLUSTER COVERAGE, and counts only the committed keys.
+        if (sees_data or command.traits & traits.PRECEDES_COUNT) and session.wake is not None:
+            if not self._in_place.may_undo():
+                return _Awaited.PROGRESS
+        return None
 
     def _find_unapplied(self, session: Session) -> TransactionPart | None:
         """Return a part that may have been acknowledged before a client's request arrived."""
@@ -228,15 +259,11 @@ class LockGuard:
         return participant.find_unapplied(self._find_arrival(session), newest) is None
 
     def _find_arrival(self, session: Session) -> int:
-        """Return the participant's serial at a time when a client's request had already arrived.
-
-        Queued requests share that time. Under load, each would otherwise wait for a newer part.
-        """
-        if not session.marked_requests:
-            session.marked_requests = session.backlog_length
-            session.mark = self._participant.serial
+        """Return the participant's serial at a time when a client's request had already arrived."""
         earlier = self.waiting.get(session)
-        return session.mark if earlier is None else earlier.serial
+        if earlier is not None:
+            return earlier.serial
+        return session.mark if session.marked_requests else self._participant.serial
 
     def _would_overtake(self, session: Session) -> bool:
         """Return whether a waiting listing could see a write without its client's previous one."""
@@ -249,19 +276,16 @@ class LockGuard:
         """Return whether a router's INFO waits, to count acknowledged keys. It is never refused."""
         if not session.is_proxy or self._engine.suspension.is_active:
             return False
-        earlier = self.waiting.get(session)
-        waited_ns = 0 if earlier is None else self._engine.ended_ns - earlier.began_ns
-        return self._find_unapplied(session) is not None and waited_ns <= self._find_limit(
-            session, COMMITS
-        )
+        is_behind = self._find_unapplied(session) is not None
+        return is_behind and self._may_wait(session, _Awaited.COMMITS)
 
-    def _find_watched_lock(self, session: Session) -> int:
-        """Return the lock of a watched key that a prepared part may have changed, or NOTHING."""
+    def _find_watch_conflict(self, session: Session) -> _HeldLock | None:
+        """Return the lock of a watched key that a prepared part may have changed."""
         for watch in session.watched.watches:
             part = self._participant.parts.get(self._locks.find_holder(key_lock(watch.key), False))
             if part is not None and part.slots:
-                return key_lock(watch.key)
-        return NOTHING
+                return _HeldLock(key_lock(watch.key), False)
+        return None
 
     def _awaits_metadata(self, command: Command) -> bool:
         """Return whether a keyless read must wait, because the modules' metadata may be changing.
@@ -273,42 +297,64 @@ class LockGuard:
             return False
         return self._locks.is_shard_exclusive() and not self._in_place.writer
 
+    def _may_wait(self, session: Session, reason: _Reason) -> bool:
+        """Return whether a request may wait, or go on waiting, rather than be refused."""
+        now_ns = self._engine.ended_ns
+        earlier = self.waiting.get(session)
+        waited_ns = 0 if earlier is None else now_ns - earlier.began_ns
+        if not session.is_proxy:
+            return waited_ns <= MAX_WAIT_NS
+        if isinstance(reason, _HeldLock):
+            holder = self._participant.parts.get(self._locks.find_holder(reason.lock, True))
+            limit_ns = LONG_WAIT_NS
+        elif reason is _Awaited.COMMITS:
+            holder, limit_ns = self._find_unapplied(session), LONG_COMMIT_WAIT_NS
+        else:
+            return reason is _Awaited.LISTINGS and waited_ns <= LONG_WAIT_NS
+        age_ns = 0 if holder is None else now_ns - holder.since * 1_000_000
+        return max(age_ns, waited_ns) <= limit_ns
+
+    def _is_ready(self, reservation: _Reservation) -> bool:
+        reason = reservation.reason
+        if isinstance(reason, _HeldLock):
+            return not self._locks.find_holder(reason.lock, reason.is_exclusive)
+        if reason is _Awaited.LISTINGS:
+            return not self._would_overtake(reservation.wait.session)
+        return self._participant.find_unapplied(reservation.serial) is None
+
+    # Postponing and resuming requests.
+
     def _postpone(
-        self, session: Session, command: Command, argv: list[bytes], lock: int, is_exclusive: bool
+        self, session: Session, command: Command, argv: list[bytes], reason: _Reason
     ) -> Reply:
+        if not session.marked_requests:
+            # The queued requests have arrived by now too. Under load, each would otherwise wait for
+            # a newer part.
+            session.marked_requests = session.backlog_length
+            session.mark = self._participant.serial
+        if session.wake is None or not self._may_wait(session, reason):
+            return self._refuse(session, command, reason)
         now_ns = self._engine.ended_ns
         earlier = self.waiting.get(session)
         began_ns = now_ns if earlier is None else earlier.began_ns
         serial = self._find_arrival(session)
-        if session.wake is None or now_ns - began_ns > self._find_limit(session, lock):
-            self.forget(session)
-            busy = None if lock < 0 else self._long_scripts.find_refusal({lock: is_exclusive})
-            return self._redirector.refuse(session, command, busy or IS_LOCKED)
         # Keep an existing reservation for the same lock. Renewing it would set `is_due`, and the
         # request would be retried in an endless loop.
-        if earlier is None or earlier.lock != lock:
+        if earlier is None or not _is_same(earlier.reason, reason):
             self.forget(session)
-            if lock >= 0:
-                self._locks.reserve(lock)
+            if isinstance(reason, _HeldLock):
+                self._locks.reserve(reason.lock)
         wait = self._engine.blocking.postpone(session, command, argv)
         wait.is_paused = now_ns - began_ns > LONG_WAIT_NS
-        self.waiting[session] = _Reservation(lock, is_exclusive, began_ns, serial, wait)
+        self.waiting[session] = _Reservation(reason, began_ns, serial, wait)
         return NO_REPLY
 
-    def _find_limit(self, session: Session, lock: int) -> int:
-        if not session.is_proxy:
-            return MAX_WAIT_NS
-        if lock == PROGRESS:
-            return -1
-        if lock == LISTINGS:
-            return LONG_WAIT_NS
-        if lock == COMMITS:
-            holder, limit_ns = self._find_unapplied(session), LONG_COMMIT_WAIT_NS
-        else:
-            holder = self._participant.parts.get(self._locks.find_holder(lock, True))
-            limit_ns = LONG_WAIT_NS
-        age_ns = 0 if holder is None else self._engine.ended_ns - holder.since * 1_000_000
-        return -1 if age_ns > limit_ns else limit_ns
+    def _refuse(self, session: Session, command: Command, reason: _Reason) -> Reply:
+        self.forget(session)
+        error = IS_LOCKED
+        if isinstance(reason, _HeldLock):
+            error = self._long_scripts.find_refusal({reason.lock: reason.is_exclusive}) or IS_LOCKED
+        return self._redirector.refuse(session, command, error)
 
     def forget(self, session: Session) -> None:
         """Drop a client's reservation, if it has one."""
@@ -316,8 +362,8 @@ class LockGuard:
         reservation = self.waiting.pop(session, None)
         if reservation is not None:
             self._listings.pop(session, None)
-            if reservation.lock >= 0:
-                self._locks.unreserve(reservation.lock)
+            if isinstance(reservation.reason, _HeldLock):
+                self._locks.unreserve(reservation.reason.lock)
             self.is_due = True
 
     def resume(self) -> None:
@@ -327,13 +373,7 @@ class LockGuard:
         """
         self.is_due = False
         for reservation in list(self.waiting.values()):
-            if reservation.lock == LISTINGS:
-                if not self._would_overtake(reservation.wait.session):
-                    self._retry(reservation.wait)
-            elif reservation.lock < 0:
-                if self._participant.find_unapplied(reservation.serial) is None:
-                    self._retry(reservation.wait)
-            elif not self._locks.find_holder(reservation.lock, reservation.is_exclusive):
+            if self._is_ready(reservation):
                 self._retry(reservation.wait)
         for wait in self._yielded.values():
             self._retry(wait)
@@ -353,6 +393,19 @@ class LockGuard:
         self._engine.blocking.cancel(wait)
         session.retry(wait.argv)
         return True
+
+
+def _is_same(one: _Reason, other: _Reason) -> bool:
+    if isinstance(one, _HeldLock) and isinstance(other, _HeldLock):
+        return one.lock == other.lock
+    return one is other
+
+
+def _reads_without_locks(command: Command) -> bool:
+    """Return whether a command that names no keys sees data, although it waits for no lock."""
+    if command.flags & (NO_MANDATORY_KEYS | WRITE) or command.traits & traits.STATISTICS:
+        return False
+    return command.flags & READONLY != 0 or command.traits & traits.INSPECTS != 0
 
 
 def _may_use_whole_slot(session: Session, command: Command) -> bool:
