@@ -88,7 +88,7 @@ class CatalogChanges(Component):
         gains_slots &= machine.myself.is_master
         if gains_slots and not machine.shard.is_active and not self.first_slot_at:
             self.first_slot_at = now
-            cluster.describe_shard()
+            cluster.announce_shard()
 
         def find_obstacle() -> bytes:
             return self._find_obstacle(gains_slots, session.deny_blocking)
@@ -139,7 +139,7 @@ class CatalogChanges(Component):
 
     def confirm_change(self, session: Session) -> None:
         """Log a command's change of the slots, and hold its reply until that is committed."""
-        self._cluster.describe_shard()
+        self._cluster.announce_shard()
         if self._cluster.machine.shard.is_serving:
             self._cluster.machine.slots.record()
             session.marks.next |= ACCESS_WRITE

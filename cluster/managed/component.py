@@ -28,7 +28,7 @@ class ManagedCluster(ClusterMode):
     def __init__(self, server: Server, node: NodeComponents) -> None:
         super().__init__(server, node)
         self.sync.on_promotion.append(self._take_over)
-        self.describe_shard()
+        self.announce_shard()
 
     def _explain_wrong_kind(self, state: State) -> str:
         if state.catalog or not (state.assigned or state.others()):
@@ -67,6 +67,7 @@ class ManagedCluster(ClusterMode):
 
     def describe(self) -> list[tuple[str, object]]:
         catalog = self.machine.catalog
+        self.sharing.review()  # a router asks right after a change, which must count as pending
         return [
             ("cluster_kind", "managed"),
             ("cluster_catalog_id", self.state.catalog),
@@ -88,9 +89,9 @@ class ManagedCluster(ClusterMode):
     def settle(self) -> None:
         super().settle()
         self.feeds.report_status()
-        self.describe_shard()
+        self.announce_shard()
 
-    def describe_shard(self) -> None:
+    def announce_shard(self) -> None:
         """Tell synchronous replication the shard's ID, and whether the shard needs a record."""
         machine = self.machine
         myself = machine.myself

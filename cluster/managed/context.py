@@ -13,5 +13,5 @@ class ManagedContext(ClusterContext, Protocol):
 
     machine: ManagedMachine
 
-    def describe_shard(self) -> None:
+    def announce_shard(self) -> None:
         """Tell synchronous replication the shard's ID, and whether the shard needs a record."""

@@ -882,7 +882,7 @@ class AppendOnlyFile(Component):
         if self._child.running or self._server.loading or not self.engine.propagation.can_snapshot:
             return
         if self.scheduled:
-            if not self._is_rate_limited(now_ns):
+            if not self._back_off(now_ns):
                 self.rewrite()
             return
         self._is_postponed = False
@@ -897,7 +897,7 @@ class AppendOnlyFile(Component):
             return
         used = self.engine.keyspace.used_memory
         self._is_postponed = self._mass_insertion.postpones_rewrite(now_ns, used, size)
-        if not self._is_postponed and not self._is_rate_limited(now_ns):
+        if not self._is_postponed and not self._back_off(now_ns):
             self._log.notice(f"Starting automatic rewriting of AOF on {grown}% growth")
             self.rewrite()
 
@@ -908,8 +908,8 @@ class AppendOnlyFile(Component):
     def idle_time(self) -> float:
         return self.writer.measure_idle_ns() / SECOND_NS
 
-    def _is_rate_limited(self, now_ns: int) -> bool:
-        """Return whether the next rewrite is still delayed because of repeated failures."""
+    def _back_off(self, now_ns: int) -> bool:
+        """Begin or end the delay after repeated failures. Return whether a rewrite must wait."""
         if self.failures < REWRITE_LIMIT_FAILURES:
             self._delay_minutes = 0
             self._next_try_ns = 0

@@ -161,11 +161,11 @@ class MasterReader:
 
     def on_readable(self) -> bool:
         """Read and execute a chunk. Return whether the event loop should delay the next read."""
-        self._delaying = self._read() and not self._has_active_clients()
+        self._delaying = self._read() and not self._sample_client_activity()
         return self._delaying
 
-    def _has_active_clients(self) -> bool:
-        """Return whether clients have sent requests recently."""
+    def _sample_client_activity(self) -> bool:
+        """Note any new requests of clients, and return whether there were some recently."""
         now = self._engine.ended_ns
         reads = self._loop.statistics.reads
         if reads != self._client_reads:

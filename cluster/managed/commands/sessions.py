@@ -112,9 +112,9 @@ class SessionCommands(Component):
         self._tracking.apply_modes(ctx, ctx, argv[6])
         if argv[7] or ctx.watched.is_retained:
             ctx.watched.reset()
-            ctx.watched = self._find_watch(ctx, argv[7], int(argv[8])) if argv[7] else WatchedKeys()
+            ctx.watched = self._open_watch(ctx, argv[7], int(argv[8])) if argv[7] else WatchedKeys()
 
-    def _find_watch(self, link: Session, name: bytes, count: int) -> WatchedKeys:
+    def _open_watch(self, link: Session, name: bytes, count: int) -> WatchedKeys:
         """Return the keys to which WATCH adds (``count`` is 0), or which EXEC checks.
 
         Unless the node has all ``count`` keys, some were lost with a connection or a master, or
@@ -132,7 +132,7 @@ class SessionCommands(Component):
         return keys
 
     def _check_watch(self, part: TransactionPart, session: Session, words: list[bytes]) -> Reply:
-        return int(self._find_watch(session, words[0], max(int(words[1]), 1)).has_change())
+        return int(self._open_watch(session, words[0], max(int(words[1]), 1)).has_change())
 
     def _unwatch(self, names: list[bytes]) -> None:
         for name in names:

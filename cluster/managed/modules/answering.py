@@ -101,7 +101,7 @@ class Answering:
         if not (cluster.state.up or cluster.redirector.reads_when_down):
             raise ReplyError(DOWN.text)
         execution = self._ctx.server._coroutines.find(self._ctx._invocation)
-        execution.find_exclusions = self._find_exclusions
+        execution.find_exclusions = self._settle_coverage
         if execution.can_suspend:
             await self._await_commits()
         return await call_here(execution, self._call)
@@ -144,7 +144,8 @@ class Answering:
             self._request.slots & slots & ~(cluster.migration.leaving | cluster.hidden_slots.bits)
         )
 
-    def _find_exclusions(self) -> Exclusions:
+    def _settle_coverage(self) -> Exclusions:
+        """Record which slots the answer covers, and return the slots and keys to leave out."""
         slots, index = self._find_served(), slot_index(self._db)
         referrals = [
             Referral(slot, target.name, index.keys(slot, index.count(slot)))

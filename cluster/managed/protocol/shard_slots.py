@@ -168,15 +168,15 @@ class ShardSlots:
         self._shard.sent, self._shard.fences = dict(table.sent), dict(table.fences)
         for slot, name in table.migrating.items():
             if state.owners[int(slot)] is state.myself:
-                state.migrating[int(slot)] = self._find_peer(name)
+                state.migrating[int(slot)] = self._ensure_peer(name)
         for slot, name in table.importing.items():
             owner = state.owners[int(slot)]
             if owner is not state.myself:
-                state.importing[int(slot)] = self._find_peer(name)
+                state.importing[int(slot)] = self._ensure_peer(name)
                 if owner is not None and self._shard.is_sibling(owner):
                     state.unassign(int(slot))  # this shard's claim was never committed
 
-    def _find_peer(self, name: str) -> ClusterNode:
+    def _ensure_peer(self, name: str) -> ClusterNode:
         """Return the source or target of an open slot. Add the node if it is still unknown."""
         node = self._state.find(name)
         if node is None:

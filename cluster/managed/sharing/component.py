@@ -81,8 +81,10 @@ class Sharing(TaskComponent):
 
     @property
     def is_pending(self) -> bool:
-        """Whether this node has changes that the sentinels' catalog lacks, or vice versa."""
-        self.review()
+        """Whether this node has changes that the sentinels' catalog lacks, or vice versa.
+
+        Call :meth:`review` first.
+        """
         return self._is_behind or bool(self.definitions.proposals)
 
     @property

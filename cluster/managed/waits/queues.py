@@ -288,7 +288,10 @@ class WaitQueues:
         self._count(waiter, 1)
         queues: list[WaitQueue] = []
         for position, key in enumerate(waiter.arguments.awaited):
-            queue, minimum = self._find(waiter.name_queue(key)), _find_minimum(waiter, position)
+            queue, minimum = (
+                self._ensure_queue(waiter.name_queue(key)),
+                _find_minimum(waiter, position),
+            )
             place = waiter.places.get(queue.name)
             if place is None:
                 insort(queue.waiters, (waiter.rank, waiter))
@@ -326,7 +329,7 @@ class WaitQueues:
                 if count:
                     self.used_keys[key] = count
 
-    def _find(self, name: QueueName) -> WaitQueue:
+    def _ensure_queue(self, name: QueueName) -> WaitQueue:
         queue = self.queues.get(name)
         if queue is None:
             queue = self.queues[name] = WaitQueue(self, name)

@@ -90,7 +90,7 @@ class TransactionWaits(PartObserver):
         keys = [word for word in words if word in used]
         if not keys and kind != SCRIPT and WHOLE_SHARD not in self._locks.held[part.txid]:
             return
-        state = self._find(part)
+        state = self._ensure_state(part)
         if request > state.request:
             served = len(state.claims)
             self._serve(part, state)
@@ -108,7 +108,7 @@ class TransactionWaits(PartObserver):
         if used:
             for db, key in self._in_place.take_ready(part):
                 if key in used:
-                    state = self._find(part)
+                    state = self._ensure_state(part)
                     state.note_request(request)
                     state.ready.append((db, key))
 
@@ -143,7 +143,7 @@ class TransactionWaits(PartObserver):
                 self._queues.remove(waiter)
                 waiter.link.disconnect()
 
-    def _find(self, part: TransactionPart) -> _PartWaits:
+    def _ensure_state(self, part: TransactionPart) -> _PartWaits:
         state = self._parts.get(part.txid)
         if state is None:
             state = self._parts[part.txid] = _PartWaits()

@@ -301,7 +301,8 @@ class Coordinator(Execution):
 
     # Locks.
 
-    def _find_shard(self, slot: int) -> _Shard:
+    def _enlist_shard(self, slot: int) -> _Shard:
+        """Return the shard of a slot, and make it a participant unless it is one."""
         shard = self._by_slot.get(slot)
         if shard is None:
             node = self._driver.find_master(slot)
@@ -314,7 +315,7 @@ class Coordinator(Execution):
         return shard
 
     def group(self, slot: int) -> object:
-        return self._find_shard(slot)
+        return self._enlist_shard(slot)
 
     def find_any_slot(self) -> int:
         for shard in self.shards.values():
@@ -322,7 +323,7 @@ class Coordinator(Execution):
         return self.home_slot
 
     def is_skewed(self, slot: int) -> bool:
-        return self._find_shard(slot).is_skewed
+        return self._enlist_shard(slot).is_skewed
 
     def list_shards(self) -> list[int]:
         return [shard.slot for shard in self.shards.values()]
@@ -347,11 +348,11 @@ class Coordinator(Execution):
 
     def lock(self, lock: int, is_exclusive: bool) -> None:
         if add_lock(self._locks, lock, is_exclusive):
-            self._find_shard(lock & SLOT_MASK).missing[lock] = is_exclusive
+            self._enlist_shard(lock & SLOT_MASK).missing[lock] = is_exclusive
 
     def lock_shard(self, slot: int, is_exclusive: bool) -> None:
         add_lock(self._known.shards, slot, is_exclusive)
-        shard = self._find_shard(slot)
+        shard = self._enlist_shard(slot)
         if add_lock(shard.whole, WHOLE_SHARD, is_exclusive):
             shard.missing[WHOLE_SHARD] = is_exclusive
 
@@ -402,7 +403,7 @@ class Coordinator(Execution):
         if step.is_write:
             self._has_effect = self._has_effect or _is_unconditional(step)
             if not (self._is_durable or step.is_request) and (step.has_keys or step.kind != WRITE):
-                shard = self._find_shard(step.slots[0])
+                shard = self._enlist_shard(step.slots[0])
                 self._is_durable = self._written.setdefault(self.script_state, shard) is not shard
         if not self._is_durable and (step.is_write or self._writers):
             self._note_dependencies(step)
@@ -472,7 +473,7 @@ class Coordinator(Execution):
             self._assign(step)
 
     def _assign(self, step: Step) -> None:
-        shard = self._find_shard(step.slots[0])
+        shard = self._enlist_shard(step.slots[0])
         shard.steps.append(step)
         shard.writes += step.is_write
 

@@ -208,6 +208,7 @@ class ShardTransactions(TaskComponent):
             self._routed.repeat_receipts(link)  # the part has committed without its coordinator
         self.workspace.use_link(link)
         self._delegated.begin_request()
+        self._expirations.follow_clock()
         replies: list[bytes] = []
         self._may_be_committing = True
         try:

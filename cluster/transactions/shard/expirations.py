@@ -50,14 +50,20 @@ class Expirations(KeyspaceObserver):
         self._times, self._keys = {}, {}
         self._keys_since = self._known_since = self._keyspace.now
 
-    def has_any_after(self, locks: Locks, time: int) -> bool:
-        """Return whether a key under any of these locks may have expired after ``time``."""
+    def follow_clock(self) -> None:
+        """Restart if the clock was set back, since all times would seem too early.
+
+        Call this before a request's steps, which run at their transaction's time.
+        """
         latest = max(self._known_since, self._times.get(WHOLE_SHARD, 0))
         if latest > self._keyspace.now + MAX_CLOCK_SKEW_MS:
-            self.restart()  # the clock was set back, and all times would seem too early
+            self.restart()
+
+    def has_any_after(self, locks: Locks, time: int) -> bool:
+        """Return whether a key under any of these locks may have expired after ``time``."""
         if self._known_since > time:
             return True
-        if latest <= time:
+        if self._times.get(WHOLE_SHARD, 0) <= time:
             return False
         for lock in locks:
             if self._times.get(lock & SLOT_MASK, 0) > time:

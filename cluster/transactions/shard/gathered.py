@@ -63,7 +63,7 @@ class GatheredCommands:
         # the value's `accounted` memory, which is restored afterwards.
         self._lent: list[tuple[int, bytes, Collection, int]] = []
 
-    def _get_scratch(self) -> ScratchEngine:
+    def _begin_scratch(self) -> ScratchEngine:
         if self._scratch is None:
             self._scratch = ScratchEngine(self._engine, self._data_groups)
         self._scratch.begin()
@@ -71,7 +71,7 @@ class GatheredCommands:
 
     def run_without_data(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Return a command's reply in an empty database, or None unless it is a data command."""
-        scratch = self._get_scratch()
+        scratch = self._begin_scratch()
         if not scratch.has(command):
             return None
         reply = scratch.run(session, command, argv)
@@ -94,13 +94,13 @@ class GatheredCommands:
 
     def receive(self, part: TransactionPart, name: bytes, chunk: bytes, is_first: bool) -> None:
         """Add a chunk to a large value that is the input of a later command."""
-        self._transfers.receive(part, self._get_scratch(), name, chunk, is_first)
+        self._transfers.receive(part, self._begin_scratch(), name, chunk, is_first)
 
     def apply(
         self, part: TransactionPart, session: Session, command: Command, argv: list[bytes]
     ) -> Reply:
         """Execute a command that changes nothing, and return its reply."""
-        scratch = self._get_scratch()
+        scratch = self._begin_scratch()
         try:
             return self._run(part, scratch, session, command, argv)
         finally:
@@ -114,7 +114,7 @@ class GatheredCommands:
         Small changes of this shard's keys are added to ``part``. Changes of other shards' keys, and
         large values, are exported: they are returned to the transaction's coordinator.
         """
-        scratch = self._get_scratch()
+        scratch = self._begin_scratch()
         try:
             is_move = command.strategy in (Strategy.RENAME, Strategy.COPY)
             has_stand_in = is_move and self._use_stand_in(session, argv[1])
@@ -158,7 +158,7 @@ class GatheredCommands:
         self, part: TransactionPart, session: Session, command: Command, argv: list[bytes]
     ) -> Reply:
         """Execute a command that writes only this shard's keys, and add its changes to ``part``."""
-        scratch = self._get_scratch()
+        scratch = self._begin_scratch()
         try:
             reply = self._run(part, scratch, session, command, argv)
             results: dict[bytes, bytes] = {}

@@ -96,6 +96,7 @@ class ShardReads:
         if not self._is_stamping:
             self._is_stamping = True
             self._engine.keyspace.observe(_Stamper(participant.stamps))
+        self._expirations.follow_clock()
         replies: list[bytes] = []
         try:
             status = self._answer(link, argv, replies)

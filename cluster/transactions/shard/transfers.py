@@ -139,7 +139,7 @@ class Transfers:
         self._in_place = in_place
         self._parts: dict[bytes, _PartTransfers] = {}  # by transaction ID
 
-    def _get(self, part: TransactionPart) -> _PartTransfers:
+    def _ensure_state(self, part: TransactionPart) -> _PartTransfers:
         state = self._parts.get(part.txid)
         if state is None:
             state = self._parts[part.txid] = _PartTransfers()
@@ -152,7 +152,7 @@ class Transfers:
 
         The result can be sent only once.
         """
-        results = self._get(part).results
+        results = self._ensure_state(part).results
         results.append((value, deadline))
         return b"%b%d" % (RESULT_SOURCE, len(results) - 1)
 
@@ -163,7 +163,7 @@ class Transfers:
 
         After the last chunk, return the value's time to live instead.
         """
-        state = self._get(part)
+        state = self._ensure_state(part)
         if is_first:
             state.sender = self._open(part, db, source, name)
         sender = state.sender
@@ -181,7 +181,7 @@ class Transfers:
 
     def _open(self, part: TransactionPart, db: Database, source: bytes, name: bytes) -> _Sender:
         if not source.startswith(KEY_SOURCE):
-            results, number = self._get(part).results, int(source[1:])
+            results, number = self._ensure_state(part).results, int(source[1:])
             result = results[number]
             if result is None:
                 raise ValueError("the result has already been sent")
@@ -217,7 +217,7 @@ class Transfers:
         is_first: bool,
     ) -> None:
         """Add a chunk to the value ``name``, which is the input of a later command."""
-        state = self._get(part)
+        state = self._ensure_state(part)
         if is_first and name in state.inputs:
             self._engine.keyspace.trash.discard(state.inputs.pop(name))
         requests = self._parse(state, name, chunk, is_first)
@@ -226,7 +226,7 @@ class Transfers:
 
     def get_input(self, part: TransactionPart, name: bytes) -> Value:
         """Return a value that has been received. It is kept until the transaction ends."""
-        value = self._get(part).inputs.get(name)
+        value = self._ensure_state(part).inputs.get(name)
         if value is None:
             raise ValueError(f"{name!r} has not been received")
         return value
@@ -244,7 +244,7 @@ class Transfers:
 
         Raises StepRefused if a client's key has that name, or if the value cannot be read here.
         """
-        state = self._get(part)
+        state = self._ensure_state(part)
         requests = self._parse(state, name, chunk, is_first)
         for argv in requests:
             if argv[0] == b"RESTORE":

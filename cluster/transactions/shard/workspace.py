@@ -417,13 +417,13 @@ class Workspace:
                 refusal = guard(session, command, argv)
                 if type(refusal) is Error:
                     raise _refuse(refusal.text)
-        if denial := self._find_denial(command, argv, self._origin):
+        if denial := self._authorize(command, argv, self._origin):
             raise _refuse(denial)
         if is_executed and command.flags & commands.WRITE:
             self._admit_write(part, command, argv)
         return command
 
-    def _find_denial(self, command: Command, argv: list[bytes], context: bytes) -> bytes:
+    def _authorize(self, command: Command, argv: list[bytes], context: bytes) -> bytes:
         """Return the NOPERM error if the user's ACL denies a request, or else b"".
 
         If ``context`` is not empty, a denial is added to ACL LOG with that context.
@@ -472,7 +472,7 @@ class Workspace:
         command = self._find_command(argv)
         if not command.accepts(len(argv)):
             raise _refuse(wrong_arity(command).text)
-        denial = self._find_denial(command, argv, context)
+        denial = self._authorize(command, argv, context)
         return Error(denial) if denial else OK
 
     def _check(self, part: TransactionPart, command: Command, argv: list[bytes]) -> Reply:

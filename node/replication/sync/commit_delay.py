@@ -22,11 +22,11 @@ class CommitDelay:
     """Decides when a master syncs and replicates its latest changes. Times are monotonic.
 
     >>> delay = CommitDelay()
-    >>> delay.must_wait(written=10, committed=0, now_ns=0)
+    >>> delay.hold_back(written=10, committed=0, now_ns=0)
     False
-    >>> delay.must_wait(written=20, committed=0, now_ns=500_000)
+    >>> delay.hold_back(written=20, committed=0, now_ns=500_000)
     True
-    >>> [delay.must_wait(30, 10, now_ns) for now_ns in (1_000_000, 2_000_000)]
+    >>> [delay.hold_back(30, 10, now_ns) for now_ns in (1_000_000, 2_000_000)]
     [True, False]
     """
 
@@ -58,7 +58,7 @@ class CommitDelay:
         if self._silence_ns >= MAX_INTERVAL_NS:
             self._due_ns = 0
 
-    def must_wait(self, written: int, committed: int, now_ns: int) -> bool:
+    def hold_back(self, written: int, committed: int, now_ns: int) -> bool:
         """Return whether the changes up to ``written`` wait. If not, they are the next group."""
         if written != self._seen:
             if self._is_committing or self._seen != self._offset:

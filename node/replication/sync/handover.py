@@ -74,8 +74,8 @@ class Handover:
         """Whether an fsync has been running for so long that any use of the disk may block."""
         return self._writer.measure_sync_ms() >= self._read_stall_limit()
 
-    def has_recent_fault(self, now: int) -> bool:
-        """Return whether this node's disk is failing or was recently slow.
+    def sample_disk_fault(self, now: int) -> bool:
+        """Note a slow fsync, and return whether this node's disk is failing or was recently slow.
 
         Such a replica should not take over from a master with a faulty disk.
         """

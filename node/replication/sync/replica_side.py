@@ -172,7 +172,7 @@ class SyncReplicaSide:
 
     def _update(self) -> None:
         reported = (self.lease != NO_LEASE, self.has_disk_fault)
-        self.has_disk_fault = self.sync.handover.has_recent_fault(self.sync.now())
+        self.has_disk_fault = self.sync.handover.sample_disk_fault(self.sync.now())
         self.lease = self._granted if self._is_eligible() else NO_LEASE
         if reported != (self.lease != NO_LEASE, self.has_disk_fault):
             self._control.acknowledge()

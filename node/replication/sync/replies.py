@@ -233,7 +233,7 @@ class ReplyQueue(Confirmer):
         feed, loop = self._feed, self._loop
         if feed.is_delayed and not loop.is_lingering:
             delay.note_silence()
-        waits = delay.must_wait(feed.written, commit.offset, self._engine.ended_ns)
+        waits = delay.hold_back(feed.written, commit.offset, self._engine.ended_ns)
         feed.is_delayed = self._writer.is_delayed = loop.is_lingering = waits
         if waits:
             loop.wake()

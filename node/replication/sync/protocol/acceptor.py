@@ -37,6 +37,9 @@ class Acceptor:
         if vote is not before and vote != before:
             self.votes[request.shard] = vote
             self.unsaved = True
+        for run, (_, _, at) in list(self._reports.items()):
+            if now - at >= REPORT_VALIDITY_MS:
+                del self._reports[run]
         self._reports[request.report.run] = (request.shard, request.report, now)
         reports = self.list_reports(request.shard, now)
         return VoteResponse(
@@ -49,10 +52,5 @@ class Acceptor:
 
     def list_reports(self, shard: str, now: int) -> tuple[Report, ...]:
         """Return the last :class:`Report` of each node of a shard that has recently sent one."""
-        reports = []
-        for name, report, at in list(self._reports.values()):
-            if now - at >= REPORT_VALIDITY_MS:
-                del self._reports[report.run]
-            elif name == shard:
-                reports.append(report)
-        return tuple(reports)
+        reports, since = self._reports.values(), now - REPORT_VALIDITY_MS
+        return tuple([report for name, report, at in reports if name == shard and at > since])
