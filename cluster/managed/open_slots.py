@@ -103,7 +103,7 @@ class OpenSlots(TaskComponent):
             try:
                 await self._finish(slot)
             except (Obstacle, Rejected, NotClusterNodes) as error:
-                self._warn(slot, str(error))
+                self._warn(slot, str(error).rstrip("."))
         await trio.sleep(RETRY_SECONDS)
         self._busy_shards.remove(shard)
 
@@ -169,8 +169,7 @@ class OpenSlots(TaskComponent):
         reply = await self._dialer.call(target, encode_requests([("CLUSTER", *words)]), "target")
         if isinstance(reply, ErrorReply):
             raise Obstacle(
-                f"The target has refused CLUSTER {words[0]!s} from masteruser: "
-                + reply.text.rstrip(".")
+                f"The target has refused CLUSTER {words[0]!s} from masteruser: {reply.text}"
             )
         return reply
 

@@ -82,7 +82,9 @@ class MigrationDialer:
             reason = error.strerror or str(error)
             raise Rejected(f"Unable to connect to the {role}: {reason}") from None
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            raise Rejected(LOST.format(role)) from None
+            # Only the requests that begin a slot migration leave a record on the other node.
+            lost = LOST.format(role) if must_agree else f"Connection lost to the {role}"
+            raise Rejected(lost) from None
         return stream, reply
 
     async def _log_in(self, stream: trio.abc.Stream) -> None:

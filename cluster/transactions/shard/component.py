@@ -460,7 +460,8 @@ class ShardTransactions(TaskComponent):
         await wait_for_script(self.engine)
         self._asked.remove(node)
         if not isinstance(states, list):
-            self._warn(f"Node {node.name} has not said how its transactions ended: {states}")
+            reason = str(states).rstrip(".")
+            self._warn(f"Node {node.name} has not said how its transactions ended: {reason}")
             return
         self.engine.refresh()
         self.workspace.use_link(None)
