@@ -32,12 +32,9 @@ from form import (
 )
 from membership import Layout, Views, list_owners, make_plan
 
-from sentrio.cluster.operator.model.errors import Refused
-from sentrio.cluster.operator.model.versions import check_version
 from sentrio.node.client.address import Address
 from sentrio.node.client.blocking import BlockingConnection
 from sentrio.node.client.errors import ErrorReply
-from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import NodeLine, View, parse_view
 
 PORT: Final = 6379
@@ -129,8 +126,6 @@ def drain(layout: Layout) -> str:
     views: Views = {}
     # Before the first installation, there may be no certificates either.
     with contextlib.suppress(FileNotFoundError), survey_pods(layout) as survey:
-        for host, connection in survey.connections.items():
-            check_version(host, parse_info(connection.call("CLUSTER", "INFO")))
         views = survey.views
     owners = list_owners(views)
     if not owners:
@@ -210,7 +205,7 @@ def main(command: str, *words: str) -> int:
             wait_for(lambda: restore(layout, words), "the new cluster", nodes)
         else:
             wait_for(lambda: rebalance(layout), "all shards to have slots", nodes)
-    except (FormationError, Refused, ErrorReply, OSError) as error:
+    except (FormationError, ErrorReply, OSError) as error:
         say(f"error: {error}")
         return 1
     return 0

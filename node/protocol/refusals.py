@@ -197,10 +197,6 @@ ROUTER_NEEDS_MANAGED_CLUSTER: Final = (
     b"REFUSED A router needs a managed cluster, and this one is plain. Use a cluster client at the "
     b"nodes' own ports, or start a cluster with `sentrio up` and fill it with `sentrio migrate`."
 )
-MIXED_VERSIONS: Final = (
-    b"REFUSED The router and a node run versions of Sentrio that cannot work together. Stop all "
-    b"servers, and start them with one version (docs/how-to/upgrade.md)."
-)
 ROUTER_MAY_NOT_IMPERSONATE: Final = (
     b"REFUSED The router's own user may not act for clients. Give the router the nodes' "
     b"cluster-secret and protected-control, or give its masteruser all rights: ~* &* +@all."

@@ -28,7 +28,6 @@ class NodeReport:
     master_epoch: int
     config_epoch: int
     is_invited: bool
-    slots: str = ""  # unused, but earlier builds reject a report without it in a rolling upgrade
 
 
 @dataclass(frozen=True, slots=True)

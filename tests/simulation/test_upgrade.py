@@ -1,4 +1,4 @@
-"""The files of commit 6fe3e72c load, and its processes, which have other protocols, are refused.
+"""The files of commit 6fe3e72c still load.
 
 `DISKS` has the files that a `TwoShards` cluster of that commit left when all its servers died.
 One shard had committed `MSET a new b new`, and the other had only prepared it.
@@ -8,23 +8,12 @@ from __future__ import annotations
 
 import posixpath
 import tarfile
-from contextlib import closing
 from pathlib import Path
 from typing import Final
 
 import pytest
-import trio
 
-from sentrio.cluster.managed.component import ManagedCluster
-from sentrio.cluster.operator.model.errors import Refused
-from sentrio.cluster.operator.model.node_pool import NodePool
-from sentrio.cluster.router.upstream import connector
-from sentrio.node.client.address import Address
-from sentrio.node.consensus.codec import encode
-from sentrio.node.replication.sync.introduction import Introduction
-from sentrio.node.replication.sync.protocol.record import InSyncMember
 from tests.simulation.two_shards import TwoShards, run_scenario
-from tests.workload.deployment import NotYet
 from tests.workload.platform import Process
 
 DISKS: Final = Path(__file__).with_name("disks-6fe3e72c.tar.gz")
@@ -74,39 +63,4 @@ def test_old_files_start_and_fail_over(monkeypatch: pytest.MonkeyPatch) -> None:
         assert {line: await cluster.order(router, *line.split()) for line in REPLIES} == REPLIES
 
     monkeypatch.setattr(TwoShards, "start", start)
-    run_scenario(scenario)
-
-
-def test_a_master_refuses_old_replicas() -> None:
-    async def scenario(cluster: TwoShards) -> None:
-        introduction = Introduction("", InSyncMember("node", "run", "name"), None, False)
-        with pytest.raises(NotYet, match="cannot read this log"):
-            await cluster.call(cluster.first[0], "REPLCONF", "in-sync", encode(introduction))
-
-    run_scenario(scenario)
-
-
-def test_routers_and_tools_refuse_old_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Old nodes know neither CLUSTER IMPERSONATE nor the field `cluster_kind`."""
-
-    async def scenario(cluster: TwoShards) -> None:
-        monkeypatch.setattr(connector, "IMPERSONATE", [b"CLUSTER", b"UNKNOWN"])
-        router = start_router(cluster)
-        await trio.sleep(1)  # in virtual time
-        with pytest.raises(NotYet, match="cannot work together"):
-            await cluster.call(router, "SCAN", 0)
-
-        describe = ManagedCluster.describe
-        monkeypatch.setattr(
-            ManagedCluster,
-            "describe",
-            lambda self: [field for field in describe(self) if field[0] != "cluster_kind"],
-        )
-        entry = Address(cluster.first[0].host, cluster.platform.port)
-        with (
-            closing(NodePool(cluster.platform.connector, entry, cluster.credentials, 1)) as pool,
-            pytest.raises(Refused, match="no rolling upgrade"),
-        ):
-            await pool.survey()
-
     run_scenario(scenario)

@@ -184,7 +184,7 @@ class _Rotation:
         except ErrorReply as error:
             if error.code == "ERR":
                 raise Refused(
-                    f"The {role} {address} lacks the command CREDENTIALS. Upgrade it, or if it is "
+                    f"The {role} {address} lacks the command CREDENTIALS. If it is "
                     f"Redis or Valkey, change the {self._noun} by hand."
                 ) from None
             raise Refused(f"The {role} {address} refuses: {error.text}") from None

@@ -17,7 +17,6 @@ from sentrio.cluster.operator.model.renewal import RenewingConnection, renew_cre
 from sentrio.cluster.operator.model.retries import TRANSIENT, classify
 from sentrio.cluster.operator.model.slot_jobs import DIALECTS, REDIS, Dialect, SlotJob
 from sentrio.cluster.operator.model.topology import Member, Topology
-from sentrio.cluster.operator.model.versions import check_version
 from sentrio.node.client.address import Address, NodeAddress, get_node_id
 from sentrio.node.client.codec import Reply, Request, Word, finish_call
 from sentrio.node.client.connection import AsyncConnection
@@ -277,7 +276,7 @@ class NodePool:
         """Ask a node for its view of the cluster.
 
         ``reply_timeout`` (seconds) replaces the usual timeout. Raises Unreachable, or Refused if
-        the server is not a cluster node, or runs an incompatible version.
+        the server is not a cluster node.
         """
         requests: list[list[Word]] = [
             ["CLUSTER", "NODES"],
@@ -302,7 +301,6 @@ class NodePool:
         except NotClusterNodes as error:
             raise Refused(f"{address}: {error}") from None
         fields = parse_info(about) | parse_info(replication)
-        check_version(str(address), fields)
         return Member(
             NodeAddress(*address, view.own.id),
             view,

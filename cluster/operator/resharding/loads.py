@@ -80,7 +80,7 @@ async def _read(pool: NodePool, topology: Topology) -> dict[str, dict[int, int]]
         if isinstance(replies[0], ErrorReply):
             raise Refused(
                 f"{master.name} does not measure its slots ({replies[0].text}). It needs Valkey 8, "
-                "Redis 8.2 or a newer Sentrio. Without --by, masters get the same number of slots."
+                "Redis 8.2 or Sentrio. Without --by, masters get the same number of slots."
             )
         each.append(parse_slot_stats(replies[0]))
     common = set.intersection(*(set(stats) for stats in each))

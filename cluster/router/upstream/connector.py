@@ -131,8 +131,6 @@ def _explain(refusal: bytes) -> bytes:
         # Reword the error, because it is the node that is full, and the client's own connection
         # stays open.
         return encode_error(refusals.NODE_IS_FULL)
-    if refusal.startswith(b"-ERR unknown subcommand"):
-        return encode_error(refusals.MIXED_VERSIONS)
     return NO_ACCESS if refusal.startswith((b"-WRONGPASS", b"-NOAUTH")) else refusal
 
 

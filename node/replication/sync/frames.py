@@ -15,7 +15,7 @@ Any Sentrio replica also gets ``SYNCFRAME SCRUB`` (:mod:`sentrio.node.scrub.comp
 An in-sync replica acknowledges each chunk of the stream, and names the last lease that it has
 granted, or 0. It leaves LEASE out while it is not fit to be in the in-sync set, and adds DISK-FAULT
 while it should not take over (:mod:`.handover`). FSYNC is the offset that is on its disk. If that
-is left out, as with ``appendfsync no`` and by earlier versions, nothing waits for that disk::
+is left out, as with ``appendfsync no``, nothing waits for that disk::
 
     REPLCONF ACK <offset> [FSYNC <offset>] [DISK-FAULT 1|UNWRITTEN] LEASE <number>
 """

@@ -5,8 +5,7 @@ Before PSYNC it sends ``REPLCONF in-sync <introduction>``. The reply is one of t
 - the shard's record: the server is its master, and will count this replica's acknowledgements;
 - ``ASYNC``, or the error for an unknown option: the server replicates asynchronously, or is a
   replica;
-- a LOADING error: the server belongs to the shard, but is not its master now, or the replica's
-  version is too old. Try again.
+- a LOADING error: the server belongs to the shard, but is not its master now. Try again.
 """
 
 from __future__ import annotations
@@ -20,9 +19,6 @@ OPTION: Final = b"in-sync"
 ASYNC: Final = b"ASYNC"
 NOT_MASTER: Final = b"LOADING This server is not the recorded master of its shard. Try again later."
 STILL_MEMBER: Final = b"LOADING The replica must leave the in-sync set before it discards data."
-TOO_OLD: Final = b"LOADING The replica's version of Sentrio cannot read this log. Upgrade it."
-LOG_VERSION: Final = 1
-"""The format of a cluster's log. Builds from before 0.1 skip its prepared transactions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +26,7 @@ class Introduction:
     """A replica's identity, and the newest :class:`Record` of its shard that it knows.
 
     ``is_handover`` is set if the replica was the master, and asks the server to take over
-    (FAILOVER). ``log_version`` is the newest format of the log that it can read.
+    (FAILOVER).
     """
 
     shard: str
@@ -38,4 +34,3 @@ class Introduction:
     record: Record | None
     is_member: bool
     is_handover: bool = False
-    log_version: int = 0

@@ -12,10 +12,8 @@ from sentrio.node.replication.sync.frames import LEASE, RECORD, encode_frame
 from sentrio.node.replication.sync.handover import SUCCESSOR_GRACE_MS
 from sentrio.node.replication.sync.introduction import (
     ASYNC,
-    LOG_VERSION,
     NOT_MASTER,
     STILL_MEMBER,
-    TOO_OLD,
     Introduction,
 )
 from sentrio.node.replication.sync.protocol.timing import TICK_MS
@@ -85,8 +83,6 @@ class SyncMasterSide:
         member = introduction.member
         if member.run == in_sync.record.members[0].run:
             raise ReplyError(NOT_MASTER)
-        if self._role.clustered and introduction.log_version < LOG_VERSION:
-            raise ReplyError(TOO_OLD)
         for old in list(self._epochs):
             if old is not replica and old.progress and old.progress.member.run == member.run:
                 old.disconnect()

@@ -11,7 +11,7 @@ from sentrio.node.persistence.aof_writer import EVERY_SECOND
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.replication.stream import StreamError
 from sentrio.node.replication.sync.frames import FSYNC, LEASE, NO_LEASE, RECORD, TAKEOVER
-from sentrio.node.replication.sync.introduction import LOG_VERSION, Introduction
+from sentrio.node.replication.sync.introduction import Introduction
 from sentrio.node.replication.sync.protocol.record import Record
 
 if TYPE_CHECKING:
@@ -67,12 +67,7 @@ class SyncReplicaSide:
             return b""
         return encode(
             Introduction(
-                machine.shard,
-                machine.member,
-                machine.record,
-                machine.is_member,
-                is_handover,
-                LOG_VERSION,
+                machine.shard, machine.member, machine.record, machine.is_member, is_handover
             )
         )
 

@@ -62,7 +62,7 @@ def test_a_grant_outlasts_its_lease_on_a_clock_that_is_a_tenth_faster() -> None:
 
 
 def test_durability_needs_every_disk_that_is_reported() -> None:
-    """A replica of an earlier version, or one with `appendfsync no`, reports none."""
+    """A replica with `appendfsync no` reports none."""
     commit, (reporting, silent) = make_commit_point(2)
     reporting.note_synced(5)
     for replica in (reporting, silent):
