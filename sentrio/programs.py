@@ -35,6 +35,7 @@ from sentrio.node.server.oom_score import CHILD, MASTER, REPLICA, OomScore
 from sentrio.node.server.server import CannotListen, LoadFailed, Server, watch_signals
 from sentrio.node.server.title import NAME, Title
 from sentrio.node.services.memory.page_release import PageRelease
+from sentrio.node.system.assertions import on_fatal
 from sentrio.node.system.cgroup import find_memory_limit
 from sentrio.node.system.clock import Clock, choose_clock
 from sentrio.node.system.collector import (
@@ -211,6 +212,7 @@ def run_program(
         return 1
     config.log_warnings(log.warning)
     crashes = process.CrashReports(log)
+    on_fatal.append(crashes.abort)
     supervisor = process.ServiceManager(config.text("supervised"), os.environ, log)
     supervisor.starting()
     background = config.boolean("daemonize") and not supervisor.kind

@@ -17,7 +17,7 @@ import time
 import traceback
 from collections.abc import Callable, MutableMapping
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
 from sentrio.node.protocol.numerals import human_size
 from sentrio.node.system.bug_log import open_bug_log, record_bug
@@ -261,7 +261,18 @@ class CrashReports:
 
     def report(self, error: Exception) -> None:
         """Log an exception that ends the server."""
-        log, trace = self._log, "".join(traceback.format_exception(error))
+        self._write(error, "".join(traceback.format_exception(error)))
+
+    def abort(self, message: str) -> NoReturn:
+        """Log a failed assertion, and exit without writing buffered changes or sending replies."""
+        try:
+            stack = "".join(traceback.format_stack())
+            self._write(AssertionError(message), f"{stack}AssertionError: {message}\n")
+        finally:
+            os._exit(1)
+
+    def _write(self, error: Exception, trace: str) -> None:
+        log = self._log
         record_bug(f"The server has crashed:\n{trace}")
         if not self.enabled:
             log.warning(f"The server has crashed: {type(error).__name__}: {error}")
@@ -289,6 +300,11 @@ def log_startup(log: Log, configured: bool, program: str) -> None:
         )
     if warning := explain_fallback():
         log.warning(warning)
+    if sys.flags.optimize:
+        log.warning(
+            "WARNING: Python skips the assertions that keep a bug from corrupting data. Start it "
+            "without -O, and unset PYTHONOPTIMIZE."
+        )
 
 
 def show_banner(log: Log, mode: str, port: int, always: bool) -> None:
