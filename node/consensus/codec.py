@@ -1,7 +1,8 @@
 """The text form of the protocol's dataclasses, on the wire and in files: one line of JSON.
 
 Unknown fields are ignored and missing ones get their defaults, so that processes of different
-versions work together.
+versions work together. A dataclass whose fields depend on each other has a method ``validate``,
+which raises ValueError. Decoding calls it, so the protocols may assert what it has checked.
 """
 
 # Compiled by mypyc.
@@ -53,11 +54,14 @@ def _convert(kind: Any, value: object, name: str) -> Any:
     if not hints or not isinstance(value, dict):
         raise ValueError(f"'{name}' has an invalid value")
     try:
-        return origin(
+        result = origin(
             **{key: _convert(hint, value[key], key) for key, hint in hints if key in value}
         )
     except TypeError:
         raise ValueError(f"'{name}' lacks a field") from None
+    if hasattr(result, "validate"):
+        result.validate()
+    return result
 
 
 @cache

@@ -14,6 +14,7 @@ from typing import Final, Generic, TypeVar
 
 from sentrio.node.consensus.corroboration import Corroboration, Response
 from sentrio.node.consensus.votes import Ballot, D, Vote
+from sentrio.node.system.assertions import fatal
 
 # The upper limit of the random backoff after losing to another node's higher ballot. The limit
 # doubles with each further loss.
@@ -61,10 +62,14 @@ class Proposer(Generic[D, R]):
         vote: Vote[D] = response.vote
         epoch = 0 if self.base is None else self.base.epoch
         claimed = self.claims.receive(sentinel, response, self.sentinels, now)
+        assert claimed is None or claimed.epoch > epoch, fatal("an epoch is decided twice")
         if claimed is not None or vote.epoch != epoch:
             return claimed
         self._responses[sentinel] = (response, now)
         if vote.accepted and self._has_quorum(lambda other: other.accepted == vote.accepted):
+            self._check_quorum(
+                [r for r in self._list_responses() if r.vote.accepted == vote.accepted]
+            )
             return vote.proposal
         if vote.promised is not None:
             self._round = max(self._round, vote.promised.round)
@@ -97,7 +102,31 @@ class Proposer(Generic[D, R]):
             if self.own is None and wanted is not None and prepare(wanted):
                 self.own = wanted
             self.proposal = self.own
+        if self.proposal is not None:
+            self._check_proposal(self.proposal)
         return self.proposal is not None
+
+    def _check_proposal(self, proposal: D) -> None:
+        """Assert that a proposal cannot replace a value that a lower ballot may have decided."""
+        assert self.base is None or proposal.epoch > self.base.epoch, fatal(
+            "a proposal is outdated"
+        )
+        promises = [r for r, _ in self._responses.values() if r.vote.promised == self.ballot]
+        self._check_quorum(promises)
+        highest = max((r.vote.accepted for r in promises if r.vote.accepted), default=None)
+        if highest is not None:
+            values = [r.vote.proposal for r in promises if r.vote.accepted == highest]
+            assert proposal in values, fatal("a proposal ignores a value that may be decided")
+
+    def _check_quorum(self, responses: list[R]) -> None:
+        """Assert that the responses are from most voters, or from all sentinels if that counts."""
+        agreeing = {response.voter for response in responses}
+        voters = set(() if self.base is None else self.base.voters)
+        if len(voters & agreeing) <= len(voters - agreeing):
+            assert self.base is None or self.is_forced, fatal("a minority counts as a quorum")
+            assert len(agreeing) >= len(self.sentinels), fatal(
+                "a vote that must be unanimous is not"
+            )
 
     def _find_accepted(self) -> D | None:
         """Return the accepted value with the highest ballot, which Paxos must propose again."""

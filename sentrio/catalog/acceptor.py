@@ -10,7 +10,7 @@ from sentrio.catalog.contents import Batch, Catalog, Change, Changes
 from sentrio.catalog.messages import CatalogRequest, NodeReport
 from sentrio.catalog.topology import CatalogTopology
 from sentrio.node.consensus.codec import decode, encode
-from sentrio.node.consensus.votes import Vote, cast_vote
+from sentrio.node.consensus.votes import Vote, cast_vote, check_vote
 
 REPORT_VALIDITY_MS: Final = 5_000
 BUCKETS: Final = 32  # a dump spreads the catalog's entries over this many lines
@@ -51,9 +51,7 @@ class CatalogAcceptor:
         if request.known.epoch == self.catalog.epoch:
             vote = cast_vote(self._vote, request.ballot, request.proposal)
             if vote != self._vote:
-                assert vote.promised is not None
-                assert vote.promised >= (self._vote.promised or vote.promised), "a broken promise"
-                assert vote.accepted or not self._vote.accepted, "an accepted batch is forgotten"
+                check_vote(self._vote, vote)
                 self._set_vote(vote)
         return replace(self._vote, record=self.catalog.describe(request.known.epoch))
 

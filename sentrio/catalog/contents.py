@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from sentrio.node.system.assertions import fatal
+
 MAX_RECENT_BATCHES: Final = 64
 """How many recent batches a copy of the catalog keeps. A copy that is further behind gets a
 snapshot.
@@ -35,6 +37,13 @@ class Batch:
     epoch: int
     voters: tuple[str, ...]
     changes: tuple[Change, ...] = ()
+
+    def validate(self) -> None:
+        """Raise ValueError if the epochs are out of order, or nobody could decide the next one."""
+        if not 0 <= self.since <= self.epoch:
+            raise ValueError("a batch's 'since' is not between 0 and its 'epoch'")
+        if self.epoch and not self.voters:
+            raise ValueError("a batch has no voters")
 
 
 class Catalog:
@@ -65,7 +74,7 @@ class Catalog:
             return Batch(self.epoch, self.epoch, self.voters)
         if not self._recent or since < self._recent[0].since:
             return Batch(0, self.epoch, self.voters, _pack(self.entries))
-        assert self._recent[-1].epoch == self.epoch, "the recent batches have a gap"
+        assert self._recent[-1].epoch == self.epoch, fatal("the recent batches have a gap")
         changes: Changes = {}
         for batch in self._recent:
             if batch.epoch > since:

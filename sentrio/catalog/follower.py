@@ -17,6 +17,7 @@ from sentrio.catalog.topology import CatalogTopology, ShardEntry, TopologyDraft
 from sentrio.node.consensus.proposer import MAX_BACKOFF_MS, Proposer
 from sentrio.node.replication.sync.protocol.state import generate_id
 from sentrio.node.replication.sync.protocol.timing import DECISION_TIMEOUT_MS, FAST_POLL_MS
+from sentrio.node.system.assertions import fatal
 
 RESPONSE_VALIDITY_MS: Final = DECISION_TIMEOUT_MS
 """How long a sentinel's response counts as its current opinion."""
@@ -129,11 +130,11 @@ class CatalogFollower:
         """
         proposer = self._proposer
         if wanted is not None and wanted.since:
-            assert wanted.since == self.catalog.epoch == wanted.epoch - 1, "a stale proposal"
+            assert wanted.since == self.catalog.epoch == wanted.epoch - 1, fatal("a stale proposal")
         elif wanted is not None:
-            assert wanted.epoch > self.catalog.epoch, "a catalog is replaced by an older one"
+            assert wanted.epoch > self.catalog.epoch, fatal("a catalog is replaced by an older one")
             proposer.is_forced = True
-        assert wanted is None or wanted.voters, "no sentinel could decide the next epoch"
+        assert wanted is None or wanted.voters, fatal("no sentinel could decide the next epoch")
         proposer.sentinels = self.sentinels
         proposer.backoff = MAX_BACKOFF_MS + self.contenders * BACKOFF_MS_PER_NODE
         retry = FAST_POLL_MS + self.contenders * BACKOFF_MS_PER_NODE

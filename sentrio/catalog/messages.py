@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from sentrio.catalog.contents import Batch
+from sentrio.catalog.topology import validate_shards
 from sentrio.node.consensus.votes import Ballot, Vote
 
 
@@ -55,6 +56,15 @@ class CatalogRequest:
     unverified: int = 0
     refuted: str = ""
 
+    def validate(self) -> None:
+        """Raise ValueError if the proposal does not follow ``known``, or a shard is impossible."""
+        if self.known.changes:
+            validate_shards(self.known)
+        if (proposal := self.proposal) is not None:
+            if proposal.since not in (0, self.known.epoch) or proposal.epoch <= self.known.epoch:
+                raise ValueError("the proposal is not for the next epoch")
+            validate_shards(proposal)
+
 
 @dataclass(frozen=True, slots=True)
 class CatalogResponse:
@@ -76,3 +86,9 @@ class CatalogResponse:
     reports: tuple[NodeReport, ...] = ()
     is_open: bool = False
     unverified: int = 0
+
+    def validate(self) -> None:
+        """Raise ValueError if the entry of a shard is impossible."""
+        for batch in (self.vote.record, self.vote.proposal):
+            if batch is not None and batch.changes:
+                validate_shards(batch)

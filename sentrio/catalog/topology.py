@@ -18,9 +18,10 @@ import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from sentrio.catalog.contents import Changes
+from sentrio.catalog.contents import Batch, Changes
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.slots import format_slots, parse_slots
+from sentrio.node.system.assertions import fatal
 
 NODE: Final = "node"
 SHARD: Final = "shard"
@@ -184,18 +185,40 @@ class TopologyDraft:
         return changes
 
     def _check(self, shards: Mapping[str, ShardEntry]) -> None:
-        assert self.removed.keys().isdisjoint(self.nodes), "a removed node is a member"
-        assigned = 0
+        """Assert that the draft adds no fault. Its base is input, and may have been forged."""
+        base = self._base
+        for name in self.removed.keys() & self.nodes.keys():
+            was_both = name in base.removed and name in base.nodes
+            assert was_both, fatal("a removed node is a member")
+        if shared := _find_shared_slots(shards):
+            assert not shared & ~_find_shared_slots(base.shards), fatal("a slot is in two shards")
         for name, entry in shards.items():
-            assert not assigned & entry.slots, "a slot is in two shards"
-            assigned |= entry.slots
-            old = self._base.shards.get(name, entry)
-            assert entry.fence >= old.fence, "a revoked grant becomes valid again"
+            old = base.shards.get(name, entry)
+            assert entry.fence >= old.fence, fatal("a revoked grant becomes valid again")
             if entry.master_epoch:
-                assert entry.master_epoch >= old.master_epoch, "a deposed master returns"
-                assert entry.config_epoch >= old.config_epoch, "a config epoch goes back"
+                assert entry.master_epoch >= old.master_epoch, fatal("a deposed master returns")
+                assert entry.config_epoch >= old.config_epoch, fatal("a config epoch goes back")
             if (entry.master, entry.master_epoch) != (old.master, old.master_epoch):
-                assert entry.fence > old.fence, "a promotion leaves earlier grants valid"
+                assert entry.fence > old.fence, fatal("a promotion leaves earlier grants valid")
+
+
+def validate_shards(batch: Batch) -> None:
+    """Raise ValueError if a batch gives a slot to two shards, or has a fence from a later epoch."""
+    topology = CatalogTopology()
+    topology.apply({each.key: each.value for each in batch.changes if each.key.startswith(SHARD)})
+    if _find_shared_slots(topology.shards):
+        raise ValueError("a batch gives a slot to two shards")
+    if any(entry.fence > batch.epoch for entry in topology.shards.values()):
+        raise ValueError("a batch has a fence from a later epoch")
+
+
+def _find_shared_slots(shards: Mapping[str, ShardEntry]) -> int:
+    """Return the slots, as bits, that are in more than one shard."""
+    assigned = shared = 0
+    for entry in shards.values():
+        shared |= assigned & entry.slots
+        assigned |= entry.slots
+    return shared
 
 
 def _find_differences(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]:

@@ -6,7 +6,7 @@ that follows the newest one it knows, and discards that vote when it learns the 
 
 from __future__ import annotations
 
-from sentrio.node.consensus.votes import Vote, cast_vote
+from sentrio.node.consensus.votes import Vote, cast_vote, check_vote
 from sentrio.node.replication.sync.protocol.messages import Report, VoteRequest, VoteResponse
 from sentrio.node.replication.sync.protocol.record import Record
 from sentrio.node.replication.sync.protocol.timing import REPORT_VALIDITY_MS
@@ -35,6 +35,7 @@ class Acceptor:
         if epoch == vote.epoch:
             vote = cast_vote(vote, request.ballot, request.proposal)
         if vote is not before and vote != before:
+            check_vote(before, vote)
             self.votes[request.shard] = vote
             self.unsaved = True
         for run, (_, _, at) in list(self._reports.items()):

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from sentrio.node.system.assertions import fatal
+
 if TYPE_CHECKING:
     from sentrio.node.replication.sync.protocol.machine import SyncMachine
     from sentrio.node.replication.sync.protocol.record import Record
@@ -16,41 +18,46 @@ if TYPE_CHECKING:
 
 def check_state(machine: SyncMachine) -> None:
     """Raise AssertionError if the node's state after an event is impossible."""
-    assert not (machine.is_linked and machine.is_fenced), "a candidate acknowledges a master"
+    assert not (machine.is_linked and machine.is_fenced), fatal("a candidate acknowledges a master")
     in_sync = machine.in_sync
     if in_sync is None:
         return
     record, commit = in_sync.record, in_sync.commit
-    assert record == machine.record, "a master acts on an outdated record"
-    assert record.members[0].run == machine.run, "a master was not promoted in this run"
-    assert not machine.is_linked, "a master acknowledges another master"
+    assert record == machine.record, fatal("a master acts on an outdated record")
+    assert record.members[0].run == machine.run, fatal("a master was not promoted in this run")
+    assert not machine.is_linked, fatal("a master acknowledges another master")
     proposed = () if in_sync.proposed is None else in_sync.proposed.members[1:]
     for member in (*record.members[1:], *proposed):
         progress = in_sync.replicas[member.run]
-        assert progress.is_required, "a master does not wait for a member"
-        assert commit.offset <= progress.offset, "a member lacks a committed write"
+        assert progress.is_required, fatal("a master does not wait for a member")
+        assert commit.offset <= progress.offset, fatal("a member lacks a committed write")
     if machine.settings.has_aof and in_sync.may_be_alone:
-        assert commit.needs_disk, "the only member commits writes that are not on its disk"
+        assert commit.needs_disk, fatal("the only member commits writes that are not on its disk")
 
 
 def check_proposal(machine: SyncMachine, record: Record) -> None:
     """Raise AssertionError if the node must not propose this master and in-sync set."""
     old = machine.record
-    assert record.epoch == (0 if old is None else old.epoch) + 1, "a record skips an epoch"
+    assert record.epoch == (0 if old is None else old.epoch) + 1, fatal("a record skips an epoch")
     nodes = {member.node for member in record.members}
-    assert len(nodes) == len(record.members), "two members share the files of one node"
+    assert len(nodes) == len(record.members), fatal("two members share the files of one node")
     if not record.members:
         return
-    assert record.members[0].run == machine.run, "a node proposes another one as the master"
+    assert record.members[0].run == machine.run, fatal("a node proposes another one as the master")
     if not record.is_promotion:
         in_sync = machine.in_sync
-        assert in_sync is not None, "a node that is not the master changes the in-sync set"
-        assert record.master_epoch == in_sync.record.master_epoch, "a change hides a promotion"
+        assert in_sync is not None, fatal("a node that is not the master changes the in-sync set")
+        assert record.master_epoch == in_sync.record.master_epoch, fatal(
+            "a change hides a promotion"
+        )
         for member in record.members[1:]:
-            assert in_sync.replicas[member.run].is_required, "a replica joins before it is awaited"
+            assert in_sync.replicas[member.run].is_required, fatal(
+                "a replica joins before it is awaited"
+            )
     elif old is not None and old.members:
-        assert set(record.members[1:]) <= set(old.members), "a promotion adds a member"
+        assert set(record.members[1:]) <= set(old.members), fatal("a promotion adds a member")
         has_files = old.find_node(machine.state.node) is not None
-        assert machine.is_member or has_files or record.loss != old.loss, (
-            "a node outside the in-sync set promotes itself without reporting a loss"
+        reports_loss = f"in epoch {record.epoch}:" in record.loss
+        assert machine.is_member or has_files or reports_loss, fatal(
+            "a node outside the in-sync set promotes itself and reports no loss"
         )

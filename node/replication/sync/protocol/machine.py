@@ -644,7 +644,9 @@ class SyncMachine:
         # Compare the masters as well as their epochs, because two nodes can be promoted in the same
         # epoch if an operator has forced a promotion.
         old = in_sync.record
-        if (record.master_epoch, record.master) == (old.master_epoch, old.master):
+        is_same_master = (record.master_epoch, record.master) == (old.master_epoch, old.master)
+        # Only the master adds members, so a record with one that it has not proposed is not its own.
+        if is_same_master and all(in_sync.is_listed(each.run) for each in record.members[1:]):
             has_new_voters = record.voters != old.voters
             in_sync.adopt(record)
             text = f"In sync since epoch {record.epoch}: {record.describe()}"
@@ -801,7 +803,8 @@ class SyncMachine:
         listed = record.find(self._runs)
         if listed is not None and (self.request is not None or self._may_claim(listed)):
             is_planned = self.request is not None and self.request.is_planned
-            others = [each for each in record.members[0 if is_planned else 1 :] if each != listed]
+            staying = record.members[0 if is_planned else 1 :]
+            others = [m for m in staying if m.run not in self._runs and m.node != self.state.node]
             if not (self.request is not None and self.request.accepts_loss):
                 return self._plan_promotion((self.member, *others))
             return self._plan_promotion((self.member,))

@@ -61,6 +61,12 @@ class VoteRequest:
     refuted: str = ""
     is_settled: bool = False
 
+    def validate(self) -> None:
+        """Raise ValueError if the proposal is not for the epoch after ``record``."""
+        epoch = 0 if self.record is None else self.record.epoch
+        if self.proposal is not None and self.proposal.epoch != epoch + 1:
+            raise ValueError("the proposal is not for the next epoch")
+
 
 @dataclass(frozen=True, slots=True)
 class Runaway:

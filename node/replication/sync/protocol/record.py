@@ -50,6 +50,14 @@ class Record:
         """Whether this record promotes its master, rather than only updating an earlier record."""
         return self.epoch == self.master_epoch
 
+    def validate(self) -> None:
+        """Raise ValueError unless a node could have proposed this record."""
+        if not 0 < self.master_epoch <= self.epoch:
+            raise ValueError("a record's 'master_epoch' is not between 1 and its 'epoch'")
+        nodes, runs = {each.node for each in self.members}, {each.run for each in self.members}
+        if not len(nodes) == len(runs) == len(self.members):
+            raise ValueError("a record lists a member twice")
+
     def find(self, runs: Collection[str]) -> InSyncMember | None:
         """Return the member of the in-sync set whose run ID is in ``runs``, or None."""
         for member in self.members:
