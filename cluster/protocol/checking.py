@@ -1,8 +1,8 @@
-"""The switch for the invariant checks of transactions, slot moves and completion records.
+"""The switch for the costly checks of transactions, slot moves and completion records.
 
-The checks slow down every request, so they run only with ``SENTRIO_CHECK_INVARIANTS=1``. The tests
-and the simulation set that variable for all their processes. A failed check is a bug in this
-process: no input from a peer or a client may cause one.
+They would slow down every request, so they run only with ``SENTRIO_CHECK_INVARIANTS=1``. The tests
+and the simulation set that variable for all their processes. `docs/internals/assertions.md` lists
+the checks that always run.
 """
 
 # Compiled by mypyc.

@@ -34,6 +34,7 @@ from sentrio.cluster.managed.protocol.shard import OwnShard
 from sentrio.cluster.managed.protocol.slot_moves import ManagedMoves, is_grant_valid
 from sentrio.cluster.managed.protocol.view import CatalogView
 from sentrio.cluster.protocol.core import MachineCore
+from sentrio.node.system.assertions import fatal
 
 
 class CatalogPlanner:
@@ -171,7 +172,7 @@ class CatalogPlanner:
         machine = self._machine
         shard = self._shard
         name = shard.driver.shard_id()
-        assert shard.is_serving, "a deposed master changes its shard's slots"
+        assert shard.is_serving, fatal("a deposed master changes its shard's slots")
         if any(move.grant_epoch >= entry.fence for move in self._moves.list_overdue()):
             draft.shards[name] = entry._replace(fence=epoch)
         for move in self._moves.list_prepared():

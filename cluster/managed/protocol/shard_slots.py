@@ -82,6 +82,7 @@ class ShardSlots:
         old, new = self._shard.table, self._describe()
         if new == old:
             return
+        slot_invariants.check_table(new, self._shard, self._moves)
         self._shard.table = new
         self._driver.append(new.encode() if old is None else new.encode_changes(old))
         if old is not None and (lost := (old.owned | old.offered) & new.stale):
@@ -239,7 +240,7 @@ class ShardSlots:
             return
         view = self._view
         for name, other in view.topology.shards.items():
-            if other is not entry and (lost := other.slots & mine):
+            if lost := other.slots & mine & ~entry.slots:
                 self._give_up(lost, view.find_head(name))
         state.release(mine & ~view.topology.slots)
         gained = entry.slots & ~mine

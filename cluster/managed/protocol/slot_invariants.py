@@ -2,15 +2,24 @@
 
 `tests/models/catalog.pml` shows why they matter: together they keep two shards from serving one
 slot, and a shard from serving a slot without its keys. Names in capitals refer to bugs that the
-model can inject. ``CHECKS_INVARIANTS`` says when the checks run.
+model can inject. :func:`check_state` runs only with ``CHECKS_INVARIANTS``.
 """
 
 from __future__ import annotations
 
 from sentrio.cluster.managed.protocol.shard import OwnShard
 from sentrio.cluster.managed.protocol.slot_moves import ManagedMoves
+from sentrio.cluster.managed.protocol.slot_table import SlotTable
 from sentrio.cluster.protocol.core import MachineCore
 from sentrio.cluster.protocol.state import slot_bits
+from sentrio.node.system.assertions import fatal
+
+
+def check_table(table: SlotTable, shard: OwnShard, moves: ManagedMoves) -> None:
+    """Assert that a successor may act on a slot table. Call this before the table is logged."""
+    assert not table.owned & table.stale, fatal("a successor would delete keys that are in use")
+    assert not table.owned & moves.granted, fatal("a successor would serve granted slots")
+    assert not table.owned & shard.released, fatal("a successor would serve released slots")
 
 
 def check_state(machine: MachineCore, shard: OwnShard, moves: ManagedMoves) -> None:
@@ -30,10 +39,9 @@ def check_state(machine: MachineCore, shard: OwnShard, moves: ManagedMoves) -> N
     assert table is not None, "a master has not logged its slots"
     assert not table.owned & ~slot_bits(machine.myself.slots), "a successor would serve lost slots"
     assert not served & ~table.owned, "a successor would lose served slots"
-    assert not table.stale & table.owned, "a successor would delete keys that are in use"
     for assignment in shard.assignments:
         if assignment.is_logged:
             assert not assignment.slots & table.owned, "served slots are given away"
-    assert not table.owned & moves.granted, "a successor would serve granted slots"
+    check_table(table, shard, moves)
     # Catches the NO_FENCE bug of `tests/models/catalog.pml`.
     assert not served & shard.inherited_offer, "a predecessor's grant is still valid"

@@ -39,6 +39,7 @@ from sentrio.cluster.protocol.slot_moves import (
 from sentrio.cluster.protocol.state import slot_bits
 from sentrio.node.protocol.slots import iterate_slots
 from sentrio.node.replication.sync.protocol.timing import DECISION_TIMEOUT_MS
+from sentrio.node.system.assertions import fatal
 
 NOT_WRITABLE: Final = "The {0} cannot commit the change. See sync_state in its INFO"
 UNDECIDED: Final = "Waiting for a majority of the sentinels, which decides who owns the slots"
@@ -178,12 +179,14 @@ class ManagedMoves(SlotMoves):
         if move.state != GRANTED:
             return
         table = self._shard.table
-        assert move.is_export, "a target grants slots"
-        assert move.is_requested, "slots are granted before the target has their keys"
+        assert move.is_export, fatal("a target grants slots")
+        assert move.is_requested, fatal("slots are granted before the target has their keys")
         # These catch the model's GRANT_BEFORE_COMMIT bug.
         assert table is not None
-        assert not move.slots & table.owned, "the source's log has the slots that it grants"
-        assert self.is_confirmed(move), "the source grants slots before it has committed that"
+        assert not move.slots & table.owned, fatal("the source's log has the slots that it grants")
+        assert self.is_confirmed(move), fatal(
+            "the source grants slots before it has committed that"
+        )
         words = (self._shard.driver.shard_id(), str(move.grant_epoch), self._state.catalog)
         self.driver.send_message(move, "CAPA", IN_SYNC, *words)
         self.driver.send_message(move, "FAILOVER-GRANTED")

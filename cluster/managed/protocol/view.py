@@ -22,6 +22,7 @@ from sentrio.cluster.protocol.state import (
     ClusterNode,
     slot_bits,
 )
+from sentrio.node.system.assertions import fatal
 
 
 class Announcement(NamedTuple):
@@ -117,7 +118,7 @@ class CatalogView:
     def apply(self, changes: Changes, epoch: int) -> list[str]:
         """Apply changes of the catalog. Return the IDs of the nodes whose entries have changed."""
         topology = self.topology
-        assert epoch > self.epoch, "the catalog's epoch goes back"
+        assert epoch > self.epoch, fatal("the catalog's epoch goes back")
         self.epoch = epoch
         changed = topology.apply(changes)
         names = [name for kind, name in changed if kind in (NODE, REMOVED)]

@@ -27,6 +27,7 @@ from collections import deque
 from typing import Final
 
 from sentrio.cluster.protocol.checking import CHECKS_INVARIANTS
+from sentrio.node.system.assertions import fatal
 
 COMPLETIONS: Final = b"sentrio-completions"  # the name of these records in the shard's log
 MAX_TABLE_BYTES: Final = 32 * 1024 * 1024
@@ -227,8 +228,7 @@ class CompletionTable:
         if stream is not None:
             self.size -= stream.size
             self.horizon = max(self.horizon, read_serial(name))
-            if CHECKS_INVARIANTS:
-                assert self.find(self.epoch, name) is None, "a forgotten stream counts as unused"
+            assert self.find(self.epoch, name) is None, fatal("a forgotten stream counts as unused")
 
     def _evict(self) -> None:
         while self.size > MAX_TABLE_BYTES:

@@ -114,6 +114,7 @@ from sentrio.cluster.transactions.protocol.steps import (
 from sentrio.node.protocol import refusals, retries, traits
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_error
+from sentrio.node.system.assertions import fatal
 
 # Errors with which a node refuses every write before executing it.
 WRITES_REFUSED: Final = (b"-NOSYNCREPLICAS ", b"-NOREPLICAS ", b"-MISCONF ", retries.WRITES_PAUSED)
@@ -580,6 +581,10 @@ class Coordinator(Execution):
         return message
 
     def _make_message(self, shard: _Shard, ending: bytes, slots: list[int]) -> Message:
+        if ending == COMMIT and slots:
+            assert shard.is_prepared, fatal("a transaction commits before all parts are prepared")
+        else:
+            assert not shard.is_prepared, fatal("a part changes after the commit point")
         if CHECKS_INVARIANTS:
             self._assert_may_send(shard, ending, slots)
         mode = MORE if shard.is_open and not shard.is_queued else TRY
@@ -701,6 +706,8 @@ class Coordinator(Execution):
         shard.is_prepared = shard.is_prepared and status in (DONE, NEEDS_COMMIT)
         if status == UNAVAILABLE:
             raise AttemptFailed(False, b"".join(items[FIRST_REPLY:]))
+        if status in (READY, QUEUED, UNCHANGED) and message.argv[ENDING_INDEX] == PREPARE:
+            raise AttemptFailed(False)  # only a faulty node answers a PREPARE like this
         if status in (READY, QUEUED):
             return
         if status not in (DONE, NEEDS_COMMIT, UNCHANGED, REFUSED):
@@ -739,7 +746,6 @@ class Coordinator(Execution):
     def _assert_may_send(self, shard: _Shard, ending: bytes, slots: list[int]) -> None:
         """Raise AssertionError if a request could make one shard commit and another abort."""
         assert shard.is_prepared == self._may_be_committed(), "a part ends before all have prepared"
-        assert ending == COMMIT or not shard.is_prepared, "a part changes after the commit point"
         for each in self.shards.values():
             if each is shard:
                 continue

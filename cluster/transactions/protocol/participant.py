@@ -71,6 +71,7 @@ from sentrio.cluster.transactions.protocol.state import (
 )
 from sentrio.node.protocol.resp import MAX_LOGGED_BULK_BYTES, encode_request, take_requests
 from sentrio.node.protocol.retries import MIXED_RELEASES
+from sentrio.node.system.assertions import fatal
 
 # How long a transaction's coordinator may be silent, or leave a part or an outcome unresolved.
 COORDINATOR_TIMEOUT_MS: Final = 1_000
@@ -192,11 +193,11 @@ class Participant(ParticipantState):
         self, request: TransactionRequest, link: int, now: int, replies: list[bytes]
     ) -> bytes:
         """Process a coordinator's request, append its steps' replies, and return the status."""
-        if not CHECKS_INVARIANTS:
-            return self._receive(request, link, now, replies)
         was_prepared = request.txid in self.prepared
         status = self._receive(request, link, now, replies)
         invariants.check_request(self, request, was_prepared, status)
+        if CHECKS_INVARIANTS:
+            invariants.check_locks(self, request, status)
         return status
 
     def _receive(
@@ -282,6 +283,8 @@ class Participant(ParticipantState):
         if self.retained > 2 * MAX_RETAINED_BYTES or not self._driver.may_lock(request.locks):
             return UNAVAILABLE
         txid = request.txid
+        if txid in self.prepared:
+            return UNAVAILABLE  # a command has raised an exception in the commit with this ID
         if request.mode != WAIT:
             if not self.locks.acquire(txid, request.locks):
                 return LOCKED
@@ -371,8 +374,8 @@ class Participant(ParticipantState):
     # Preparing, committing and aborting a part.
 
     def _prepare(self, part: TransactionPart, request: TransactionRequest, now: int) -> None:
-        assert part.is_started
-        assert not part.slots
+        assert part.is_started, fatal("a part is prepared without its locks")
+        assert not part.slots, fatal("a part is prepared twice")
         part.since = now
         self._driver.prepare(part)
         self._mark_prepared(part, request.slots)
@@ -393,8 +396,8 @@ class Participant(ParticipantState):
             part.serial = self.serial
 
     def _commit(self, part: TransactionPart, keeps_replies: bool, now: int) -> list[bytes]:
-        assert part.is_started
-        assert bool(part.slots) == (part.txid in self.prepared)
+        assert part.is_started, fatal("a part commits without its locks")
+        invariants.check_part(self, part)
 
         def make_entry(replies: list[bytes]) -> bytes:
             if self.prepared.pop(part.txid, None) is None:
@@ -411,7 +414,7 @@ class Participant(ParticipantState):
         return self._driver.commit(part, make_entry)
 
     def _abort(self, part: TransactionPart) -> None:
-        assert bool(part.slots) == (part.txid in self.prepared)
+        invariants.check_part(self, part)
         self._remove(part)
         self._driver.discard(part)
         if part.changes:
@@ -505,8 +508,7 @@ class Participant(ParticipantState):
             elif any(lock & SLOT_MASK == slot for lock in self.locks.held[txid]):
                 return IS_PREPARED
         self.token += 1
-        if CHECKS_INVARIANTS:
-            invariants.check_absent(self, txid, token)
+        invariants.check_absent(self, txid, token)
         return IS_ABSENT
 
     def learn(self, slot: int, txid: bytes, state: str, now: int) -> None:
@@ -557,14 +559,17 @@ class Participant(ParticipantState):
         for record in records:
             kind = record[0]
             if kind == PREPARE_RECORD and len(record) >= 7 and record[3].isdigit():
-                if not parse_numbers(record[2]):
-                    raise ValueError("a prepared part has no participants")
+                # A malformed record must fail here, and not halfway through a promotion.
+                _parse_participants(record[2])
+                parse_locks(record[4], record[5])
                 self.prepared[record[1]] = record
             elif kind == ABORT_RECORD and len(record) == 2:
                 self.prepared.pop(record[1], None)
             elif kind == OUTCOME_RECORD and len(record) >= 3:
                 self.prepared.pop(record[1], None)
-                self._keep(record[1], CommitOutcome(parse_numbers(record[2]), record[3:], now))
+                self._keep(
+                    record[1], CommitOutcome(_parse_participants(record[2]), record[3:], now)
+                )
             elif kind == FORGET_RECORD:
                 for txid in record[1:]:
                     self._drop(txid)
@@ -572,6 +577,14 @@ class Participant(ParticipantState):
                 self._keep(record[1], CommitOutcome(parse_numbers(record[3]), [], now))
             elif kind not in RETIRED_RECORDS:
                 raise ValueError(f"the record {kind!r} is unknown or incomplete")
+
+
+def _parse_participants(text: bytes) -> list[int]:
+    """Return a slot of each participant that a record names. Raises ValueError."""
+    slots = parse_numbers(text)
+    if not slots or any(slot >= WHOLE_SHARD for slot in slots):
+        raise ValueError("the participants of a transaction are invalid")
+    return slots
 
 
 def _encode_outcome(txid: bytes, outcome: CommitOutcome) -> bytes:
