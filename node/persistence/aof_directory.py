@@ -19,6 +19,7 @@ from sentrio.node.persistence.aof_manifest import (
     INDEX_SUFFIX,
     AofManifest,
     ManifestError,
+    check_replacement,
     format_manifest,
     manifest_name,
     parse_manifest,
@@ -209,6 +210,7 @@ class AofDirectory:
 
         If only the sync of the directory failed, :attr:`manifest` is updated anyway.
         """
+        check_replacement(self.manifest, manifest)
         path = self.path_of(manifest_name(self.name))
         content = COMMENT_SEAL.add(format_manifest(manifest))
         replacement = Replacement(path, content, self._files)

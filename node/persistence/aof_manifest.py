@@ -18,9 +18,11 @@ This module does no I/O. Format, rules and errors follow aof.c of Redis.
 from __future__ import annotations
 
 import re
+from itertools import pairwise
 from typing import Final
 
 from sentrio.node.protocol.words import quote, split_words
+from sentrio.node.system.assertions import fatal
 
 BASE: Final = "b"
 HISTORY: Final = "h"
@@ -148,6 +150,18 @@ class AofManifest:
 
     def _retire(self, file: AofFile) -> None:
         self.history.insert(0, AofFile(file.name, file.sequence, HISTORY))
+
+
+def check_replacement(old: AofManifest, new: AofManifest) -> None:
+    """Assert that ``new`` lists a complete log if ``old`` does. Call this before it is written."""
+    for earlier, later in pairwise(new.incremental):
+        assert earlier.sequence < later.sequence, fatal("the files of the log are out of order")
+    assert new.base is not None or old.base is None, fatal("the log loses its base")
+    if new.base == old.base and old.incremental:
+        # Without a rewrite, the log only grows or is truncated at its end.
+        assert new.incremental, fatal("the log loses all changes since its base")
+        for had, has in zip(old.incremental, new.incremental, strict=False):
+            assert had == has, fatal("the log has a gap")
 
 
 def manifest_name(name: str) -> str:

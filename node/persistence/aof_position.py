@@ -30,12 +30,14 @@ from typing import Final, Protocol
 
 from sentrio.node.engine.command_log import CommandLog
 from sentrio.node.persistence.lineage import (
+    MAX_ANCESTORS,
     Position,
     find_common_offset,
     format_lineage,
     parse_lineage,
 )
 from sentrio.node.protocol.resp import encode_request
+from sentrio.node.system.assertions import fatal
 
 CHECKPOINT_INTERVAL_BYTES: Final = 4 << 20
 """How much a reader of the stream may have to skip, since it begins at a checkpoint."""
@@ -163,6 +165,7 @@ class PositionAnnotator:
         if is_stream and replid == self._id and position.failures == self._failures and not is_due:
             self.offset = offset
             return batch, False
+        assert len(position.ancestors) <= MAX_ANCESTORS, fatal("a checkpoint is too long to load")
         before = [Position(self._id, self.offset), *self._ancestors]
         common = find_common_offset(before, [Position(replid, offset), *position.ancestors])
         is_stream = is_stream and self.start >= 0 and common == self.offset

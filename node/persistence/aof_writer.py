@@ -41,6 +41,7 @@ import trio
 
 from sentrio.node.persistence.aof_checksums import encode_timestamp, seal_batch
 from sentrio.node.persistence.aof_position import PositionAnnotator, ReplicationPosition
+from sentrio.node.system.assertions import fatal
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.files import Files
 from sentrio.node.system.log import Log
@@ -304,6 +305,7 @@ class AofWriter:
 
         The previous file is synced and closed, in the background if the worker task is running.
         """
+        assert not self._partial, fatal("a batch is divided between two files")
         self._retire()
         self.descriptor = descriptor
         self.annotations.is_due = True
@@ -348,6 +350,7 @@ class AofWriter:
 
     def _confirm(self, position: LogPosition) -> None:
         """Mark everything up to ``position`` as durable, unless a sync has failed since."""
+        assert position.written <= self._written, fatal("unwritten changes count as durable")
         if (
             position.generation == self._generation
             and self.is_reliable
@@ -465,6 +468,7 @@ class AofWriter:
             )
         if self.write_error and now < self._retry_ns and not force:
             return
+        assert self._sealed == len(buffer), fatal("changes are written without a checksum")
         data = buffer[0] if len(buffer) == 1 else b"".join(buffer)
         size = len(data)
         self._postponed_ns = 0
