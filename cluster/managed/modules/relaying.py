@@ -88,7 +88,8 @@ class Relaying:
 
     def _start(self, part: TransactionPart, session: Session, argv: list[bytes]) -> Reply:
         command = self._engine.table.find(argv)
-        assert isinstance(command, Command), "the workspace has admitted the command"
+        if not isinstance(command, Command):
+            raise ValueError("rename-command has hidden the command of a step")
 
         def start() -> Reply:
             call = partial(self._engine.call, session, command, argv)

@@ -52,7 +52,8 @@ class DelegatedScripts:
         """Return the reply to a script whose declared keys are locked. Raises StepRefused."""
         engine, tentative = self._engine, self._engine.tentative
         command = engine.table.find(argv)
-        assert type(command) is Command
+        if not isinstance(command, Command):
+            raise StepRefused(encode_error(command.text))  # `rename-command` has hidden it
         self._declared = [argv[at] for at in command.key_positions(argv)]
         self._part = part
         if not self._declared or not engine.keyspace.expiring:

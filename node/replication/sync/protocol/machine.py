@@ -645,7 +645,7 @@ class SyncMachine:
         # epoch if an operator has forced a promotion.
         old = in_sync.record
         is_same_master = (record.master_epoch, record.master) == (old.master_epoch, old.master)
-        # Only the master adds members, so a record with one that it has not proposed is not its own.
+        # Only the master adds members, so a record with an unknown one is not its own.
         if is_same_master and all(in_sync.is_listed(each.run) for each in record.members[1:]):
             has_new_voters = record.voters != old.voters
             in_sync.adopt(record)
