@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from typing import Any, Final
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
+from sentrio.cluster.member.slot_moves import dialer
 from sentrio.cluster.operator.admin.membership import add_node, del_node, fail_over
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.model.errors import Failed, Refused
@@ -342,3 +344,15 @@ def test_a_dead_shard_locks_no_keys_of_unrelated_clients(requests: str) -> None:
             nursery.cancel_scope.cancel()
 
     run(scenario)
+
+
+def test_a_lost_connection_is_reported_without_advice_on_slot_moves(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def scenario(outage: Outage) -> None:
+        monkeypatch.setattr(dialer, "_exchange", AsyncMock(side_effect=trio.BrokenResourceError))
+        await outage.lose()
+        await outage.await_doubt(outage.masters["b"])
+
+    run(scenario)
+    assert "ended: Connection lost to the other shard. Their slots" in capsys.readouterr().out

@@ -1,4 +1,4 @@
-"""The checks of invariants run in tests alone, and no input can make them fail."""
+"""The costly checks of invariants run in tests alone, and no input can make a check fail."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import random
 import subprocess
 import sys
 from contextlib import suppress
+from itertools import product
 
 import pytest
 
@@ -14,6 +15,7 @@ from sentrio.cluster.protocol.checking import CHECKS_INVARIANTS
 from sentrio.cluster.transactions.protocol import completions
 from sentrio.cluster.transactions.protocol import messages as m
 from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD
+from sentrio.node.protocol.resp import encode_request
 from tests.simulation.cross_slot.world import CrossSlotWorld
 
 
@@ -70,6 +72,44 @@ def test_no_requests_or_answers_break_a_participant(seed: int) -> None:
                 shard.fail_over()
         shard.participant.grant()
         shard.participant.tick(now)
+
+
+@pytest.mark.slow
+def test_an_unlogged_prepare_is_fatal_without_the_costly_checks() -> None:
+    code = """if True:
+        import sys
+        from unittest.mock import Mock
+        from sentrio.cluster.transactions.protocol import messages as m, participant
+        from sentrio.node.system.assertions import on_fatal
+
+        on_fatal.append(sys.exit)
+        driver = Mock(may_lock=lambda _: True, read_clock=lambda: 1, prepare=lambda _: None)
+        driver.append = lambda _: shard.prepared.clear()
+        shard = participant.Participant(driver, 0)
+        shard.begin(0)
+        request = m.TransactionRequest(m.make_request(b"t", m.TRY, {}, m.PREPARE, [1], True))
+        request.token = shard.token
+        shard.receive(request, 1, 0, [])
+    """
+    environment = os.environ | {"SENTRIO_CHECK_INVARIANTS": "0"}
+    done = subprocess.run(
+        [sys.executable, "-Pc", code], env=environment, capture_output=True, check=False
+    )
+    assert done.stderr.endswith(b"disagree on whether it is prepared\n")
+    assert b"Traceback" not in done.stderr
+
+
+def test_no_damaged_record_breaks_a_promotion() -> None:
+    participant = CrossSlotWorld(1, None).owners[0].participant
+    for record in ([b"prepare", b"t", b"0 1", b"5", b"", b"0", b""], [b"outcome", b"t", b"0 1"]):
+        for at, word in product(range(len(record)), [b"", b"x", b"-1", b"16384", b"99999", b"*1"]):
+            participant.end()
+            participant.clear()
+            with suppress(ValueError):
+                participant.replay(encode_request([*record[:at], word, *record[at + 1 :]]), 0)
+            participant.begin(0)
+            participant.tick(10_000)
+            participant.is_using(1)
 
 
 def test_no_entries_break_a_completion_table() -> None:

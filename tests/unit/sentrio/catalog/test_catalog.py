@@ -65,6 +65,13 @@ def test_a_slot_leaves_its_shard_when_another_gets_it() -> None:
     assert [topology.shards[name].slots for name in (A, B)] == [0b10111, 0b01000]
 
 
+def test_a_draft_that_gives_a_slot_to_two_shards_is_not_proposed() -> None:
+    draft = TopologyDraft(make_topology())
+    draft.shards[A] = draft.shards[A]._replace(slots=0b111)
+    with pytest.raises(AssertionError, match="a slot is in two shards"):
+        draft.list_changes()
+
+
 def test_a_shard_ends_with_its_last_node() -> None:
     topology = make_topology()
     draft = TopologyDraft(topology)

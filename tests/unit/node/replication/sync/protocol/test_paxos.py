@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from random import Random
 
+import pytest
+
+from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.consensus.votes import Ballot, Vote
 from sentrio.node.replication.sync.protocol.acceptor import Acceptor
-from sentrio.node.replication.sync.protocol.messages import VoteRequest
+from sentrio.node.replication.sync.protocol.messages import VoteRequest, VoteResponse
 from sentrio.node.replication.sync.protocol.proposer import RecordProposer
 from sentrio.node.replication.sync.protocol.record import Record
 from sentrio.node.replication.sync.protocol.timing import REPORT_VALIDITY_MS
@@ -130,3 +134,70 @@ def test_reports_are_kept_by_shard_while_their_nodes_are_in_contact() -> None:
     assert acceptor.list_reports("queue", NOW) == ()
     assert acceptor.list_reports("cache", NOW + REPORT_VALIDITY_MS - 1) == (REPORT,)
     assert acceptor.list_reports("cache", NOW + REPORT_VALIDITY_MS) == ()
+
+
+@pytest.mark.parametrize(
+    ("method", "result", "asked", "fault"),
+    [("_find_accepted", None, "13", "may be decided"), ("_has_quorum", True, "3", "a minority")],
+)
+def test_a_broken_proposer_stops_itself(
+    monkeypatch: pytest.MonkeyPatch, method: str, result: object, asked: str, fault: str
+) -> None:
+    acceptors = make_acceptors()
+    a, b = Candidate("a", acceptors), Candidate("b", acceptors)
+    a.ask("12")
+    a.ask("1")
+    b.ask(asked)
+    monkeypatch.setattr(b.proposer, method, lambda *_: result)
+    with pytest.raises(AssertionError, match=fault):
+        b.ask(asked)
+
+
+@pytest.mark.parametrize(
+    ("vote", "fault"),
+    [
+        (Vote(), "forgets a decision"),
+        (Vote(make_record(1, "other")), "changes a decision"),
+        (Vote(BASE, Ballot(4, "a")), "takes back a promise"),
+        (Vote(BASE, Ballot(6, "a")), "forgets what it has accepted"),
+        (Vote(BASE, Ballot(5, "a"), Ballot(4, "a"), make_record(2, "b")), "breaks a promise"),
+    ],
+)
+def test_a_broken_acceptor_stores_nothing(
+    monkeypatch: pytest.MonkeyPatch, vote: Vote[Record], fault: str
+) -> None:
+    acceptor = Acceptor("v1")
+    old = acceptor.votes["cache"] = Vote(BASE, Ballot(5, "a"), Ballot(3, "a"), make_record(2, "a"))
+    monkeypatch.setattr(f"{Acceptor.__module__}.cast_vote", lambda *_: vote)
+    with pytest.raises(AssertionError, match=fault):
+        acceptor.handle(VoteRequest("cache", BASE, REPORT), NOW)
+    assert acceptor.votes == {"cache": old}
+
+
+@pytest.mark.slow
+def test_no_message_or_saved_vote_fails_an_assertion() -> None:
+    draw, proposals = Random(1), 0
+    records = [None, BASE, BASE, make_record(0, "a"), make_record(2, "a"), make_record(2, "b")]
+    ballots = [None, Ballot(-1, "b"), Ballot(1, "a"), Ballot(1, "a"), Ballot(2, "b")]
+    for _ in range(50):
+        proposer, acceptor = RecordProposer(BASE, ADDRESSES, "a", draw), Acceptor("v1")
+        proposer.is_forced = draw.random() < 0.5
+        for now in range(0, 60_000, 1000):
+            (record, proposal), (one, other) = (
+                draw.choices(records, k=2),
+                draw.choices(ballots, k=2),
+            )
+            vote = Vote(record, draw.choice([one, proposer.ballot]), other, proposal)
+            with suppress(ValueError):
+                acceptor.votes["cache"] = decode(Vote[Record], encode(vote))
+            with suppress(ValueError):
+                request = VoteRequest("cache", record, REPORT, one, proposal)
+                acceptor.handle(decode(VoteRequest, encode(request)), now)
+            with suppress(ValueError):
+                response = VoteResponse("cache", f"v{draw.randrange(4)}", vote, ())
+                proposer.receive(
+                    draw.choice(ADDRESSES), decode(VoteResponse, encode(response)), now
+                )
+            proposer.advance(make_record(2, "a"), lambda _: True, now)
+            proposals += proposer.proposal is not None
+    assert proposals
