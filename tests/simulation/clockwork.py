@@ -34,10 +34,17 @@ class Processor:
         self._timeline = timeline
         self.is_frozen = False
         self._busy_until = 0.0
+        self._cancel_status: Any = None  # of the scope in which the process was started
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the world around the process is ending, and waits for the process's tasks."""
+        return bool(self._cancel_status.effectively_cancelled)
 
     def adopt_task(self) -> None:
         """Make the current task, and all that it starts, belong to the process."""
         _PROCESSOR.set(self)
+        self._cancel_status = _CORE.current_task()._cancel_status
 
     def freeze(self, is_frozen: bool) -> None:
         """Hold all tasks back, or let them run again."""
@@ -78,14 +85,13 @@ class _Scheduler(trio.abc.Instrument, trio.abc.Clock):
     def deadline_to_sleep_time(self, deadline: float) -> float:
         """Instead of sleeping, run the timeline's actions until a task is ready."""
         timeline, ready = self._timeline, _get_run_queue()
+        self._thaw_cancelled()
         try:
             while not ready and timeline.now < deadline and not self.has_ended:
                 deadline = _CORE.GLOBAL_RUN_CONTEXT.runner.deadlines.next_deadline()
                 when = min(deadline, timeline.next_time)
-                if when == NEVER:
-                    self._thaw()
-                else:
-                    timeline.advance(when)
+                assert when != NEVER, "all tasks wait for ever"
+                timeline.advance(when)
         except Exception as error:
             self._fail(error)
         return 0.0
@@ -94,11 +100,11 @@ class _Scheduler(trio.abc.Instrument, trio.abc.Clock):
         self.failure = self.failure or error
         self.scope.cancel()
 
-    def _thaw(self) -> None:
-        """Let frozen processes end: the run has been cancelled."""
-        assert self._stalled, "all tasks wait for ever"
-        while self._stalled:
-            self._stalled.popitem()[0].freeze(False)
+    def _thaw_cancelled(self) -> None:
+        """Let frozen processes end once the run has been cancelled."""
+        for processor in self._stalled:
+            if processor.is_frozen and processor.is_cancelled:
+                processor.freeze(False)
 
     def task_scheduled(self, task: trio.lowlevel.Task) -> None:
         processor = task.context.get(_PROCESSOR)
