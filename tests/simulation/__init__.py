@@ -22,5 +22,5 @@ synchronous replication.
 - :mod:`.disk`: files, and what remains of them after a power failure.
 
 ``python -m tests.simulation`` runs many seeds (:mod:`.__main__`). :mod:`.growth` counts the control
-traffic of large clusters.
+traffic of large clusters, and :mod:`.replays` has the worked examples of the kernel's guide.
 """

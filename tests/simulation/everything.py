@@ -32,7 +32,7 @@ from tests.simulation.clockwork import Result, run
 from tests.simulation.contents import describe_data
 from tests.simulation.machine import Machine
 from tests.simulation.masters import MasterWatch
-from tests.simulation.network import Network, both_ways
+from tests.simulation.network import End, Network, both_ways
 from tests.simulation.process import PORT, SKEW_SECONDS, Process
 from tests.simulation.sockets import HostNetwork
 from tests.simulation.timeline import Timeline
@@ -191,6 +191,10 @@ class Simulation:
     def set_latency(self, seconds: float) -> None:
         """Replace the network's latency, which the seed has chosen."""
         self._network.latency = seconds
+
+    def tap(self, inspect: Callable[[End, bytes], bool]) -> None:
+        """Show a function all data that are sent from now on. It returns whether they arrive."""
+        self._network.taps.append(inspect)
 
     def delay(self, source: str, target: str, seconds: float) -> None:
         """Add a constant delay to everything that one host sends to another."""

@@ -112,7 +112,7 @@ class SimulatedChild(ForkChild):
         assert not self.pid
         machine = self._machine
         draw = machine.draw
-        if draw.random() < 0.01:
+        if draw.random() < machine.fork_failure_rate:
             raise OSError(errno.EAGAIN, os.strerror(errno.EAGAIN))
         files = machine.files
         steps, code = files.record(work)
@@ -174,6 +174,7 @@ class Machine(Process):
         self.truncations = 0  # of changes that the master lacked
         self.takeovers = 0  # of a master's role, at the request of the master (FAILOVER)
         self.slow_reads = 0  # for which its nodes have tried to fork
+        self.fork_failure_rate = 0.01  # for snapshots and rewrites
         self.read_pace: float | None = None  # see `SimulatedReadChild`
         self.master: Machine | None = None
         # Elements of lists that must exist after the next start if they existed when the node

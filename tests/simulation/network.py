@@ -270,6 +270,8 @@ class Network:
         self.latencies: dict[Route, float] = {}  # where they differ from `latency`
         self.delays: dict[Route, float] = {}  # constant, and added to the latencies
         self.delivered = 0  # packets
+        # Each tap sees what an end sends, and drops it by returning False.
+        self.taps: list[Callable[[End, bytes], bool]] = []
         self.listeners: dict[tuple[str, int], Listener] = {}
         self._draw = draw
         self._silent: set[str] = set()
@@ -367,6 +369,9 @@ class Network:
 
     def carry(self, end: End, data: bytes) -> None:
         """Deliver ``data`` at the other end, in a few chunks."""
+        for tap in self.taps:
+            if not tap(end, data):
+                return
         at = 0
         chunks = 1
         while at < len(data):
