@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -104,7 +105,7 @@ class Router(Component):
         self._subscriptions = Subscriptions(server, handlers, dispatcher)
         logins = Logins(handlers, dispatcher, auth_gate, self._subscriptions.note_login)
         self.rights = Rights(server, dispatcher, broadcasting)
-        cross_slot = CrossSlotRequests(handlers, self.coordination, scripts, broadcasting)
+        cross_slot = CrossSlotRequests(self.coordination, scripts, broadcasting)
         transactions = TransactionRouter(handlers, cross_slot, broadcasting)
         self._watches = transactions.watches
         self.blocking = BlockingRouter(handlers, cross_slot)
@@ -125,7 +126,9 @@ class Router(Component):
 
         self._peers = Peers(server, dispatcher, self.discovery, self._isolation, siblings)
         add_server_handlers(handlers, broadcasting)
-        clients = ClusterClients(handlers, dispatcher, self._peers, self._start)
+        clients = ClusterClients(
+            handlers, dispatcher, self._peers, broadcasting, scripts, self._start
+        )
         broadcasting.observers[b"acl|deluser"] = clients.disconnect_users
         broadcasting.observers[b"script|flush"] = clients.flush_scripts_elsewhere
         ConfigRouting(
@@ -136,7 +139,10 @@ class Router(Component):
         self._colocation = Colocation(dispatcher, self.discovery, affinity, self._start)
         self._drain = Drain(server, self._peers, self.coordination, siblings)
         self._totals: WorkerTotals | None = None
-        if siblings is not None:
+        if siblings is None:
+            pause = partial(clients.begin, clients.pause)
+            handlers[b"client|pause"] = handlers[b"client|unpause"] = pause
+        else:
             WorkerState(handlers, siblings, broadcasting, clients, self.rights.log)
             self._totals = WorkerTotals(
                 siblings, broadcasting, self._info, self.coordination.patterns

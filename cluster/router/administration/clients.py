@@ -20,8 +20,10 @@ import trio
 
 from sentrio.cluster.router.administration.peers import Peers, find_id_base
 from sentrio.cluster.router.call import Call
-from sentrio.cluster.router.client import Client, Handler, Handlers
+from sentrio.cluster.router.client import Client, Handlers
+from sentrio.cluster.router.planning.scripts import ScriptPlans
 from sentrio.cluster.router.sessions.blocking.registry import GRACE_MS
+from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import NO_NODE
 from sentrio.cluster.router.upstream.identity import ROUTER_LOGIN, Login
@@ -92,21 +94,23 @@ class ClusterClients:
         handlers: Handlers,
         dispatcher: Dispatcher,
         peers: Peers,
+        broadcasting: Broadcasting,
+        scripts: ScriptPlans,
         start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
         self._dispatcher = dispatcher
         self._engine = dispatcher.engine
         self._peers = peers
+        self._broadcasting = broadcasting
+        self._scripts = scripts
         self._start = start
         for name, operation in (
             (b"client|list", self._list),
             (b"client|kill", self._kill),
             (b"client|unblock", self._unblock),
-            (b"client|pause", self.pause),
-            (b"client|unpause", self.pause),
         ):
             handlers[name] = partial(self.begin, operation)
-        handlers[b"script|flush"] = partial(self._flush_scripts, handlers[b"script|flush"])
+        handlers[b"script|flush"] = self._flush_scripts
 
     def begin(self, operation: Operation, client: Client, call: Call) -> Reply:
         """Block the client until ``operation`` has returned its reply."""
@@ -261,10 +265,13 @@ class ClusterClients:
         if wire[0] != ERROR:
             self._start(repeat)
 
-    def _flush_scripts(self, flush: Handler, client: Client, call: Call) -> Reply:
-        if client.session.is_proxy:
-            self.flush_scripts_elsewhere(client, call.argv, OK.wire)
-        return flush(client, call)
+    def _flush_scripts(self, client: Client, call: Call) -> Reply:
+        if not client.session.is_proxy:
+            return self._broadcasting.broadcast(client, call)
+        # A peer router sent this, and has flushed the nodes itself.
+        self.flush_scripts_elsewhere(client, call.argv, OK.wire)
+        self._scripts.forget_all()
+        return OK
 
     # Sending requests to the nodes and the other routers.
 

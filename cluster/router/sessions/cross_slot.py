@@ -6,7 +6,7 @@ from __future__ import annotations
 from functools import partial
 
 from sentrio.cluster.router.call import MULTI_SLOT, Call
-from sentrio.cluster.router.client import Client, Handlers
+from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.execution.coordination import Coordination
 from sentrio.cluster.router.planning.keys import is_divisible
 from sentrio.cluster.router.planning.planner import find_positions, is_script
@@ -35,7 +35,6 @@ class CrossSlotRequests:
 
     def __init__(
         self,
-        handlers: Handlers,
         coordination: Coordination,
         scripts: ScriptPlans,
         broadcasting: Broadcasting,
@@ -44,7 +43,6 @@ class CrossSlotRequests:
         self.scripts = scripts
         self.planner = scripts.planner
         self._dispatcher = coordination.dispatcher
-        handlers[b"script|flush"] = partial(self._flush_scripts, broadcasting)
         broadcasting.reply_filters |= {
             b"script|load": self._note_load,
             b"script|flush": self._note_flush,
@@ -82,12 +80,6 @@ class CrossSlotRequests:
             request.may_share = False
             client.send(request)
         return NO_REPLY
-
-    def _flush_scripts(self, broadcasting: Broadcasting, client: Client, call: Call) -> Reply:
-        if not client.session.is_proxy:
-            return broadcasting.broadcast(client, call)
-        self.scripts.forget_all()  # a peer router sent this, and has flushed the nodes itself
-        return OK
 
     def choose_slot(self, command: Command, argv: list[bytes], slot: int) -> int:
         """Return a slot of the node that should execute a request, NO_SLOT, or MULTI_SLOT.
