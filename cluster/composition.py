@@ -26,9 +26,11 @@ from sentrio.cluster.member.commands.slot_imports import SlotImportCommands
 from sentrio.cluster.member.commands.slot_moves import SlotMoveCommands
 from sentrio.cluster.member.commands.slot_stats import SlotStatsCommand
 from sentrio.cluster.member.commands.slots import SlotCommands
+from sentrio.cluster.member.restrictions import refuse_without_cluster
 from sentrio.node.config import ConfigFileError
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.interception import Interception
 
 if TYPE_CHECKING:
     from sentrio.node.composition import NodeComponents
@@ -45,6 +47,7 @@ def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
         )
     engine = server.engine
     if not config.boolean("cluster-enabled"):
+        engine.table.intercept(Interception.CLUSTER_SUPPORT, refuse_without_cluster)
         BusDebugging(node.debugging, None)
         return [*_list_cluster_commands(engine, node), *_list_managed_commands(engine, node)]
     # The imports are here, so that a node spends no memory on the modules that it does not use.

@@ -14,9 +14,10 @@ import trio
 from sentrio.node.config.syntax import decode, encode
 from sentrio.node.engine.arguments import help_reply, integer
 from sentrio.node.engine.blocking import Wait
-from sentrio.node.engine.command import Group
+from sentrio.node.engine.command import Command, Group, Handler
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.interception import Interception
 from sentrio.node.engine.proxies import check_hello
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.ports import MAX_PORT
@@ -137,15 +138,13 @@ class SentinelCommands(Component):
         self._driver = driver
         self._machine = driver.machine
         self._nursery: trio.Nursery | None = None
+        self.engine.table.intercept(Interception.SENTINEL_HELLO, self._publish)
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
 
     def sections(self) -> Sequence[Section]:
         return (Section("Sentinel", self._collect),)
-
-    def installed(self) -> None:
-        self.engine.table.commands[b"publish"].handler = self._publish
 
     async def run(self) -> None:
         async with trio.open_nursery() as self._nursery:
@@ -241,7 +240,9 @@ class SentinelCommands(Component):
         """Return "sentinel" and the names of the monitored masters."""
         return [b"sentinel", [encode(name) for name in self._state.masters]]
 
-    def _publish(self, ctx: Session, argv: list[bytes]) -> Reply:
+    def _publish(
+        self, command: Command, handler: Handler, ctx: Session, argv: list[bytes]
+    ) -> Reply:
         """Execute PUBLISH, which other sentinels use to send their hello messages."""
         if argv[1] != HELLO_CHANNEL:
             raise ReplyError(b"ERR Only HELLO messages are accepted by Sentinel instances.")

@@ -19,9 +19,10 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.member.slot_contents import BATCH_KEYS
 from sentrio.cluster.member.slot_moves.grant_guard import list_requests
 from sentrio.cluster.member.slot_moves.other_databases import make_migrate
-from sentrio.node.engine.command import Command
+from sentrio.node.engine.command import Command, Handler
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ROUTE
+from sentrio.node.engine.interception import Interception
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.engine.strategy import Strategy
 from sentrio.node.protocol import traits
@@ -71,6 +72,7 @@ class SentKeys(Component):
         self._interruptions = 0
         self._is_guarding = False
         self._resend_at_ns = 0
+        engine.table.intercept(Interception.MIGRATION_FENCE, self._restore)
         migration.transfer_logs.append(self)
         cluster.sync.on_take_over.append(self._update_guard)
 
@@ -186,21 +188,18 @@ class SentKeys(Component):
 
     # The target's side: checking fencing tokens.
 
-    def installed(self) -> None:
-        command = self.engine.table.commands[b"restore-asking"]
-        restore = command.handler
-
-        def fenced(ctx: Session, argv: list[bytes]) -> Reply:
-            if self._shard.is_serving:
-                self._check_token(ctx.info.name)
-            # To a router's clients, a key that arrives from another shard has not changed.
-            self._routed.is_muted = key_slot(argv[1]) in self._cluster.state.importing
-            try:
-                return restore(ctx, argv)
-            finally:
-                self._routed.is_muted = False
-
-        command.handler = fenced
+    def _restore(
+        self, command: Command, handler: Handler, ctx: Session, argv: list[bytes]
+    ) -> Reply:
+        """Run RESTORE-ASKING, unless the sender's token is outdated."""
+        if self._shard.is_serving:
+            self._check_token(ctx.info.name)
+        # To a router's clients, a key that arrives from another shard has not changed.
+        self._routed.is_muted = key_slot(argv[1]) in self._cluster.state.importing
+        try:
+            return handler(ctx, argv)
+        finally:
+            self._routed.is_muted = False
 
     def _check_token(self, client_name: bytes) -> None:
         found = TOKEN.fullmatch(client_name)

@@ -14,10 +14,12 @@ from sentrio.cluster.member.commands.slots import SlotCommands
 from sentrio.cluster.member.component import ClusterMode
 from sentrio.cluster.member.config_file import SEAL
 from sentrio.cluster.member.node_view import NodeView
+from sentrio.cluster.member.restrictions import enforce_limits
 from sentrio.cluster.member.slot_moves.other_databases import OtherDatabases
 from sentrio.cluster.member.subscriptions import AnnouncedSubscriptions
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import STAGE_ROUTE
+from sentrio.node.engine.interception import Interception
 from sentrio.node.scrub.small_files import add_sealed_file
 
 if TYPE_CHECKING:
@@ -54,6 +56,7 @@ def install_member(server: Server, node: NodeComponents, cluster: ClusterMode) -
     )
     add_sealed_file(node.scrub, file.copy_path, SEAL, cluster.saver.save_now, lambda: file.has_copy)
     engine.guards.add(STAGE_ROUTE, redirector.guard)
+    engine.table.intercept(Interception.CLUSTER_LIMITS, enforce_limits)
     queries = ClusterQueries(engine, cluster, redirector)
     node.telemetry.fields.append(queries.collect_info)
     return [

@@ -23,6 +23,7 @@ The declarations follow Redis's ``src/commands/*.json`` and the replies of ``COM
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from librt.vecs import vec
@@ -30,10 +31,11 @@ from mypy_extensions import i64
 
 from sentrio.node.acl.categories import CATEGORIES
 from sentrio.node.engine.blocking_arguments import BlockingArguments
+from sentrio.node.engine.interception import Interception
 from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
 from sentrio.node.engine.strategy import Strategy
 from sentrio.node.protocol.number import parse_integer
-from sentrio.node.protocol.resp import Error
+from sentrio.node.protocol.resp import Error, Reply, ReplyError
 from sentrio.node.protocol.traits import parse_traits
 
 # Flags, in the order in which COMMAND INFO lists them.
@@ -309,6 +311,7 @@ class CommandSpec:
         "variants",
         "merge",
         "traits",
+        "intercepted_by",
         "group",
         "since",
         "complexity",
@@ -338,6 +341,7 @@ class CommandSpec:
         variants: dict[bytes, Strategy],
         merge: str,
         traits: int,
+        intercepted_by: Sequence[Interception],
         group: str,
         since: str,
         complexity: str,
@@ -362,6 +366,7 @@ class CommandSpec:
         self.variants = variants
         self.merge = merge
         self.traits = traits
+        self.intercepted_by = tuple(intercepted_by)
         self.group = group
         self.since = since
         self.complexity = complexity
@@ -394,6 +399,10 @@ def _find_only_key(spec: CommandSpec) -> int:
     return first if first == last and not is_movable and spec.keys and spec.keys[0].is_key else 0
 
 
+def _call_retired(session: object, argv: list[bytes]) -> Reply:
+    raise ReplyError(unknown_command(argv).text)
+
+
 class Command:
     """A command as installed in one engine: its declaration, bound handler and statistics.
 
@@ -404,7 +413,8 @@ class Command:
     traits    a combination of :mod:`sentrio.node.protocol.traits`, including its container's
     access    ACCESS_READ or ACCESS_WRITE if its reply depends on the data, otherwise 0
     only_key  the index of its key if it always has exactly one, otherwise 0
-    handler   called as ``handler(session, argv)``, see :meth:`Group.command`
+    handler   called as ``handler(session, argv)``, see :meth:`Group.command`. It is the declared
+              function, within this engine's interceptors for ``spec.intercepted_by``
 
     ``CommandTable.install`` creates it from a :class:`CommandSpec`. It corresponds to ``struct
     redisCommand``, and its counters appear in INFO commandstats and latencystats.
@@ -422,6 +432,7 @@ class Command:
         "key_kind",
         "is_reserved",
         "handler",
+        "_declared_handler",
         "subcommands",
         "lookup",
         "container",
@@ -432,11 +443,11 @@ class Command:
         "failed",
     )
 
-    def __init__(self, spec: CommandSpec, handler: Handler) -> None:
+    def __init__(self, spec: CommandSpec, handler: Handler, extra_flags: int = 0) -> None:
         self.spec = spec
         self.name: bytes = spec.name.encode()
         self.arity = spec.arity
-        self.flags = spec.flags
+        self.flags = spec.flags | extra_flags
         self.strategy = spec.strategy
         self.traits = spec.traits
         self.access = _find_access(spec.name, spec.flags)
@@ -444,6 +455,7 @@ class Command:
         self.key_kind = -1  # how a node of a cluster finds its keys; -1 until the first request
         self.is_reserved = False  # with `protected-control`, it needs the cluster secret
         self.handler = handler
+        self._declared_handler = handler
         self.container: Command | None = None  # the parent of a subcommand
         self.subcommands: dict[bytes, Command] | None = None  # by lower-case name, for containers
         self.lookup: dict[bytes, Command] | None = None  # the same, by upper-case name
@@ -456,6 +468,19 @@ class Command:
         self.histogram: vec[i64] = vec[i64]([0] * HISTOGRAM_BUCKETS)
         self.rejected = 0  # requests that were refused before the handler ran
         self.failed = 0  # calls that returned an error
+
+    def apply_interceptors(self, interceptors: Mapping[Interception, Handler]) -> None:
+        """Rebuild ``handler`` with those of the ``interceptors`` that the declaration names."""
+        handler = self._declared_handler
+        for point in self.spec.intercepted_by[::-1]:
+            if point in interceptors:
+                handler = partial(interceptors[point], self, handler)
+        self.handler = handler
+
+    def retire(self) -> None:
+        """Make further calls fail as if the command were unknown, and release its handler."""
+        self.handler = self._declared_handler = _call_retired
+        self.word = None
 
     @property
     def calls(self) -> int:
@@ -604,6 +629,7 @@ class Group:
         variants: Mapping[bytes, str] | None = None,
         merge: str = "",
         traits: str = "",
+        intercepted_by: str = "",
         since: str,
         complexity: str = "",
         summary: str,
@@ -634,6 +660,9 @@ class Group:
         merge        how a router merges several nodes' replies, if not by the ``response_policy``
                      tip: a name from MERGES in `cluster/router/planning/merging.py`
         traits       names from :mod:`sentrio.node.protocol.traits`; KeyError for an unknown one
+        intercepted_by
+                     the values of :class:`Interception` at which other components may run code
+                     around the handler, outermost first; ValueError for an unknown one
         syntax       the arguments without the name, in the notation of :mod:`.syntax`
         awaits       for a command that blocks on keys: takes a request and the time in Unix
                      milliseconds, and returns what it waits for, or raises ReplyError
@@ -656,6 +685,7 @@ class Group:
                 variants=variants,
                 merge=merge,
                 traits=traits,
+                intercepted_by=intercepted_by,
                 since=since,
                 complexity=complexity,
                 summary=summary,
@@ -714,6 +744,7 @@ class Group:
         variants: Mapping[bytes, str] | None = None,
         merge: str = "",
         traits: str = "",
+        intercepted_by: str = "",
         complexity: str = "",
         syntax: str = "",
         awaits: WaitParser | None = None,
@@ -732,6 +763,9 @@ class Group:
         implied = _implied_categories(bits, group, bool(function))
         if self.category and function is not None:
             implied.add(group if self.module else self.category)
+        points = [Interception(word) for word in intercepted_by.split()]
+        if group == "cluster" and not self.module:
+            points.insert(0, Interception.CLUSTER_SUPPORT)
         self.specs.append(
             CommandSpec(
                 name,
@@ -744,6 +778,7 @@ class Group:
                 variants={word: Strategy(text) for word, text in (variants or {}).items()},
                 merge=merge or _find_tip(tips, "response_policy:"),
                 traits=parse_traits(traits),
+                intercepted_by=points,
                 group=group,
                 since=since,
                 complexity=complexity,

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from types import MethodType
 
+from sentrio.node.acl.control import is_reserved
 from sentrio.node.engine.command import (
     MAY_REPLICATE,
     MODULE,
@@ -13,11 +14,17 @@ from sentrio.node.engine.command import (
     Command,
     CommandSpec,
     Group,
+    Handler,
     unknown_command,
 )
+from sentrio.node.engine.interception import Interception
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
+
+# Takes the command, the handler that it wraps, the session and the request. It either calls
+# ``handler(session, argv)`` or replies in its place, and may raise ReplyError.
+Interceptor = Callable[[Command, Handler, Session, list[bytes]], Reply]
 
 
 class CommandTable:
@@ -29,7 +36,7 @@ class CommandTable:
       append-only files and replication streams.
     """
 
-    __slots__ = ("commands", "lookup", "foreign", "flag_readers", "_renamed")
+    __slots__ = ("commands", "lookup", "foreign", "flag_readers", "_renamed", "_interceptors")
 
     def __init__(self) -> None:
         self.commands: dict[bytes, Command] = {}
@@ -40,18 +47,38 @@ class CommandTable:
         # flags.
         self.flag_readers: dict[bytes, Callable[[Command, list[bytes]], int]] = {}
         self._renamed: dict[bytes, Command] = {}  # renamed or disabled commands, by original name
+        self._interceptors: dict[Interception, Interceptor] = {}
 
     def install(self, group: Group, owner: object | None = None) -> None:
         """Add a group's commands. With ``owner``, bind the handlers to it as methods."""
         for spec in group.specs:
             self._install(spec, owner)
 
+    def intercept(self, point: Interception, interceptor: Interceptor) -> None:
+        """Run ``interceptor`` around each command that declares ``point`` (:mod:`.interception`).
+
+        This includes commands that are renamed, or installed later. Raises ValueError if the point
+        already has an interceptor.
+        """
+        if point in self._interceptors:
+            raise ValueError(f"{point} already has an interceptor: declare another point")
+        self._interceptors[point] = interceptor
+        for command in self.list_originals().values():
+            command.apply_interceptors(self._interceptors)
+            if command.subcommands is not None:
+                for subcommand in command.subcommands.values():
+                    subcommand.apply_interceptors(self._interceptors)
+
+    def reserve_control_commands(self) -> None:
+        """Mark the installed commands that need the cluster secret with `protected-control`."""
+        for command in self.walk():
+            command.is_reserved = is_reserved(command)
+
     def remove(self, group: Group) -> None:
         """Remove a group's commands. Requests for them that a transaction has queued will fail."""
         for command in self.walk():
             if command.spec in group.specs:
-                command.handler = _call_removed
-                command.word = None
+                command.retire()
         for table in (self.commands, self.lookup, self._renamed):
             for name in [name for name, each in table.items() if each.spec in group.specs]:
                 del table[name]
@@ -85,6 +112,7 @@ class CommandTable:
         else:
             handler = function
         command = Command(spec, handler)
+        command.apply_interceptors(self._interceptors)
         container, bar, name = spec.name.partition("|")
         if bar:
             parent = self.commands[container.encode()]
@@ -170,10 +198,6 @@ class CommandTable:
             return found
         command = self.foreign.get(argv[0].lower())
         return found if command is None else command
-
-
-def _call_removed(session: Session, argv: list[bytes]) -> Reply:
-    raise ReplyError(unknown_command(argv).text)
 
 
 def _call_container(session: Session, argv: list[bytes]) -> Reply:

@@ -118,6 +118,7 @@ _HISTORY: Final = [
     traits="restores",
     categories="keyspace dangerous",
     group="server",
+    intercepted_by="migration_fence",
     since="3.0.0",
     complexity=_COMPLEXITY,
     summary="Creates a key in a slot that is being imported. Used by MIGRATE.",

@@ -113,9 +113,7 @@ def adapt_flags(command_flags: int, script_flags: int | None) -> int:
 
 def _make_check(flags: int | None) -> Command:
     """Return a placeholder command with the command flags that a script's flags imply."""
-    command = Command(_CHECKS.specs[0], _placeholder)
-    command.flags = adapt_flags(command.flags, flags)
-    return command
+    return Command(_CHECKS.specs[0], _placeholder, extra_flags=adapt_flags(0, flags))
 
 
 _PLAIN: Final = _make_check(None)

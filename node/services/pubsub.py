@@ -569,6 +569,7 @@ class PubSub(Component):
         3,
         "pubsub loading stale fast may_replicate",
         traits="batchable publishes always_writes",
+        intercepted_by="sentinel_hello",
         since="2.0.0",
         complexity=(
             "O(N+M) where N is the number of clients subscribed to the receiving channel and M is "

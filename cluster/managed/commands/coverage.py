@@ -8,14 +8,13 @@ compares the masters' replies (`cluster/router/sessions/broadcasting.py`).
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.managed.commands.family import ManagedFamily
 from sentrio.cluster.member.slot_keys import ForeignSlots
 from sentrio.cluster.protocol.state import slot_bitmap, slot_bits
-from sentrio.node.acl.selector import KEY_REPORTS
-from sentrio.node.engine.command import Group, Handler
+from sentrio.node.engine.command import Command, Group, Handler
+from sentrio.node.engine.interception import Interception
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.protocol.slots import SLOTS
@@ -40,14 +39,11 @@ class CoverageCommand(ManagedFamily):
     def __init__(self, engine: Engine, cluster: ManagedCluster | None) -> None:
         super().__init__(engine, cluster)
         self._promised: dict[Session, tuple[int, int]] = {}
+        if cluster is not None:
+            engine.table.intercept(Interception.COVERAGE_CHECK, self._report)
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
-
-    def installed(self) -> None:
-        for name in KEY_REPORTS if self._cluster is not None else ():
-            command = self.engine.table.list_originals()[name]
-            command.handler = partial(self._report, command.handler)
 
     def session_closed(self, session: Session) -> None:
         self._promised.pop(session, None)
@@ -75,7 +71,7 @@ class CoverageCommand(ManagedFamily):
         own = slot_bits((state.myself.master or state.myself).slots)
         return own & ~hidden, ForeignSlots(state).select(ALL_SLOTS) | hidden
 
-    def _report(self, handler: Handler, ctx: Session, argv: list[bytes]) -> Reply:
+    def _report(self, command: Command, handler: Handler, ctx: Session, argv: list[bytes]) -> Reply:
         """Run a command of ``KEY_REPORTS``, unless a slot has moved since CLUSTER COVERAGE.
 
         A slot can move in between if the command arrives late or is postponed. The reply is then

@@ -10,7 +10,6 @@ one starts over. The pages grow each time, so that the scan ends even if its key
 
 from __future__ import annotations
 
-from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
@@ -18,8 +17,9 @@ from sentrio.cluster.member.routing import DOWN, TRY_AGAIN, UNBOUND
 from sentrio.cluster.member.scan_order import split_cursor
 from sentrio.cluster.member.slot_keys import scan_slots
 from sentrio.cluster.protocol.state import slot_bits
-from sentrio.node.engine.command import Handler
+from sentrio.node.engine.command import Command, Handler
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.interception import Interception
 from sentrio.node.engine.options import scan_cursor, scan_options, scan_reply
 from sentrio.node.engine.proxies import note_refusal, serves_router
 from sentrio.node.engine.session import Session
@@ -39,19 +39,17 @@ MIN_COUNTS: Final = (1, 2_000, 20_000, 200_000)  # by the number of restarts
 
 
 class RoutedScans(Component):
-    """Replaces the scan commands for requests that come from a router, also within scripts."""
+    """Intercepts the scan commands for requests that come from a router, also within scripts."""
 
     def __init__(self, engine: Engine, cluster: ManagedCluster) -> None:
         super().__init__(engine)
         self._cluster = cluster
+        engine.table.intercept(Interception.ROUTED_KEY_SCAN, self._scan_keys)
+        engine.table.intercept(Interception.ROUTED_ELEMENT_SCAN, _scan_collection)
 
-    def installed(self) -> None:
-        commands = self.engine.table.list_originals()
-        commands[b"scan"].handler = partial(self._scan_keys, commands[b"scan"].handler)
-        for name in (b"hscan", b"sscan", b"zscan"):
-            commands[name].handler = partial(_scan_collection, commands[name].handler)
-
-    def _scan_keys(self, handler: Handler, ctx: Session, argv: list[bytes]) -> Reply:
+    def _scan_keys(
+        self, command: Command, handler: Handler, ctx: Session, argv: list[bytes]
+    ) -> Reply:
         """Return a page that ends, at the latest, before a slot that this node does not serve."""
         if not serves_router(ctx):
             return handler(ctx, argv)
@@ -85,7 +83,7 @@ class RoutedScans(Component):
         return TRY_AGAIN if state.up else DOWN
 
 
-def _scan_collection(handler: Handler, ctx: Session, argv: list[bytes]) -> Reply:
+def _scan_collection(command: Command, handler: Handler, ctx: Session, argv: list[bytes]) -> Reply:
     if not serves_router(ctx):
         return handler(ctx, argv)
     tag, position = divmod(scan_cursor(argv[2]), POSITION_COUNT)

@@ -14,16 +14,15 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Callable
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.managed.protocol.definitions import LIBRARY, Definition, Proposal
 from sentrio.cluster.managed.sharing.scope import NOTHING
 from sentrio.cluster.transactions.shard.scratch import make_session
 from sentrio.node.config.syntax import decode
-from sentrio.node.engine.command import Command
+from sentrio.node.engine.command import Command, Handler
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
-from sentrio.node.protocol import traits
+from sentrio.node.engine.interception import Interception
 from sentrio.node.protocol.resp import NO_REPLY, Reply, ReplyError
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.payload import DumpError, load_libraries
@@ -65,11 +64,7 @@ class SharedLibraries(Component):
         self._reviewed = -1  # the generation of `Sharing.definitions` with which all states agree
         self._sharing.followers.append(self._follow)
         self.engine.keyspace.logged_states[LOG_NAME] = self
-
-    def installed(self) -> None:
-        for command in self.engine.table.walk():
-            if command.traits & traits.CHANGES_LIBRARIES:
-                command.handler = partial(self._execute, command, command.handler)
+        self.engine.table.intercept(Interception.SHARED_LIBRARIES, self._execute)
 
     def idle_time(self) -> float:
         return MAX_IDLE_SECONDS
@@ -86,13 +81,9 @@ class SharedLibraries(Component):
     # Changes made by commands at this node.
 
     def _execute(
-        self,
-        command: Command,
-        handler: Callable[[Session, list[bytes]], Reply],
-        ctx: Session,
-        argv: list[bytes],
+        self, command: Command, handler: Handler, ctx: Session, argv: list[bytes]
     ) -> Reply:
-        """Run FUNCTION's original handler, and log the changes for the sentinels' catalog."""
+        """Run FUNCTION's handler, and log the changes for the sentinels' catalog."""
         sharing = self._sharing
         if ctx.is_replaying or not self._state.myself.slot_count:
             return handler(ctx, argv)

@@ -30,9 +30,10 @@ from sentrio.cluster.managed.sharing.scope import (
 from sentrio.node.acl.users import DEFAULT, UsersFileError
 from sentrio.node.config import ConfigError, LoadingError, SetError
 from sentrio.node.config.syntax import decode
-from sentrio.node.engine.command import LOADING, WRITE, Command
+from sentrio.node.engine.command import LOADING, WRITE, Command, Handler
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_ACL
+from sentrio.node.engine.interception import Interception
 from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 
@@ -81,9 +82,7 @@ class SharedSettings(Component):
         self._sharing.followers.append(self._follow)
         server.config.on_change("protected-mode", self._check_protected_mode)
         server.shutdown_hooks.append(lambda _: self._baseline.save())
-
-    def installed(self) -> None:
-        recorders: dict[bytes, ChangeRecorder] = {
+        self._recorders: dict[bytes, ChangeRecorder] = {
             b"config|set": self._record_directives,
             b"config|rewrite": self._record_rewrite,
             b"acl|setuser": lambda argv: self._record_users(argv[2:3]),
@@ -91,11 +90,9 @@ class SharedSettings(Component):
             b"acl|load": self._record_acl_load,
             b"acl|save": self._record_acl_save,
         }
-        for command in self.engine.table.walk():
-            if command.name in recorders:
-                command.handler = partial(
-                    self._execute, command, command.handler, recorders[command.name]
-                )
+        self.engine.table.intercept(Interception.SHARED_SETTINGS, self._execute)
+
+    def installed(self) -> None:
         self._baseline = Baseline(self._server, self._state.myself.name)
         self._versions = self._baseline.load()
         self._baseline.add_to(self._scrub)
@@ -126,21 +123,16 @@ class SharedSettings(Component):
     # Changes made by commands at this node.
 
     def _execute(
-        self,
-        command: Command,
-        handler: Callable[[Session, list[bytes]], Reply],
-        record: ChangeRecorder,
-        ctx: Session,
-        argv: list[bytes],
+        self, command: Command, handler: Handler, ctx: Session, argv: list[bytes]
     ) -> Reply:
-        """Run the original handler, and propose a router's change to the sentinels' catalog."""
+        """Run the command's handler, and propose a router's change to the sentinels' catalog."""
         sharing = self._sharing
         scope = sharing.scope if ctx.is_proxy else NOTHING
         is_awaited = is_shared(command, argv, scope)
         if is_awaited and not sharing.prepare(ctx, argv, self._measure_growth(command, argv)):
             return NO_REPLY
         reply = handler(ctx, argv)
-        changes = record(argv)
+        changes = self._recorders[command.name](argv)
         if ctx.is_proxy:
             sharing.routed_directives.update(name for kind, name in changes if kind == DIRECTIVE)
         if REQUIREPASS in changes:

@@ -12,16 +12,14 @@ from typing import Final
 
 from sentrio.cluster.member.authority import postpone
 from sentrio.cluster.member.commands.family import ClusterFamily, expand_ranges, parse_slot
-from sentrio.cluster.member.restrictions import restrict_commands
 from sentrio.cluster.member.slot_contents import BATCH_KEYS
 from sentrio.cluster.protocol.slot_moves import RESTARTED
 from sentrio.cluster.protocol.state import ClusterNode, slot_bits
 from sentrio.node.engine.arguments import SYNTAX_ERROR, arity_error, integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.cursor import ArgumentCursor
-from sentrio.node.engine.proxies import CLUSTER_DISABLED
 from sentrio.node.engine.session import Session
-from sentrio.node.protocol import refusals, traits
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET, MAX_PORT
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
@@ -115,15 +113,6 @@ class ClusterCommands(ClusterFamily):
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
-
-    def installed(self) -> None:
-        if self._cluster is not None:
-            restrict_commands(self.engine)
-            return
-        for command in self.engine.table.walk():
-            # READONLY and READWRITE also apply to standalone replicas (CLIENT CAPA redirect).
-            if command.spec.group == GROUP.name and not command.traits & traits.ALLOW_STANDALONE:
-                command.handler = _refuse_clients if command.traits & traits.REPLICATED else _refuse
 
     def _changed(self, flush: bool = True) -> Status:
         """Return OK, and hold the reply until the changed cluster state is synced to disk.
@@ -679,18 +668,6 @@ class ClusterCommands(ClusterFamily):
         """Return lines of text."""
         self._mode  # noqa: B018 raises
         return [Status(line.encode()) for line in HELP]
-
-
-def _refuse(ctx: Session, argv: list[bytes]) -> Reply:
-    raise ReplyError(CLUSTER_DISABLED)
-
-
-def _refuse_clients(ctx: Session, argv: list[bytes]) -> Reply:
-    """Refuse the command from a client, but ignore it in a replication stream or an AOF.
-
-    An error for a replayed command would be taken to mean that the data have diverged.
-    """
-    return OK if ctx.is_replaying else _refuse(ctx, argv)
 
 
 def _drop_timeout(argv: list[bytes]) -> list[bytes]:

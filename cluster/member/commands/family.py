@@ -19,7 +19,10 @@ BAD_SLOT: Final = b"ERR Invalid or out of range slot"
 
 
 class ClusterFamily(Component):
-    """A family of commands. ``cluster`` is None without cluster mode."""
+    """A family of commands. ``cluster`` is None without cluster mode.
+
+    The commands are then refused before their handlers run (``Interception.CLUSTER_SUPPORT``).
+    """
 
     def __init__(self, engine: Engine, cluster: ClusterMode | None) -> None:
         super().__init__(engine)

@@ -6,7 +6,6 @@ scripts, transactions and modules.
 
 from __future__ import annotations
 
-from sentrio.node.acl.control import is_reserved
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 
 
@@ -14,8 +13,7 @@ class ControlProtection(Component):
     """Refuses the commands that `protected-control` reserves for operators and other servers."""
 
     def installed(self) -> None:
-        for command in self.engine.table.walk():
-            command.is_reserved = is_reserved(command)
+        self.engine.table.reserve_control_commands()
 
     def idle_time(self) -> float:
         return MAX_IDLE_SECONDS

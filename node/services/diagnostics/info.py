@@ -110,6 +110,7 @@ class Information(Component):
         categories="dangerous",
         across_shards="live_masters",
         traits="all_keys statistics",
+        intercepted_by="coverage_check",
         since="1.0.0",
         complexity="O(1)",
         summary="Returns information and statistics about the server.",

@@ -348,6 +348,7 @@ def _find_keys(argv: Sequence[bytes]) -> list[tuple[int, tuple[str, ...]]]:
     key_finder=_find_keys,
     across_shards="sort",
     categories="-keyspace set sortedset list dangerous",
+    intercepted_by="cluster_limits",
     since="1.0.0",
     complexity="O(N+M*log(M)), N being the number of elements and M that of those returned; "
     "O(N) without sorting",
@@ -368,6 +369,7 @@ def sort(ctx: Session, argv: list[bytes]) -> Reply:
     key_finder=lambda argv: [(1, ("RO", "access"))],
     across_shards="sort",
     categories="-keyspace set sortedset list dangerous",
+    intercepted_by="cluster_limits",
     since="7.0.0",
     complexity="O(N+M*log(M)), N being the number of elements and M that of those returned; "
     "O(N) without sorting",
