@@ -626,7 +626,7 @@ class ConfigFile:
     """
 
     def __init__(
-        self, config: Config, files: Files, on_damage: Callable[[str], None] = lambda _: None
+        self, config: Config, files: Files, on_damage: Callable[[str], None] | None = None
     ) -> None:
         self.path = config.file
         self._on_damage = on_damage
@@ -718,7 +718,8 @@ class ConfigFile:
         if content == self._set_aside:
             return  # already copied; this is the retry of a failed save
         self._set_aside = content
-        self._on_damage(f"{self.path} is damaged: it has {fault}")
+        if self._on_damage is not None:
+            self._on_damage(f"{self.path} is damaged: it has {fault}")
         outcome = "No copy of it can be kept."
         with contextlib.suppress(OSError):
             # Only the owner may read the copy, because it contains passwords.

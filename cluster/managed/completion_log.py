@@ -96,7 +96,6 @@ class CompletionLog(Component):
         # that generator's sequence unchanged.
         self._key = sha256(repr(self.engine.keyspace.random.getstate()).encode()).digest()
         self.engine.keyspace.logged_states[COMPLETIONS] = self
-        self.engine.recorder.make_entry = self._make_entry
         sync.on_take_over.append(self._begin)
         sync.on_event.append(self._check_role)
 
@@ -203,7 +202,7 @@ class CompletionLog(Component):
             stream_id = b":".join((shard, self.table.epoch, name))
             self._unlogged.append(encode_open(name))
             self._log_waiting()
-        stream = RecordedStream(session, name)
+        stream = RecordedStream(session, name, self._make_entry)
         stream.is_ended = not is_recording
         self.engine.reply(session, None if stream.is_ended else stream_id)
         if name:

@@ -34,7 +34,6 @@ def install_member(server: Server, node: NodeComponents, cluster: ClusterMode) -
     engine.cluster = NodeView(cluster)
     BusDebugging(node.debugging, cluster)
     redirector = cluster.redirector
-    engine.tentative.serves_all_keys = redirector.serves_all_keys
 
     def configure() -> None:
         redirector.endpoint = ENDPOINTS[config.text("cluster-preferred-endpoint-type")]

@@ -20,6 +20,7 @@ class NodeView:
     def __init__(self, cluster: ClusterMode) -> None:
         self._cluster = cluster
         self._state = cluster.state
+        self._redirector = cluster.redirector
 
     @property
     def node_id(self) -> str:
@@ -33,6 +34,9 @@ class NodeView:
 
     def is_slot_open(self, slot: int) -> bool:
         return slot in self._state.migrating or slot in self._state.importing
+
+    def serves_all_keys(self) -> bool:
+        return self._redirector.serves_all_keys()
 
     def list_shard_slots(self) -> list[tuple[int, int]]:
         myself = self._state.myself

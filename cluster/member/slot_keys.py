@@ -132,10 +132,6 @@ class DepartingKeys:
         return bool(self.slots or self._state.stale_slots or self.keys)
 
 
-def _select_none(slots: int) -> int:
-    return 0
-
-
 class SlotIndex(KeyIndex):
     """The entries of a database, in one list per slot.
 
@@ -160,7 +156,7 @@ class SlotIndex(KeyIndex):
     def __init__(
         self,
         hidden_slots: HiddenSlots | None = None,
-        select_foreign: Callable[[int], int] = _select_none,
+        select_foreign: Callable[[int], int] | None = None,
         departing: DepartingKeys | None = None,
     ) -> None:
         """``select_foreign`` filters a bit mask of slots to those that other shards serve."""
@@ -283,7 +279,8 @@ class SlotIndex(KeyIndex):
         shard. A slot's former owner and its replicas have such keys until they have deleted them.
         """
         used = self.used()
-        return used & self._hidden_slots.bits | self._select_foreign(used)
+        foreign = 0 if self._select_foreign is None else self._select_foreign(used)
+        return used & self._hidden_slots.bits | foreign
 
     def entry_lists(self) -> list[list[Entry] | None]:
         return self._slots

@@ -12,6 +12,7 @@ from sentrio.cluster.router.upstream.identity import ANONYMOUS, Identity
 from sentrio.cluster.router.upstream.request import Request, Sender
 from sentrio.node.acl.user import User
 from sentrio.node.engine.blocking import Wait
+from sentrio.node.engine.callbacks import ClientCallback
 from sentrio.node.engine.command import BLOCKING, READONLY, Command
 from sentrio.node.engine.impersonation import NO_TOUCH, TRACKS_READS
 from sentrio.node.engine.session import GATE_NO_TOUCH, GATE_READS
@@ -92,7 +93,7 @@ class Client(Sender):
         self.has_current_identity = False
         self.watch: ClientWatch | None = None
         self.login = ANONYMOUS
-        self.withdraw: Callable[[], None] | None = None
+        self.withdraw: ClientCallback[Callable[[], None]] = None
         self.on_wait_end: list[Callable[[bool], None]] = []
         self.pop_depth = 1
         self.home_slot = key_slot(b"%d" % self.session.id)

@@ -89,7 +89,6 @@ class Router(Component):
         self.discovery = Discovery(dispatcher, network, server.log, seeds, auth_gate, self._start)
         connector = PoolConnector(dispatcher, self.discovery, network)
         self.supervisor = ConnectionSupervisor(dispatcher, connector, self._start)
-        dispatcher.events = self.supervisor
         self._watchdog = Watchdog(dispatcher, self.discovery, self._start)
         self._isolation = IsolationDetector(self.discovery, server.network, server.log, self._start)
 
@@ -108,7 +107,7 @@ class Router(Component):
         cross_slot = CrossSlotRequests(self.coordination, scripts, broadcasting)
         transactions = TransactionRouter(handlers, cross_slot, broadcasting)
         self._watches = transactions.watches
-        self.blocking = BlockingRouter(handlers, cross_slot)
+        self.blocking = BlockingRouter(handlers, cross_slot, self.supervisor.recoveries)
         self._module_commands = KeylessModuleRouter(dispatcher)
         self._caching = Caching(handlers, dispatcher, tracking, siblings, self._start)
         handlers[b"scan"] = route_scan
@@ -241,10 +240,9 @@ class Router(Component):
             or self.coordination.masters.has_work
             or self.supervisor.claims.running
             or self._watches.ended
-            or dispatcher.shared.awaits_pushes
             or self._subscriptions.is_active
             or not self.rights.is_settled
-            or any(pool.is_busy or pool.on_push is not None for pool in dispatcher.pools)
+            or any(pool.is_busy or pool.awaits_pushes for pool in dispatcher.pools)
             or any(
                 target.silent_since_ns or target.has_missed_probe
                 for target in dispatcher.slots.targets.values()

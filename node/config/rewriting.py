@@ -28,10 +28,6 @@ Line: TypeAlias = tuple[str, bytes, bool]
 directive. With `force`, the line is appended if the file has no line for that subject."""
 
 
-def _keep(words: Sequence[bytes]) -> str:
-    return ""
-
-
 class _Draft:
     """The new file's lines while it is being built.
 
@@ -50,7 +46,7 @@ class _Draft:
         self,
         config: Config,
         content: bytes,
-        subject_of: Callable[[Sequence[bytes]], str],
+        subject_of: Callable[[Sequence[bytes]], str] | None,
         known: Mapping[bytes, str],
     ) -> None:
         """Copy the old file and record the lines of each directive."""
@@ -75,7 +71,7 @@ class _Draft:
                 line = b"# ??? " + line
             elif name in config.statement_sources:
                 self.positions.setdefault(name, []).append(len(self.lines))
-            elif words and (subject := subject_of(words)):
+            elif words and subject_of is not None and (subject := subject_of(words)):
                 self.positions.setdefault(subject, []).append(len(self.lines))
             self.lines.append(line)
 
@@ -137,7 +133,7 @@ def merge(
     config: Config,
     content: bytes,
     lines: Sequence[Line],
-    subject_of: Callable[[Sequence[bytes]], str] = _keep,
+    subject_of: Callable[[Sequence[bytes]], str] | None = None,
     earlier: Sequence[Line] = (),
 ) -> bytes:
     """Return the new content of the config file, given its present content and the new lines.

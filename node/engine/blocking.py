@@ -25,6 +25,7 @@ from sentrio.node.engine.session import GATE_NO_KEYSPACE
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 
 if TYPE_CHECKING:
+    from sentrio.node.engine.callbacks import ClientCallback
     from sentrio.node.engine.command import Command
     from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.forwarded import ForwardedCall
@@ -79,11 +80,12 @@ class Wait:
         self.alarm = 0  # when the command runs again, in monotonic nanoseconds; 0: never
         self.timeout_reply = timeout_reply
         self.serial = serial  # increases with every wait
-        self.on_end: Callable[[Wait], None] | None = None  # called when the wait ends in any way
+        # Called when the wait ends in any way.
+        self.on_end: ClientCallback[Callable[[Wait], None]] = None
         # If set, this function is called at the time `alarm`, and the command does not run again.
         self.on_alarm: Callable[[], None] | None = None
         # If set, `Blocking.unblock` leaves it to this function to end the wait with the reply.
-        self.on_unblock: Callable[[Reply], None] | None = None
+        self.on_unblock: ClientCallback[Callable[[Reply], None]] = None
         # Whether CLIENT UNBLOCK can end the wait. False for a postponed request, for example.
         self.unblockable = True
         # True if a client pause holds the request. The pause may outlast the client's timeout, so
@@ -238,12 +240,16 @@ class Blocking:
         else:
             del db.blocking_keys[key]
 
-    def resume_after(self, wait: Wait, delay_ms: int) -> None:
+    def resume_after(
+        self, wait: Wait, delay_ms: int, on_alarm: Callable[[], None] | None = None
+    ) -> None:
         """Run a blocked command again after ``delay_ms``, unless its wait ends first.
 
-        A wait has only one such timer (``Wait.alarm``), so this call replaces any earlier timer.
+        With ``on_alarm``, call that function instead of the command. A wait has only one such timer
+        (``Wait.alarm``), so this call replaces any earlier timer.
         """
         self._cancel_alarm(wait)
+        wait.on_alarm = on_alarm
         wait.alarm = self.engine.clock.monotonic_ns() + delay_ms * 1_000_000
         self._alarms.add((wait.alarm, wait.serial, wait))
         if self._alarms[0][2] is wait:

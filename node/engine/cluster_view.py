@@ -28,6 +28,9 @@ class ClusterView(Protocol):
     def is_slot_open(self, slot: int) -> bool:
         """Return whether a slot is moving to or from this node, key by key."""
 
+    def serves_all_keys(self) -> bool:
+        """Return whether this node owns all slots, and none of them is locked or moving."""
+
     def list_shard_slots(self) -> list[tuple[int, int]]:
         """Return the slots of this node's shard, as (first slot, last slot) ranges."""
 

@@ -40,7 +40,8 @@ class CommandLog:
     __slots__ = (
         "readers",
         "message_readers",
-        "file_reader",
+        "on_file_message",
+        "file_takes_messages",
         "selected",
         "is_held",
         "held",
@@ -51,9 +52,10 @@ class CommandLog:
     def __init__(self) -> None:
         self.readers: list[Reader] = []  # functions that take the encoded commands
         self.message_readers: list[Reader] = []  # the subset of `readers` that also gets PUBLISH
-        # The append-only file's reader of the messages that replicas get. With them, the file
-        # equals the replication stream.
-        self.file_reader: Reader | None = None
+        # While `file_takes_messages` is set, the append-only file gets the messages that replicas
+        # get, so that it equals the replication stream.
+        self.file_takes_messages = False
+        self.on_file_message: list[Reader] = []
         # The database that the log has last selected. -1: the next command needs a SELECT.
         self.selected = -1
         # While `is_held` is set, commands accumulate in `held` until :meth:`release` logs them.
@@ -118,8 +120,9 @@ class CommandLog:
         """Pass encoded requests that change no data to the replicas, if any, and to the file."""
         for reader in self.message_readers:
             reader(wire)
-        if self.message_readers and self.file_reader is not None:
-            self.file_reader(wire)
+        if self.message_readers and self.file_takes_messages:
+            for reader in self.on_file_message:
+                reader(wire)
 
     def release(self) -> None:
         """Log the commands that have accumulated in ``held`` as one transaction."""
@@ -152,7 +155,7 @@ class CommandLog:
         to_file = []
         to_replicas = []
         for db, argv in commands:
-            if db == MESSAGE and self.file_reader is not None:
+            if db == MESSAGE and self.file_takes_messages:
                 to_file.append((db, argv))
             elif db != MESSAGE and not db & REPLICAS_ONLY:
                 to_file.append((db & ~FILE_ONLY, argv))

@@ -89,6 +89,7 @@ from sentrio.node.system.log import Log
 
 if TYPE_CHECKING:
     from sentrio.node.engine.cluster_view import ClusterView
+    from sentrio.node.system.stall_watch import StallWatch
 
 TIME_REFRESH_INTERVAL_NS: Final = 1_000_000  # the maximum age of `Keyspace.now`
 
@@ -135,7 +136,14 @@ class Engine:
         engine.close_session(session)
     """
 
-    def __init__(self, config: Config, clock: Clock, log: Log, keyspace: Keyspace) -> None:
+    def __init__(
+        self,
+        config: Config,
+        clock: Clock,
+        log: Log,
+        keyspace: Keyspace,
+        stall_watch: StallWatch | None = None,
+    ) -> None:
         self.config = config
         self.clock = clock
         self._monotonic = clock.monotonic
@@ -155,7 +163,7 @@ class Engine:
         self.propagation = Propagation(keyspace, self.command_log, self.blocking, self.suspension)
         self.tentative = Tentative(keyspace, self.propagation)
         self.links = ValueLinks()
-        self.recorder = Recorder(self.command_log)
+        self.recorder = Recorder(self.command_log, stall_watch)
         self.output_limits = OutputLimits(keyspace, log)
         self.meter = SizeMeter(self.observers)
 

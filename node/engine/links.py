@@ -135,7 +135,8 @@ class ValueLinks:
             if tentative.is_open:
                 tentative.has_failed = True
                 raise ReplyError(DISTRIBUTED.text)
-            if tentative.serves_all_keys is not None and tentative.serves_all_keys():
+            cluster = session.engine.cluster
+            if cluster is not None and cluster.serves_all_keys():
                 return
             if session.is_proxy and not session.in_exec:
                 note_refusal(session, DISTRIBUTED)

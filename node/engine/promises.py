@@ -16,6 +16,7 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
+from sentrio.node.engine.callbacks import ClientCallback
 from sentrio.node.engine.forwarded import ForwardedCall
 from sentrio.node.engine.session import LARGE_REPLY, Session
 
@@ -116,7 +117,8 @@ class Promises:
         self.request_size = 0  # bytes read from the client since `count` was last 0
         self.reply_size = 0  # bytes of the fulfilled replies in all batches
         self.received = 0  # total bytes of all replies ever fulfilled
-        self.on_all_fulfilled: Callable[[], None] | None = None  # called when `count` has become 0
+        # Called when `count` has become 0.
+        self.on_all_fulfilled: ClientCallback[Callable[[], None]] = None
         self.call: ForwardedCall | None = None  # on a router, the command that was routed last
         # The batches that still lack a reply, or that follow such a batch.
         self.batches: list[ReplyBatch] = []

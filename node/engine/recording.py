@@ -29,6 +29,7 @@ from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, encode
 if TYPE_CHECKING:
     from sentrio.node.engine.command_log import CommandLog
     from sentrio.node.engine.session import Session
+    from sentrio.node.system.stall_watch import StallWatch
 
 MAX_RECORD_BYTES: Final = 1024 * 1024
 # When the recorded replies that a router has not acknowledged on one connection exceed this size,
@@ -59,6 +60,8 @@ class RecordedStream:
     - ``name``: the ID in the shard of this stream. Empty if the node does not record the stream.
     - ``tag``: a positive hash of the name, which identifies the stream if one of its requests
       blocks the server for too long.
+    - ``make_entry``: returns the request that logs the stream's newly recorded replies, and the
+      index of its first unacknowledged reply.
     - ``is_ended``: the node's role has changed since the stream was opened, so its requests are
       refused.
     - ``floor``: the index of the first reply that is kept.
@@ -69,6 +72,7 @@ class RecordedStream:
         "session",
         "name",
         "tag",
+        "make_entry",
         "is_ended",
         "floor",
         "size",
@@ -78,10 +82,13 @@ class RecordedStream:
         "_early",
     )
 
-    def __init__(self, session: Session, name: bytes) -> None:
+    def __init__(
+        self, session: Session, name: bytes, make_entry: Callable[[RecordedStream], list[bytes]]
+    ) -> None:
         self.session = session
         self.name = name
         self.tag = tag_stream(name)
+        self.make_entry = make_entry
         self.is_ended = False
         self.floor = 0
         self.size = 0
@@ -179,26 +186,24 @@ class Recorder:
     Calls of :meth:`begin` and :meth:`end` nest, because a write may serve a blocked request of
     another stream. The outermost :meth:`end` writes the held commands to the log.
 
-    - ``make_entry``: returns the request that logs a stream's newly recorded replies, and the index
-      of its first unacknowledged reply.
     - ``joins_requests``: whether consecutive requests may share a log entry.
-    - ``mark``: tells the server's stall watchdog which request is running, as (stream tag, index).
     """
 
     __slots__ = (
-        "make_entry",
         "joins_requests",
-        "mark",
+        "_mark",
         "_log",
         "_depth",
         "_writers",
         "_is_due",
     )
 
-    def __init__(self, log: CommandLog) -> None:
-        self.make_entry: Callable[[RecordedStream], list[bytes]] | None = None
+    def __init__(self, log: CommandLog, stall_watch: StallWatch | None) -> None:
         self.joins_requests = True
-        self.mark: Callable[[int, int], None] = _mark_nothing
+        # The bound method is cached, because it is called for each request.
+        self._mark: Callable[[int, int], None] | None = (
+            None if stall_watch is None else stall_watch.mark
+        )
         self._log = log
         self._depth = 0
         # The router connections that may have written since the commands in `CommandLog.held` were
@@ -210,6 +215,12 @@ class Recorder:
         """Buffer new commands instead of logging them, until the matching :meth:`end`."""
         self._depth += 1
         self._log.is_held = True
+
+    def mark(self, tag: int, index: int) -> None:
+        """Tell the stall watchdog, if any, the stream's tag and index of the running request."""
+        mark = self._mark
+        if mark is not None:
+            mark(tag, index)
 
     def mark_running(self, stream: RecordedStream) -> None:
         """Tell the watchdog that detects a stuck server which router request is about to run.
@@ -243,10 +254,9 @@ class Recorder:
     def _release(self) -> None:
         log = self._log
         if self._writers:
-            make_entry = self.make_entry
-            if make_entry is not None and (log.held or self._is_due):
+            if log.held or self._is_due:
                 for stream in self._writers:
-                    log.held.append((stream.session.db.index, make_entry(stream)))
+                    log.held.append((stream.session.db.index, stream.make_entry(stream)))
             self._writers = []
             self._is_due = False
         if log.held:
@@ -302,10 +312,6 @@ class Recorder:
     def _note_writer(self, stream: RecordedStream) -> None:
         if not self._writers or self._writers[-1] is not stream:
             self._writers.append(stream)
-
-
-def _mark_nothing(stream: int, index: int) -> None:
-    return None
 
 
 def _may_join(command: Command) -> bool:

@@ -24,6 +24,7 @@ from sentrio.node.keyspace.watches import WatchedKeys
 if TYPE_CHECKING:
     from sentrio.node.acl.user import User
     from sentrio.node.engine.blocking import Wait
+    from sentrio.node.engine.callbacks import ClientCallback
     from sentrio.node.engine.command import Command
     from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.promises import Promises
@@ -199,13 +200,14 @@ class Session:
         self.socket = ClientSocket()
         # Tells the event loop to serve this client, after a message was queued or the client was
         # unblocked.
-        self.wake: Callable[[], None] | None = None
-        self.close: Callable[[], None] | None = None  # disconnects the client at once
+        self.wake: ClientCallback[Callable[[], None]] = None
+        # Disconnects the client at once.
+        self.close: ClientCallback[Callable[[], None]] = None
         # Executes a postponed request once no command is running, ahead of the client's later
         # requests.
-        self.retry: Callable[[list[bytes]], None] | None = None
+        self.retry: ClientCallback[Callable[[list[bytes]], None]] = None
         # Called when the client's output buffer is empty. Replication sets it to send more data.
-        self.on_drained: Callable[[], None] | None = None
+        self.on_drained: ClientCallback[Callable[[], None]] = None
         self.closing = False  # execute nothing more, and disconnect when all replies are sent
         self.killed = False  # disconnect without waiting for unsent replies
 

@@ -9,7 +9,6 @@ and the router runs the request again as a transaction over several shards.
 # Compiled by mypyc.
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from sentrio.node.engine.proxies import DISTRIBUTED, note_refusal
@@ -33,10 +32,6 @@ class Tentative:
     - ``has_failed``: the run has needed a key that is not available on this node.
     - ``messages``: the PUBLISH and SPUBLISH requests that are held back while an undo log is
       active, whether it is this run's or another. Each comes with the keyspace events before it.
-    - ``count_subscribers``: returns the reply that such a request would get. The pub/sub component
-      sets it.
-    - ``serves_all_keys``: returns whether this node owns all slots, and none of them is locked or
-      moving. Cluster mode sets it, and it is None on other servers.
 
     Example::
 
@@ -51,8 +46,6 @@ class Tentative:
         "is_open",
         "has_failed",
         "messages",
-        "count_subscribers",
-        "serves_all_keys",
         "_propagation",
         "_keyspace",
         "_undo",
@@ -62,8 +55,6 @@ class Tentative:
         self.is_open = False
         self.has_failed = False
         self.messages: list[tuple[list[KeyspaceEvent], Command, list[bytes]]] = []
-        self.count_subscribers: Callable[[list[bytes]], int] = len
-        self.serves_all_keys: Callable[[], bool] | None = None
         self._propagation = propagation
         self._keyspace = keyspace
         self._undo = UndoLog(keyspace)
@@ -74,11 +65,11 @@ class Tentative:
         The request might not finish here if this node does not serve all keys, or if
         ``has_digests`` is true: the request uses EVALSHA, and the script may be unknown here.
         """
-        serves_all_keys = self.serves_all_keys
+        cluster = session.engine.cluster
         if (
             session.is_proxy
-            and serves_all_keys is not None
-            and (has_digests or not serves_all_keys())
+            and cluster is not None
+            and (has_digests or not cluster.serves_all_keys())
         ):
             self.is_open = True
             self._undo.resume()

@@ -296,12 +296,16 @@ class MigrateJob:
     )
 
     def __init__(
-        self, options: MigrateOptions, transfer: KeyTransfer, wait: Wait | None = None
+        self,
+        options: MigrateOptions,
+        transfer: KeyTransfer,
+        wait: Wait | None = None,
+        on_end: Callable[[Reply], None] | None = None,
     ) -> None:
         self.options = options
         self.transfer = transfer
         self.wait = wait
-        self.on_end: Callable[[Reply], None] | None = None
+        self.on_end = on_end
         self.reply: Reply = INTERNAL_ERROR
         self.connection: TargetConnection | None = None
         self.unsent: list[bytes] = []
@@ -443,9 +447,7 @@ class Migration(Component):
         names = find_existing(db, options.names)
         if not names or self._nursery is None:
             return False
-        job = MigrateJob(options, self._make_transfer(db, names, options))
-        job.on_end = on_end
-        self._begin(job)
+        self._begin(MigrateJob(options, self._make_transfer(db, names, options), on_end=on_end))
         return True
 
     def _make_transfer(

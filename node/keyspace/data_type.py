@@ -55,14 +55,6 @@ def _get_encoding(value: Collection) -> str:
     return value.encoding()
 
 
-def _no_samples(limits: Limits) -> Iterable[object]:
-    return ()
-
-
-def _read_nothing(value: Value, part: Part) -> list[bytes]:
-    return []
-
-
 def _already_portable(key: bytes, value: Value) -> tuple[Value, list[list[bytes]]]:
     return value, []
 
@@ -108,7 +100,7 @@ class DataType:
     __slots__ = (
         *("name", "type_reply", "value_classes", "groups", "codec", "rewrite", "digest", "titles"),
         *("make_index", "copy", "encoding", "make_portable", "packed_kind"),
-        *("list_elements", "list_buckets", "make_samples", "read_part"),
+        *("list_elements", "list_buckets", "_make_samples", "_read_part"),
     )
 
     def __init__(
@@ -146,8 +138,16 @@ class DataType:
         self.packed_kind = packed_kind
         self.list_elements = list_elements
         self.list_buckets = list_buckets
-        self.make_samples: Callable[[Limits], Iterable[object]] = make_samples or _no_samples
-        self.read_part: Callable[[Any, Part], list[bytes]] = read_part or _read_nothing
+        self._make_samples = make_samples
+        self._read_part = read_part
+
+    def make_samples(self, limits: Limits) -> Iterable[object]:
+        """Return the samples of the type's classes, if it declares any."""
+        return [] if self._make_samples is None else self._make_samples(limits)
+
+    def read_part(self, value: Value, part: Part) -> list[bytes]:
+        """Return the words that describe a part of a value, if the type can describe it."""
+        return [] if self._read_part is None else self._read_part(value, part)
 
 
 class TypeRegistry:

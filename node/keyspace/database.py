@@ -282,11 +282,10 @@ class Database:
 
     def is_protected(self, key: bytes) -> bool:
         """Return whether expiry and eviction must leave ``key`` alone."""
-        is_pinned = self.keyspace.is_pinned
         return (
             self.is_hidden(key)
             or self.is_departing(key)
-            or (is_pinned is not None and is_pinned(key))
+            or any(is_pinned(key) for is_pinned in self.keyspace.pin_checks)
         )
 
     def is_expired(self, key: bytes) -> bool:

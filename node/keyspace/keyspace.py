@@ -111,8 +111,8 @@ class Keyspace:
         "expiry_inhibitors",
         "expiring",
         "active_expiry",
-        "is_pinned",
-        "hide_uncommitted",
+        "pin_checks",
+        "on_unlocked_read",
         "trash",
         "module_memory",
         "lfu_log_factor",
@@ -151,6 +151,7 @@ class Keyspace:
         self.ready: list[tuple[Database, bytes]] = []
         # Set while changes are recorded for a rollback, and their side effects are held back.
         self.undo_log: UndoLog | None = None
+        self.on_unlocked_read: list[Callable[[], object]] = []  # see :meth:`hide_uncommitted`
 
         # Observers. The lists are replaced, never changed, so an observer may leave during a call.
         self.observers: list[KeyspaceObserver] = []
@@ -161,11 +162,8 @@ class Keyspace:
         self.expiry_inhibitors = 0  # the reasons not to delete expired keys, as bits
         self.expiring = True  # expired keys may be deleted: ``not expiry_inhibitors``
         self.active_expiry = True  # expire keys in the background (DEBUG SET-ACTIVE-EXPIRE)
-        # Returns whether a key must neither expire nor be evicted now. None: no key is pinned.
-        self.is_pinned: Callable[[bytes], bool] | None = None
-        # Undoes the in-place changes of uncommitted cross-shard transactions. Code that reads keys
-        # without checking their locks, as a snapshot does, must call this function first.
-        self.hide_uncommitted: Callable[[], object] = bool
+        # A key for which any of these returns True must neither expire nor be evicted now.
+        self.pin_checks: list[Callable[[bytes], bool]] = []
         self.expire_command = b"DEL"  # what an expiration is logged as: DEL or UNLINK
         self.evict_command = b"DEL"  # what an eviction is logged as: DEL or UNLINK
 
@@ -228,7 +226,7 @@ class Keyspace:
         """Whether :meth:`Database.is_protected` may be true for any key."""
         index = self.databases[0].key_index
         is_moving = index is not None and (index.has_hidden_keys or index.has_departing_keys)
-        return is_moving or self.is_pinned is not None
+        return is_moving or len(self.pin_checks) > 0
 
     @property
     def blocking_keys(self) -> int:
@@ -249,6 +247,15 @@ class Keyspace:
         for db in self.databases:
             used += db.value_memory
         return used
+
+    def hide_uncommitted(self) -> None:
+        """Have the listeners in ``on_unlocked_read`` undo their uncommitted changes.
+
+        Cross-shard transactions change locked keys in place. So code that reads keys without
+        checking their locks, as a snapshot does, must call this method first.
+        """
+        for notify in self.on_unlocked_read:
+            notify()
 
     def set_shared(self, is_shared: bool) -> None:
         """Set whether a forked child is writing a snapshot of the data.

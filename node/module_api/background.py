@@ -107,7 +107,8 @@ class Background(Component):
         session.socket.address = MODULE_ADDRESS
         session.modes.read_only = True
         argv = [command.name]
-        session.wake = lambda: None  # client pauses apply only to sessions that can be woken
+        # Client pauses apply only to sessions that can be woken.
+        session.wake = partial(self._finish, command, session)
         refusal = engine.guards.ask(STAGE_SHUTDOWN, STAGE_PAUSE, session, command, argv)
         if not command.flags & BLOCKING:
             session.wake = None
@@ -117,9 +118,10 @@ class Background(Component):
             reply = engine.call(session, command, argv)
             if session.blocked is not None:
                 self._suspended.add(command)
-                session.wake = partial(self._finish, command, session)
-            elif type(reply) is Error:
+                return
+            if type(reply) is Error:
                 self._report_failure(command, reply.text)
+        session.wake = None  # breaks the reference cycle through the callback
 
     def _finish(self, command: Command, session: Session) -> None:
         """Note that an async timer has returned. Its reply is in the session's output."""

@@ -402,6 +402,6 @@ class Context:
             own = [key for key in found if key not in keys and key_slot(key) not in slots]
         """
         execution = self.server._coroutines.current
-        if execution is None or execution.find_exclusions is None:
+        if execution is None or execution.coverage is None:
             return [], []
-        return execution.find_exclusions()
+        return execution.coverage.settle()

@@ -73,7 +73,8 @@ class Coroutines(Component):
             if not wait.command.flags & WRITE:
                 wait.on_end = lambda _: scope.cancel()
             self._suspended[session] = execution
-            nursery.start_soon(self._drive, execution, wait, scope)
+            assert session.wake is not None
+            nursery.start_soon(self._drive, execution, wait, scope, session.wake)
         return reply
 
     def start_relayed(self, call: Callable[[], Reply]) -> Reply | AsyncExecution:
@@ -121,12 +122,18 @@ class Coroutines(Component):
         finally:
             self._nursery = None
 
-    async def _drive(self, execution: AsyncExecution, wait: Wait, scope: trio.CancelScope) -> None:
+    async def _drive(
+        self,
+        execution: AsyncExecution,
+        wait: Wait,
+        scope: trio.CancelScope,
+        wake: Callable[[], None],
+    ) -> None:
         try:
             with scope:
                 while isinstance(execution.job, AwaitedOperation):
                     await execution.await_job(execution.job)
-                    refusal = await self._await_admission(wait)
+                    refusal = await self._await_admission(wait, wake)
                     if scope.cancel_called:
                         break
                     if refusal is not None:
@@ -141,7 +148,7 @@ class Coroutines(Component):
             if self._suspended.get(wait.session) is execution:
                 del self._suspended[wait.session]
 
-    async def _await_admission(self, wait: Wait) -> Error | None:
+    async def _await_admission(self, wait: Wait, wake: Callable[[], None]) -> Error | None:
         """Wait until an async command's next step may run, and return None.
 
         If a new request for the command would be refused instead, return that error.
@@ -150,12 +157,12 @@ class Coroutines(Component):
             async with self._turn:
                 await wait_for_script(self.engine)
             self.engine.refresh()
-            refusal = self._ask_guards(wait)
+            refusal = self._ask_guards(wait, wake)
             if refusal is None or type(refusal) is Error:
                 return refusal
             await trio.sleep(PAUSE_POLL_SECONDS)
 
-    def _ask_guards(self, wait: Wait) -> Reply:
+    def _ask_guards(self, wait: Wait, wake: Callable[[], None]) -> Reply:
         """Return the engine guards' refusal of an async command's next step, or None if it may run.
 
         The routing and memory guards are skipped. Keys are routed when they are used, and
@@ -166,7 +173,9 @@ class Coroutines(Component):
             return None
         # A guard may block the session, so ask with a temporary session instead of the client's.
         probe = Session(engine, wait.session.id, wait.db)
-        probe.wake = lambda: None
+        # Pauses apply only to sessions that can be woken. `wake` was saved at the start, because a
+        # write goes on after its client has disconnected.
+        probe.wake = wake
         request = probe, wait.command, wait.argv
         refusal = engine.guards.ask(STAGE_SHUTDOWN, STAGE_SHUTDOWN, *request)
         if refusal is None:

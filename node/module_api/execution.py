@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import trio
 
@@ -68,6 +68,13 @@ def relay(operation: RelayedOperation) -> Generator[RelayedOperation, Any, Any]:
     return (yield operation)
 
 
+class ShardCoverage(Protocol):
+    """The part of a node's keys that one call of a shard function answers for."""
+
+    def settle(self) -> Exclusions:
+        """Return the slots and the keys that the function must leave out."""
+
+
 class AsyncExecution:
     """The coroutine of one async command, and its state between steps.
 
@@ -77,7 +84,7 @@ class AsyncExecution:
     is_relayed        a router runs the command in a transaction that has locked all shards
     can_offload       a shard function is running, and a forked child could repeat it
     is_on_shard       a shard function is running
-    find_exclusions   set while the running shard function covers only some of the slots
+    coverage          set while the running shard function covers only some of the slots
     seen              the modules' metadata when the command began
     """
 
@@ -95,7 +102,7 @@ class AsyncExecution:
         self.is_relayed = False
         self.can_offload = False
         self.is_on_shard = False
-        self.find_exclusions: Callable[[], Exclusions] | None = None
+        self.coverage: ShardCoverage | None = None
         self.seen: Entries = metadata.revision.entries
         # None unless the command is suspended.
         self.job: AwaitedOperation | RelayedOperation | None = None

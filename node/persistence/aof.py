@@ -177,6 +177,7 @@ class AppendOnlyFile(Component):
         self.writer.on_progress.append(self._record_length)
         self.was_missing = False  # the AOF was enabled at startup, but no AOF existed on disk
         self.engine.command_log.file_buffers.append(lambda: self.writer.buffered)
+        self.engine.command_log.on_file_message.append(self.writer.append_message)
         # Callbacks that run after loading, if the AOF records its replication position.
         self.on_position: list[Callable[[LoadedPosition], None]] = []
         # A function that exits the process at once, without sending pending replies.
@@ -348,7 +349,7 @@ class AppendOnlyFile(Component):
             self.engine.command_log.detach(self._reader)
             self._server.loop.barriers.remove(BARRIER_AOF)
         self._server.loop.group_commit = False
-        self.engine.command_log.file_reader = None
+        self.engine.command_log.file_takes_messages = False
 
     # Loading at start.
 
@@ -944,8 +945,7 @@ class AppendOnlyFile(Component):
         self._guarding = wanted
         # Messages are not refused, so they would pile up in the buffer of a failing disk.
         log = self.engine.command_log
-        is_logging = self._reader in log.readers and not wanted
-        log.file_reader = self.writer.append_message if is_logging else None
+        log.file_takes_messages = self._reader in log.readers and not wanted
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse writes with MISCONF. Refuse PING too, so that monitoring notices."""

@@ -277,9 +277,9 @@ class Loading(Component):
         config = self._config
         done = 0
         while data := self._files.read(descriptor, READ_CHUNK_BYTES):
-            records = self.feed(reader, inserter, data, on_header)
-            if config.integer("key-load-delay") > 0:
-                reader.bulk_load = None
+            is_delayed = config.integer("key-load-delay") > 0
+            records = self.feed(reader, inserter, data, on_header, in_bulk=not is_delayed)
+            if is_delayed:
                 for record in records:
                     inserter.insert([record])
                     await trio.sleep(max(0, config.integer("key-load-delay")) / 1e6)
@@ -328,17 +328,20 @@ class Loading(Component):
         inserter: RecordInserter,
         data: bytes,
         on_header: Sequence[Callable[[dict[bytes, bytes]], None]] = (),
+        *,
+        in_bulk: bool = True,
     ) -> list[RdbRecord]:
         """Parse the next bytes of an RDB file. Return the keys that the caller must insert.
 
         Once the header has been read, its auxiliary fields are logged and passed to ``on_header``.
+        From then on, with ``in_bulk``, ``inserter`` loads some keys directly.
         """
-        records = reader.feed(data)
+        bulk_load = inserter.bulk_load if in_bulk and inserter.header_read else None
+        records = reader.feed(data, bulk_load)
         if not inserter.header_read and (records or reader.finished):
             self._take_header(reader, inserter)
             for notify in on_header:
                 notify(reader.aux)
-        reader.bulk_load = inserter.bulk_load if inserter.header_read else None
         return records
 
     def _take_header(self, reader: RdbReader, inserter: RecordInserter) -> None:

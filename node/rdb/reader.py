@@ -106,8 +106,6 @@ class RdbReader:
     - `empty_keys`: the number of keys that were skipped because they have no elements.
     - `sizes`: the number of keys by database, as stated by the file; it may be wrong.
     - `rest`: the bytes after the end of the file.
-    - `bulk_load`: if set, it is called before each record, with the database number, the data and
-      an offset. It may load any number of keys itself, and returns the offset after them.
 
     Once `finished` is true, the checksum has been verified, provided that the file has one and
     `checksum` is true. All methods raise RdbError for data that cannot be loaded; the reader must
@@ -124,7 +122,6 @@ class RdbReader:
         "sizes",
         "finished",
         "rest",
-        "bulk_load",
         "_limits",
         "_checksum",
         "_crc",
@@ -154,7 +151,6 @@ class RdbReader:
         self.sizes: dict[int, int] = {}
         self.finished = False
         self.rest = b""
-        self.bulk_load: Callable[[int, bytes, int], int] | None = None
         self._limits = limits
         self._checksum = checksum
         self._crc = 0
@@ -184,8 +180,14 @@ class RdbReader:
         """The number of bytes that have arrived but cannot be parsed until more data arrives."""
         return len(self._input.data) - self._input.at + self._chunk_bytes
 
-    def feed(self, data: bytes) -> list[RdbRecord]:
-        """Process the next bytes of the file and return the keys that they complete."""
+    def feed(
+        self, data: bytes, bulk_load: Callable[[int, bytes, int], int] | None = None
+    ) -> list[RdbRecord]:
+        """Process the next bytes of the file and return the keys that they complete.
+
+        `bulk_load` is called before each record, with the database number, the data and an offset.
+        It may load any number of keys itself, and returns the offset after them.
+        """
         source = self._input
         if self.finished:
             self.rest += data
@@ -203,7 +205,7 @@ class RdbReader:
         self._records = []
         ended = False
         try:
-            ended = self._read()
+            ended = self._read(bulk_load)
         except IncompleteInput:
             source.at = source.mark
             source.needed -= source.mark
@@ -222,7 +224,7 @@ class RdbReader:
             message += f", in the value of key {self._key!r}"
         return RdbError(message, self._base + self._input.at)
 
-    def _read(self) -> bool:
+    def _read(self, bulk_load: Callable[[int, bytes, int], int] | None) -> bool:
         """Read the available records. Return True at the end, or raise IncompleteInput."""
         source = self._input
         if not self.version:
@@ -238,8 +240,8 @@ class RdbReader:
                 read_rest(source)
                 self._read_rest = None
                 self._in_value = False
-            if self.bulk_load is not None and self._is_at_record():
-                source.at = self.bulk_load(self._db, source.data, source.at)
+            if bulk_load is not None and self._is_at_record():
+                source.at = bulk_load(self._db, source.data, source.at)
                 self._in_value = False  # may still be set from an attempt to read a partial record
             source.begin_step()
             code = source.read_byte()

@@ -26,7 +26,7 @@ class DiskFeed(TaskComponent):
         self._feed = feed
         self._stream = stream
         self._scopes: dict[Replica, trio.CancelScope] = {}
-        feed.read_disk = self._begin
+        feed.on_backlog_miss.append(self._begin)
 
     def _begin(self, replica: Replica) -> None:
         replica.session.on_drained = None

@@ -49,8 +49,9 @@ class Feed:
         # Bytes that may be queued for one replica: the hard limit of client-output-buffer-limit.
         self.limit = UNLIMITED
         self.max_lag = MAX_LAG_BYTES  # lower if the output buffer limits demand it
-        # Called with a replica whose position is older than the backlog.
-        self.read_disk: Callable[[Replica], None] = Replica.kill
+        # Called with a replica whose position is older than the backlog. It gets nothing more from
+        # here until it is passed to :meth:`begin` again.
+        self.on_backlog_miss: list[Callable[[Replica], None]] = []
         self.output_bytes = 0  # bytes queued since CONFIG RESETSTAT, snapshots included
         self.is_delayed = False  # new data wait for more (`sync/commit_delay.py`)
         self._engine = engine
@@ -206,7 +207,8 @@ class Feed:
         if replica.state != CATCHING_UP:
             return
         if backlog is None or not backlog.holds(replica.position):
-            self.read_disk(replica)
+            for notify in self.on_backlog_miss:
+                notify(replica)
             return
         if replica.is_archiver and replica.position >= replica.requested:
             return

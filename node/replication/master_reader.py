@@ -100,8 +100,8 @@ class MasterReader:
         self._executor = executor
         self.sock = sock
         # The bound method is cached, because it is called for each chunk.
-        self._receive: Callable[[int], bytes] = (
-            _receive_nothing if sock is None else loop.open_wire(sock).receive
+        self._receive: Callable[[int], bytes] | None = (
+            None if sock is None else loop.open_wire(sock).receive
         )
         self._on_receive = on_receive
         self._feed = feed
@@ -182,6 +182,7 @@ class MasterReader:
             self._stop()
             self._on_halt()
             return False
+        assert self._receive is not None  # only a socket can become readable
         size = self.read_size
         try:
             data = self._receive(size)
@@ -237,7 +238,3 @@ class MasterReader:
             self.ack_requested = False
             self._getack_ns = self._engine.ended_ns
             self._on_getack(self.sock, is_requested)
-
-
-def _receive_nothing(size: int) -> bytes:
-    return b""

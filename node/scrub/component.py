@@ -54,7 +54,7 @@ class Scrub(Component):
         self._is_running = False
         self._spent_ns = 0  # the working time since the last pause
         self._scope = trio.CancelScope()  # cancels the current pass, or the pause before it
-        server.log.on_damage = self.note_damage
+        server.log.on_damage.append(self.note_damage)
         server.config.on_change(PACE, self._restart)
 
     def groups(self) -> Sequence[Group]:

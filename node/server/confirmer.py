@@ -11,9 +11,9 @@ class Confirmer:
 
     The engine marks such replies (:mod:`sentrio.node.engine.reply_marks`).
 
-    This base class confirms all replies. A server uses it unless replication installs a subclass.
+    This is a base class, because calls through a Protocol are slow in compiled code.
     """
 
     def confirm(self, session: Session) -> None:
-        """Clear the session's reply marks. A subclass may hold the replies (``Promises.hold``)."""
-        session.marks.clear()
+        """Clear the session's reply marks, and hold the replies if needed (``Promises.hold``)."""
+        raise NotImplementedError

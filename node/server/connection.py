@@ -6,12 +6,11 @@ from __future__ import annotations
 import contextlib
 import socket
 from collections import deque
-from collections.abc import Callable
 from typing import Final
 
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import RequestParser
-from sentrio.node.system.wire import SocketWire, Wire
+from sentrio.node.system.wire import SecureWire, SocketWire, Wire
 
 # A client that half-closes its socket does so right after its last request. A close that comes
 # later than this means that the client has given up.
@@ -64,7 +63,7 @@ class Connection:
         "output_lost",
         "watched",
         "closed",
-        "shutdown_tls",
+        "_tls",
     )
 
     def __init__(
@@ -107,8 +106,8 @@ class Connection:
         self.output_lost = False  # the connection is broken: discard all replies
         self.watched = 0  # the events that the poller reports; 0: the socket is not registered
         self.closed = False  # the event loop has dropped the connection
-        # Sends TLS close_notify before the socket is closed. None: the connection is not encrypted.
-        self.shutdown_tls: Callable[[], None] | None = None
+        # None if the connection is not encrypted, or close_notify has been sent.
+        self._tls = wire if isinstance(wire, SecureWire) else None
 
     @property
     def is_abandoned(self) -> bool:
@@ -152,9 +151,9 @@ class Connection:
     def end_output(self) -> None:
         """Send the end of the stream, but keep the socket open. ``unsent`` must be empty."""
         self.output_lost = True
-        if self.shutdown_tls is not None:
-            self.shutdown_tls()
-            self.shutdown_tls = None
+        if self._tls is not None:
+            self._tls.close()
+            self._tls = None
             self.wire = SocketWire(self.sock)  # further input is discarded, so skip decryption
         with contextlib.suppress(OSError):
             self.sock.shutdown(socket.SHUT_WR)
@@ -178,8 +177,8 @@ class Connection:
         client. So ``wire`` is replaced by one that wraps the closed socket, on which every
         operation fails.
         """
-        if self.shutdown_tls is not None:
-            self.shutdown_tls()
+        if self._tls is not None:
+            self._tls.close()
         self.sock.close()
         self.wire = SocketWire(self.sock)
 

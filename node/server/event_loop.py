@@ -56,7 +56,7 @@ from sentrio.node.server.read_handlers import ReadHandlers
 from sentrio.node.system.network import Network
 from sentrio.node.system.poller import HANGUP, READABLE, WRITABLE
 from sentrio.node.system.task_watch import IS_SUPPORTED, TaskWatch
-from sentrio.node.system.wire import SocketWire, Wire
+from sentrio.node.system.wire import SecureWire, SocketWire, Wire
 
 READ_SIZE: Final = 16 * 1024  # Redis's PROTO_IOBUF_LEN
 # Each read from a router ends with a write to the log and a round trip to the replicas. This is
@@ -179,8 +179,8 @@ class EventLoop(ConnectionOwner):
         # What runs once per batch, before its replies are sent.
         self.barriers = Barriers()
         # After the barriers, the confirmer decides whether replies that depend on the data may be
-        # sent.
-        self.confirmer = Confirmer()
+        # sent. Without one, they always may.
+        self.confirmer: Confirmer | None = None
         # Set while each batch waits for an fsync. The event loop then waits briefly for more
         # requests, so that one fsync covers a larger batch.
         self.group_commit = False
@@ -284,7 +284,7 @@ class EventLoop(ConnectionOwner):
         self,
         sock: socket.socket,
         peer: object,
-        wire: Wire | None = None,
+        wire: SecureWire | None = None,
         *,
         outbound: bool = False,
     ) -> Connection | None:
@@ -1025,7 +1025,10 @@ class EventLoop(ConnectionOwner):
     def _withhold(self, session: Session) -> None:
         """Leave only the replies in ``session.out`` that may be sent now."""
         if session.marks.combined:
-            self.confirmer.confirm(session)
+            if self.confirmer is None:
+                session.marks.clear()
+            else:
+                self.confirmer.confirm(session)
         if session.promises is not None:
             session.promises.settle()
 

@@ -80,7 +80,6 @@ class TlsHandshakes:
         wire = handshake.wire
         connection = loop.adopt(handshake.sock, handshake.peer, wire)
         if connection is not None and not connection.closed:
-            connection.shutdown_tls = wire.close
             self._tls.admit(connection.session, wire)
             # The first request may have arrived with the end of the handshake.
             loop.read_now(connection)

@@ -96,6 +96,13 @@ class ShutdownDelay(Protocol):
         """Cancel the shutdown that this component has postponed. Return False if there is none."""
 
 
+class SocketAcceptor(Protocol):
+    """Takes a server's new connections in its place, to pass them to other processes."""
+
+    def accept(self, is_encrypted: bool, sock: socket.socket, peer: object) -> None:
+        """Take ownership of an accepted socket, before its TLS handshake."""
+
+
 class LoadFailed(Exception):
     """The data on disk cannot be loaded. The reason has been logged."""
 
@@ -156,11 +163,10 @@ class Server:
         self.limits = Limits()
         count = "cluster-databases" if config.boolean("cluster-enabled") else "databases"
         keyspace = Keyspace(config.integer(count), TypeRegistry(types), self.limits, seed)
-        self.engine = Engine(config, clock, log, keyspace)
+        self.stall_watch = network.open_stall_watch()  # not started until a component needs it
+        self.engine = Engine(config, clock, log, keyspace, self.stall_watch)
         self.run_id = f"{keyspace.random.getrandbits(160):040x}"  # the `run_id` in INFO
         self.loop = EventLoop(self.engine, network)
-        self.stall_watch = network.open_stall_watch()  # not started until a component needs it
-        self.engine.recorder.mark = self.stall_watch.mark
         self.tls = Tls(config, log, network)
         self._handshakes = TlsHandshakes(self.loop, self.tls)
 
@@ -168,8 +174,7 @@ class Server:
         self.ports: list[int] = []  # the TCP port for clients, if any
         self.tls_ports: list[int] = []  # the TLS port for clients, if any
         self.has_listeners = True  # False if another process accepts this server's clients
-        # Takes each accepted connection: whether it uses TLS, its socket and the peer's address.
-        self.receive_socket: Callable[[bool, socket.socket, object], None] = self._serve_socket
+        self.acceptor: SocketAcceptor | None = None  # None: this process serves its clients itself
         self._listening = False  # :meth:`listen` has succeeded
         # Called in order to open further listening sockets. Each may raise CannotListen.
         self.listen_hooks: list[Callable[[], None]] = []
@@ -346,10 +351,12 @@ class Server:
         self, listeners: Sequence[socket.socket], encrypted: Sequence[socket.socket]
     ) -> None:
         """Accept clients from all ``listeners``. Those that are also in ``encrypted`` use TLS."""
+        accept = self.serve_socket if self.acceptor is None else self.acceptor.accept
         for listener in listeners:
-            self.loop.add_listener(listener, partial(self.receive_socket, listener in encrypted))
+            self.loop.add_listener(listener, partial(accept, listener in encrypted))
 
-    def _serve_socket(self, is_encrypted: bool, sock: socket.socket, peer: object) -> None:
+    def serve_socket(self, is_encrypted: bool, sock: socket.socket, peer: object) -> None:
+        """Take ownership of an accepted socket, and serve its client in this process."""
         if is_encrypted:
             self._handshakes.begin(sock, peer)
         else:

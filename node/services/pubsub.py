@@ -191,7 +191,6 @@ class PubSub(Component):
         # Callbacks that receive a client before its SUBSCRIBE or PSUBSCRIBE is confirmed.
         self.on_subscribed: list[Callable[[Session], None]] = []
         self.events: EventPublisher | None = None  # set while keyspace events are enabled
-        self.engine.tentative.count_subscribers = self._count_receivers
         self._config.on_change("notify-keyspace-events", self._configure)
         self._configure()
 
@@ -273,9 +272,9 @@ class PubSub(Component):
         undo_log = self.engine.keyspace.undo_log
         assert undo_log is not None
         self.engine.tentative.messages.append((undo_log.take_events(), ctx.running, argv))
-        return self._count_receivers(argv)
+        return self.count_receivers(argv)
 
-    def _count_receivers(self, argv: list[bytes]) -> int:
+    def count_receivers(self, argv: list[bytes]) -> int:
         """Return the reply to PUBLISH or SPUBLISH, without sending the message."""
         channel = argv[1]
         kind = find_kind(argv[0])

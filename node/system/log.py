@@ -87,7 +87,7 @@ class Log:
         self.level = LEVELS[level]
         self.path = path
         self.role = role
-        self.on_damage: Callable[[str], None] | None = None
+        self.on_damage: list[Callable[[str], None]] = []
 
     def set_level(self, name: str) -> None:
         """Set the lowest level that is written.
@@ -133,8 +133,8 @@ class Log:
     def damage(self, finding: str, outcome: str) -> None:
         """Log that a file is damaged. `finding` names the file and the fault, with no full stop."""
         self.warning(f"{finding}. {outcome}")
-        if self.on_damage is not None:
-            self.on_damage(finding)
+        for notify in self.on_damage:
+            notify(finding)
 
     def unexpected_error(self, place: str, trace: str) -> None:
         """Log a bug that the server survives. `place` is a phrase such as "the cluster bus"."""

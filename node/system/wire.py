@@ -46,6 +46,14 @@ class Wire(Protocol):
         ...
 
 
+class SecureWire(Wire, Protocol):
+    """A :class:`Wire` that encrypts with TLS."""
+
+    def close(self) -> None:
+        """Send close_notify. The socket stays open."""
+        ...
+
+
 class SocketWire:
     """A :class:`Wire` over a Python socket, or over an object with the same methods."""
 

@@ -8,11 +8,11 @@ import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, Self
 
 from sentrio.node.client.blocking import BlockingConnection
 from sentrio.node.client.codec import Reply, Word
@@ -47,6 +47,13 @@ CRASH_MARKER: Final = "=== SENTRIO BUG REPORT START"
 launched: list[ServerProcess] = []
 """All servers that have been launched and not yet stopped, for the reports of failed tests."""
 _launch_numbers = itertools.count()
+
+
+class NetworkNamespace(Protocol):
+    """A network namespace of this machine."""
+
+    def inside(self) -> AbstractContextManager[object]:
+        """Return a context manager within which new sockets belong to the namespace."""
 
 
 class ServerProcess(FaultTarget):
@@ -103,8 +110,8 @@ class ServerProcess(FaultTarget):
         self.folder = Path(tempfile.mkdtemp(prefix=f"{name}-", dir=parent))
         self.log_path = self.folder / "log"
         self.config_file: Path | None = None
-        self.enter_network: Callable[[], AbstractContextManager[object]] = nullcontext
-        """A context manager for opening connections to a server in another network namespace."""
+        self.namespace: NetworkNamespace | None = None
+        """The network namespace in which the server runs, unless it is that of this process."""
         self.proxy: Proxy | None = None
         self.outages: list[Outage] = []
         """The faults that have begun and not ended."""
@@ -487,6 +494,10 @@ class ServerProcess(FaultTarget):
                 if not self.is_running:
                     raise
         raise TimeoutError(f"{self.name} is not ready after {TIMEOUT:g} s")
+
+    def enter_network(self) -> AbstractContextManager[object]:
+        """Return a context manager within which new connections can reach the server."""
+        return nullcontext() if self.namespace is None else self.namespace.inside()
 
     def _call_once(self, *words: Word) -> Reply:
         connection = self.access.connect(self.host, self.own_port)

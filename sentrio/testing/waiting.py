@@ -32,7 +32,7 @@ def poll(
     timeout: float,
     interval: float,
     max_interval: float = 0.0,
-    measure: Callable[[], Iterable[Work]] = tuple,
+    measure: Callable[[], Iterable[Work]] | None = None,
 ) -> Iterator[None]:
     """Yield immediately, and then every ``interval`` seconds until ``timeout`` seconds pass.
 
@@ -42,7 +42,7 @@ def poll(
     began = time.monotonic()
     timer = StallTimer(scale_timeout(timeout), began)
     yield
-    while not timer.has_expired(now := time.monotonic(), measure()):
+    while not timer.has_expired(now := time.monotonic(), measure() if measure else ()):
         time.sleep(max(interval, min((now - began) / 8, max_interval)))
         yield
 

@@ -101,7 +101,7 @@ class Answering:
         if not (cluster.state.up or cluster.redirector.reads_when_down):
             raise ReplyError(DOWN.text)
         execution = self._ctx.server._coroutines.find(self._ctx._invocation)
-        execution.find_exclusions = self._settle_coverage
+        execution.coverage = self
         if execution.can_suspend:
             await self._await_commits()
         return await call_here(execution, self._call)
@@ -144,7 +144,7 @@ class Answering:
             self._request.slots & slots & ~(cluster.migration.leaving | cluster.hidden_slots.bits)
         )
 
-    def _settle_coverage(self) -> Exclusions:
+    def settle(self) -> Exclusions:
         """Record which slots the answer covers, and return the slots and keys to leave out."""
         slots, index = self._find_served(), slot_index(self._db)
         referrals = [

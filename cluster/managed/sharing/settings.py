@@ -132,7 +132,8 @@ class SharedSettings(Component):
         if is_awaited and not sharing.prepare(ctx, argv, self._measure_growth(command, argv)):
             return NO_REPLY
         reply = handler(ctx, argv)
-        changes = self._recorders[command.name](argv)
+        record = self._recorders[command.name]
+        changes = record(argv)
         if ctx.is_proxy:
             sharing.routed_directives.update(name for kind, name in changes if kind == DIRECTIVE)
         if REQUIREPASS in changes:

@@ -191,8 +191,6 @@ class SlotMigration(TaskComponent, MigrationDriver):
             self._moves.fail(move, "This node has too many clients")
             self._cluster.settle()
             return
-        if wire is not None:
-            connection.shutdown_tls = wire.close
         self._serve(connection.session, move)
 
     def _serve(self, session: Session, move: SlotMove) -> None:

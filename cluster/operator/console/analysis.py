@@ -119,7 +119,7 @@ class KeyAnalysis:
         """Send a command for each key, and yield the replies in batches."""
         masters, seen = self._keyspace.masters, 0
         total = max(1, sum(master.keys for master in masters))
-        job.measure_fraction = lambda: min(1.0, seen / total)
+        job.fraction = 0.0
         for master in masters:
             at = ScanPosition(master.address, 0)
             while True:
@@ -127,6 +127,7 @@ class KeyAnalysis:
                 cursor, keys = await self._keyspace.scan(at, database, BATCH_KEYS)
                 answers = await self._keyspace.ask_each(keys, [[(*command, k.name)] for k in keys])
                 seen += len(keys)
+                job.fraction = min(1.0, seen / total)
                 yield _rank(keys, [reply for (reply,) in answers])
                 await trio.sleep(trio.current_time() - began)
                 if not cursor:
@@ -161,9 +162,10 @@ class KeyAnalysis:
         start = ("START", "METRICS", 1, "CPU", "COUNT", TOP_KEYS, "DURATION", TRACKING_SECONDS)
         for master in masters:
             await self._ask(master, "HOTKEYS", *start)
-        began = trio.current_time()
-        job.measure_fraction = lambda: min(1.0, (trio.current_time() - began) / TRACKING_SECONDS)
-        await trio.sleep(TRACKING_SECONDS)
+        job.fraction = 0.0
+        for seconds in range(1, TRACKING_SECONDS + 1):
+            await trio.sleep(1)
+            job.fraction = seconds / TRACKING_SECONDS
         found = []
         for master in masters:
             await self._ask(master, "HOTKEYS", "STOP")

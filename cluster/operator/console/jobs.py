@@ -34,8 +34,8 @@ def describe_failure(raised: Exception) -> str:
 class BackgroundJob(EventDisplay):
     """A background job. It is also the display to which its work reports progress.
 
-    ``measure_fraction`` returns the fraction that is done, or None if unknown. ``error`` says why
-    the work has failed.
+    Work without a :meth:`progress` meter sets ``fraction`` to the part that is done. ``error`` says
+    why the work has failed.
     """
 
     def __init__(self, title: str) -> None:
@@ -45,12 +45,17 @@ class BackgroundJob(EventDisplay):
         self.state: Literal["running", "done", "failed", "stopped"] = "running"
         self.error = ""
         self.scope = trio.CancelScope()
-        self.measure_fraction: Callable[[], float | None] = lambda: None
+        self.fraction: float | None = None
+        self._latest_meter: ProgressMeter | None = None
+
+    def measure_fraction(self) -> float | None:
+        """Return the fraction of the work that is done, or None if it is unknown."""
+        return self.fraction if self._latest_meter is None else self._latest_meter.fraction
 
     @contextmanager
     def progress(self, what: str, slots: int, keys: int) -> Iterator[ProgressMeter]:
         with super().progress(what, slots, keys) as meter:
-            self.measure_fraction = lambda: meter.fraction
+            self._latest_meter = meter
             yield meter
 
 

@@ -17,7 +17,7 @@ import trio
 from sentrio.cluster.operator.chaos.target import run
 from sentrio.cluster.operator.console.shop import Shop
 from sentrio.cluster.operator.model.errors import EXPECTED_ERRORS, Refused
-from sentrio.cluster.operator.model.local.control import EventCallback, ask, ignore
+from sentrio.cluster.operator.model.local.control import EventCallback, ask
 from sentrio.cluster.operator.model.local.firewall import has_group, make_drop_rule
 from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
@@ -54,7 +54,7 @@ class Playground:
         self._cut_scope = trio.CancelScope()
         nursery.start_soon(self._follow_supervisor)
 
-    async def request(self, *words: str, log: EventCallback = ignore) -> Any:
+    async def request(self, *words: str, log: EventCallback | None = None) -> Any:
         """Send a request (`up/requests.py`) to the supervisor of `sentrio up`. Raises ToolError."""
         return await ask(self._folder, *words, log=log)
 

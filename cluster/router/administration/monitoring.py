@@ -78,7 +78,7 @@ class MonitorRouting:
         if client.session not in self._feeds:
             if not self._feeds:
                 self._engine.guards.add(STAGE_ROUTER_MONITOR, self._observe)
-                self._scripts.on_call = self._send_line
+                self._scripts.on_call.append(self._send_line)
             feed = MonitorFeed(self, client, client.block(call))
             self._feeds[client.session] = feed
             self._start(feed.run)
@@ -94,7 +94,7 @@ class MonitorRouting:
             session.set_gate(GATE_NO_KEYSPACE, False)
             if not self._feeds:
                 self._engine.guards.remove(self._observe)
-                self._scripts.on_call = None
+                self._scripts.on_call.remove(self._send_line)
                 self._last_requests = {}
 
     def _observe(self, session: Session, command: Command, argv: list[bytes]) -> Reply:

@@ -414,7 +414,7 @@ class TransactionBatch(ScheduledBatch):
         attempt.shortcuts = self._shortcuts if self.is_shared else self._shortcuts & ~INTERLEAVING
         attempt.may_offload = all(job.is_read for job in self.jobs)
         if self.is_shared:
-            attempt.before_first_round = self._lock_remaining
+            attempt.on_first_round.append(self._lock_remaining)
 
     def _lock_remaining(self) -> None:
         """Add the locks of the jobs that have not started yet to the attempt's first lock request.
@@ -450,7 +450,8 @@ class TransactionBatch(ScheduledBatch):
                     samples.append((running, weight))
                 self._planned += 1
                 if interleaving is None:
-                    running.finish = yield from running.enter(attempt)
+                    finish = yield from running.enter(attempt)
+                    running.end(finish)
                 else:
                     yield from interleaving.start(running)
             if interleaving is not None:
@@ -458,11 +459,11 @@ class TransactionBatch(ScheduledBatch):
         finally:
             if interleaving is not None:
                 interleaving.close()
-        attempt.before_first_round = None
+        attempt.on_first_round.clear()
         if self._has_cancelled_job():
             raise StepRefused(DROPPED)
         yield from attempt.finish()
-        self._replies = [running.finish() for running in plans]
+        self._replies = [running.make_reply() for running in plans]
         for running, weight in samples:
             self._note_keys(running.keys or [], weight)
 
@@ -527,9 +528,7 @@ class TransactionBatch(ScheduledBatch):
         request = self._dispatcher.make([], message.slot, True, self.jobs[0].client)
         request.pinned = True
         request.receiver = delivery
-        self._dispatcher.events.claim(
-            self.masters.pool.open(message.node), request, message.argv[0], []
-        )
+        self.masters.pool.open(message.node).take_ticket(request, message.argv[0], [])
 
     def _send_directly(self, delivery: _Delivery) -> None:
         assert not self.is_shared

@@ -25,7 +25,12 @@ class ReplyCollector:
     )
 
     def __init__(
-        self, client: Sender, count: int, merge: Merge, on_end: Callable[[bytes], None]
+        self,
+        client: Sender,
+        count: int,
+        merge: Merge,
+        on_end: Callable[[bytes], None],
+        on_chunks: Callable[[list[bytes]], None] | None = None,
     ) -> None:
         self.client = client
         self.on_end = on_end
@@ -34,7 +39,7 @@ class ReplyCollector:
         self.missing = count
         self.merge = merge
         self.one_success_suffices = False  # if set, errors are ignored unless all parts fail
-        self.on_chunks: Callable[[list[bytes]], None] | None = None
+        self.on_chunks = on_chunks
         # The chunks of each long reply, by the number of its part. The first chunk is in `parts`
         # instead.
         self._chunks: dict[int, list[bytes]] = {}

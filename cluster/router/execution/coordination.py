@@ -42,8 +42,8 @@ class Coordination(BatchDriver):
         self.executed = self.committed = 0
         self._factory = JobFactory(planner)
         self._scheduler = Scheduler()
-        dispatcher.distribute = self._distribute
-        dispatcher.before_flush = self._flush
+        dispatcher.on_distribute.append(self._distribute)
+        dispatcher.on_flush.append(self._flush)
 
     def count_jobs(self) -> int:
         """Return how many jobs are running or queued. A queued pipeline counts as one."""

@@ -18,7 +18,7 @@ from sentrio.cluster.router.planning.scripts import identify_script
 from sentrio.cluster.transactions.protocol.coordinator import Coordinator
 from sentrio.cluster.transactions.protocol.locks import Locks, share_a_lock
 from sentrio.cluster.transactions.protocol.messages import RANKS_PER_REQUEST
-from sentrio.cluster.transactions.protocol.steps import Finish, Plan, Rounds, reply_with
+from sentrio.cluster.transactions.protocol.steps import Finish, Plan, Rounds
 from sentrio.cluster.transactions.protocol.turns import Turns
 
 # The limit for the plans that wait for replies at the same time. Each waiting script occupies an
@@ -71,7 +71,7 @@ class RunningPlan:
         self.is_ending = False
         # The keys that the plan has used, or None if the plan is not sampled.
         self.keys: list[bytes] | None = [] if is_sampled else None
-        self.finish: Finish = _NO_REPLY
+        self.finish: Finish | None = None  # the result of the plan, once it has returned
 
     def enter(self, attempt: Coordinator) -> Plan:
         """Load this job's state into the coordinator ``attempt``, and return its plan."""
@@ -80,7 +80,7 @@ class RunningPlan:
         attempt.home_slot = self.home_slot
         attempt.rank = self.turn * RANKS_PER_REQUEST + attempt.rank % RANKS_PER_REQUEST
         attempt.is_ending = False
-        attempt.is_abandoned = job.is_abandoned
+        attempt.requester = job
         state = job.script_state
         attempt.script_state = state
         attempt.used_keys = self.keys
@@ -92,8 +92,14 @@ class RunningPlan:
             self.plan = job.plan(attempt)
         return self.plan
 
+    def end(self, finish: Finish) -> None:
+        """Keep the result that the plan has returned."""
+        self.finish = finish
 
-_NO_REPLY: Final = reply_with(b"")
+    def make_reply(self) -> bytes:
+        """Return the encoded reply. The plan must have ended, and its attempt have finished."""
+        assert self.finish is not None
+        return self.finish()
 
 
 class Interleaving:
@@ -160,14 +166,14 @@ class Interleaving:
                 try:
                     messages = next(running.enter(attempt))
                 except StopIteration as end:
-                    running.finish = end.value
+                    running.end(end.value)
                     break
                 running.context = attempt.context
                 running.is_ending = attempt.is_ending
                 if not messages:
                     break
                 yield messages
-        self.waiting = [running for running in self.waiting if running.finish is _NO_REPLY]
+        self.waiting = [running for running in self.waiting if running.finish is None]
 
 
 def _conflict(one: Locks, other: Locks) -> bool:

@@ -52,7 +52,7 @@ class Masters(CoordinatorDriver):
     def __init__(self, dispatcher: Dispatcher) -> None:
         super().__init__()
         self.dispatcher = dispatcher
-        self.pool = dispatcher.open_pool(on_loss=self._fail_waits)
+        self.pool = dispatcher.open_pool(on_push=self._grant, on_loss=self._fail_waits)
         self.round_trip_ns = MIN_ROUND_TRIP_NS
         self.contention = Contention()
         self.reads = ReadHistory()
@@ -160,14 +160,12 @@ class Masters(CoordinatorDriver):
         key = message.argv[2], message.origin
         self._end_wait(key, UNBOUND)  # an outdated slot map may list one node as two shards
         self._waits[key] = _LockWait(message.node, reply, on_end, deadline_ns)
-        # The push handler is set only while a request waits, because the watchdog keeps probing the
-        # nodes of every pool that has a push handler.
-        self.pool.on_push = self._grant
+        self.pool.awaits_pushes = True
 
     def _end_wait(self, key: tuple[bytes, str], failure: bytes) -> None:
         wait = self._waits.pop(key, None)
         if not self._waits:
-            self.pool.on_push = None
+            self.pool.awaits_pushes = False
         if wait is not None:
             wait.on_end(failure or wait.reply)
 

@@ -39,7 +39,8 @@ class ScriptWatch:
 
     def is_due(self) -> bool:
         """Return whether the script must be stopped or reported before it continues."""
-        if self._runner.run is not None and self._execution.is_abandoned():
+        requester = self._execution.requester
+        if self._runner.run is not None and requester is not None and requester.is_abandoned():
             self._runner.end(refusals.SCRIPT_ABORTED)
         if self._run.stop or self._runner.engine.ended_ns >= self._report_ns:
             return True

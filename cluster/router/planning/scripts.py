@@ -95,13 +95,13 @@ NOT_READ_ONLY: Final = b"ERR Can not execute a script with write flag using *_ro
 class ScriptPlans:
     """Makes the plans for scripts, and owns the ``planner`` for all commands.
 
-    ``on_call`` is a callback for MONITOR. For each command that a script calls, it gets the
+    ``on_call`` has the listeners for MONITOR. For each command that a script calls, they get the
     script's session, the database and the arguments.
     """
 
     def __init__(self, dispatcher: Dispatcher, broadcasts: Broadcasts) -> None:
         self.planner = Planner(dispatcher, broadcasts, self.plan)
-        self.on_call: Callable[[Session, int, list[bytes]], None] | None = None
+        self.on_call: list[Callable[[Session, int, list[bytes]], None]] = []
         self._dispatcher = dispatcher
         self._engine = dispatcher.engine
         # For each script (`identify_script`), how many more runs in a row must stay on one shard
@@ -208,7 +208,7 @@ class ScriptPlans:
         is_function = command.traits & traits.RUNS_FUNCTION != 0
         # Functions do not speculate, because a replay would change their library's variables twice.
         # Nor does any script during MONITOR, which must show only real calls.
-        speculates = execution.shortcuts & SPECULATION and not is_function and self.on_call is None
+        speculates = execution.shortcuts & SPECULATION and not is_function and not self.on_call
         try:
             if not is_function and (
                 len(argv[1]) == DIGEST_BYTES or command.traits & traits.RUNS_TEXT
@@ -406,8 +406,9 @@ class ScriptPlans:
         """Prepare a call, add its slots to ``slots``, and return the positions of its keys."""
         command, argv, action = call
         old = execution.context
-        if self.on_call is not None and action == EXECUTE:
-            self.on_call(runner.client, old.db, argv)
+        if action == EXECUTE:
+            for notify in self.on_call:
+                notify(runner.client, old.db, argv)
         protocol = runner.client.protocol
         if old.protocol != protocol or old.origin != LUA:
             execution.context = old.replace(old.db, protocol, LUA)

@@ -120,9 +120,10 @@ class Broadcasting:
         slotless_nodes = [] if broadcast.is_shared else self._list_slotless_nodes(command, argv)
         coverage = Coverage(command, argv)
         end = partial(self._end, broadcast, coverage)
-        collector = ReplyCollector(client, len(parts) + len(slotless_nodes), merge, end)
+        end_in_chunks = partial(self._end_in_chunks, broadcast, coverage)
+        count = len(parts) + len(slotless_nodes)
+        collector = ReplyCollector(client, count, merge, end, end_in_chunks)
         collector.one_success_suffices = command.spec.merge == "one_succeeded"
-        collector.on_chunks = partial(self._end_in_chunks, broadcast, coverage)
         is_harmless = bool(command.traits & traits.HARMLESS)
         is_retryable = is_harmless or bool(command.flags & READONLY)
         for number, (slot, _) in enumerate(parts):

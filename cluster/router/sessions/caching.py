@@ -64,14 +64,14 @@ class Caching:
         self._following: set[UpstreamNode] = set()  # the nodes that were asked for all of them
         self._check_due_ns = 0
         handlers[b"client|tracking"] = self.track
-        dispatcher.on_tracking_report = self._take_report
+        dispatcher.on_tracking_report.append(self._take_report)
         dispatcher.on_close.append(self._note_loss)
         dispatcher.slots.on_move.append(self._note_move)
         if siblings is not None:
             siblings.procedures["has_client"] = self._engine.sessions.__contains__
             siblings.procedures["invalidate"] = partial(self._deliver, siblings)
             siblings.procedures["break_redirect"] = self._break_redirect
-            self._invalidations.forward = partial(_forward, siblings)
+            self._invalidations.on_unknown_target.append(partial(_forward, siblings))
 
     def track(self, client: Client, call: Call) -> Reply:
         """Check the target of REDIRECT, and let the engine execute CLIENT TRACKING."""

@@ -206,8 +206,7 @@ class TransactionRouter:
                 request.may_share = False
             requests.append(queued.argv)
         requests.append(EXEC)
-        request.group = RequestGroup(requests)
-        request.group.make_plan = plan.make
+        request.group = RequestGroup(requests, make_plan=plan.make)
         client.send(request)
 
 

@@ -65,7 +65,7 @@ class Transport:
     """State that all connections share: the event loop, and the connections to be flushed."""
 
     __slots__ = (
-        *("engine", "loop", "pipelines", "to_flush", "before_flush"),
+        *("engine", "loop", "pipelines", "to_flush", "on_flush"),
         *("origin", "source", "receipts"),
     )
 
@@ -76,7 +76,7 @@ class Transport:
         # can share one transaction (:mod:`.sequence`).
         self.pipelines: list[Request] = []
         self.to_flush: list[PipelinedConnection] = []
-        self.before_flush: Callable[[], None] | None = None  # a callback that may queue requests
+        self.on_flush: list[Callable[[], None]] = []  # called first, so they may queue requests
         self.origin = UNKNOWN  # the server whose replies are being passed on
         self.source: PipelinedConnection | None = None  # the connection that was read last
         self.receipts = Receipts()
@@ -86,8 +86,8 @@ class Transport:
         """Send what is queued. The event loop calls this before it sends replies to clients."""
         if self.pipelines:
             self._start_pipelines()
-        if self.before_flush is not None:
-            self.before_flush()
+        for notify in self.on_flush:
+            notify()
         if self.to_flush:
             to_flush = self.to_flush
             self.to_flush = []
@@ -127,7 +127,7 @@ class PipelinedConnection:
         "_answered",
         "_removed",
         "last_read_ns",
-        "release",
+        "_release",
         "splitter",
         "_wire",
         "_fd",
@@ -163,7 +163,7 @@ class PipelinedConnection:
         # When data last arrived. Also set when requests are sent while no reply is outstanding.
         self.last_read_ns = 0
         # Closes the trio stream that opened the socket.
-        self.release: Callable[[], None] | None = None
+        self._release: Callable[[], None] | None = None
         self.splitter = ReplySplitter()
         self._wire: Wire | None = None
         self._fd = -1
@@ -331,9 +331,10 @@ class PipelinedConnection:
             self._flush_scheduled = True
             self.transport.to_flush.append(self)
 
-    def begin(self, sock: socket.socket, wire: Wire) -> None:
-        """Start using the socket, whose handshake is complete."""
+    def begin(self, sock: socket.socket, wire: Wire, release: Callable[[], None]) -> None:
+        """Start using the socket, whose handshake is complete. :meth:`close` calls ``release``."""
         self.sock = sock
+        self._release = release
         self.target.is_lost = False
         self.splitter.keeps_chunks = True
         self._wire = wire
@@ -471,7 +472,7 @@ class PipelinedConnection:
                 request.answer_in_chunks(chunks)
                 chunks = None
             elif kind == ERROR and request.is_ticket(self.transport.engine.table, wire):
-                self._take_ticket(request, wire[len(DEFERRED) : -2], sent[at:] + self.queue)
+                self.take_ticket(request, wire[len(DEFERRED) : -2], sent[at:] + self.queue)
             else:
                 request.answer(wire)
             if self.is_closed:
@@ -509,8 +510,8 @@ class PipelinedConnection:
             del loop.event_handlers[self._fd]
             self.sock.close()
             self._wire = None
-        if self.release is not None:
-            self.release()
+        if self._release is not None:
+            self._release()
 
     def fail(self) -> None:
         """Close the broken connection, and reroute its requests."""
@@ -524,7 +525,7 @@ class PipelinedConnection:
         """Take a push message."""
         raise NotImplementedError
 
-    def _take_ticket(self, request: Request, ticket: bytes, later: list[Request]) -> None:
+    def take_ticket(self, request: Request, ticket: bytes, later: list[Request]) -> None:
         """Fetch the reply to a slow read, for which the node has sent only a ``ticket``.
 
         ``later`` are the requests behind the read on this connection.

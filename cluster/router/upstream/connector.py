@@ -72,8 +72,7 @@ class PoolConnector:
             if refusal:
                 upstream.refuse(refusal)
             return
-        upstream.release = close
-        upstream.begin(sock, self._dispatcher.loop.open_wire(sock))
+        upstream.begin(sock, self._dispatcher.loop.open_wire(sock), close)
 
     def _find_timeout(self, upstream: Upstream) -> float:
         return CONNECT_TIMEOUT_SECONDS + self._discovery.find_probe(upstream.target).grace_seconds

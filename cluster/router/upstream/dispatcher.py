@@ -92,8 +92,8 @@ class Dispatcher(PoolDriver):
         # For requests that must not wait behind a long script, such as AUTH and SCRIPT KILL.
         self.control = self.open_pool()
         self.control.is_recorded = False
-        # A callback that runs a request as a distributed transaction. `Coordination` sets it.
-        self.distribute: Callable[[Request], None] | None = None
+        # Called with each request that is due to run as a distributed transaction.
+        self.on_distribute: list[Callable[[Request], None]] = []
         self.retry_needed = trio.Event()  # set when a request begins to wait for a retry
         self._released: deque[Request] = deque()  # the work queue of `proceed`
         self._serial = 0  # the serial of the newest request
@@ -139,8 +139,8 @@ class Dispatcher(PoolDriver):
         if request.earlier is not None and must_wait(request, self._find_connection(pool, request)):
             return
         if request.is_distributed:
-            assert self.distribute is not None
-            self.distribute(request)
+            for notify in self.on_distribute:
+                notify(request)
             return
         if pool.holds:
             hold = pool.holds.get(request.slot)
@@ -196,8 +196,8 @@ class Dispatcher(PoolDriver):
         if self.drop(request):
             return
         if request.find_earlier() is None and is_worth_a_transaction(request, self.slots.owners):
-            assert self.distribute is not None
-            self.distribute(request)
+            for notify in self.on_distribute:
+                notify(request)
         else:
             self.send(self.shared, request)
 

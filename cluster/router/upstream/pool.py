@@ -14,35 +14,6 @@ from sentrio.node.server.event_loop import EventLoop
 from sentrio.node.services.tracking.invalidations import REPORT
 from sentrio.node.system.wire import Wire
 
-RecordsCallback = Callable[[dict[int, bytes], bool], None]
-"""Takes completion records by index, and whether they are all that the router has not received."""
-
-
-class ConnectionEvents:
-    """What connections report to the layer above the dispatcher (:mod:`.supervisor`)."""
-
-    def connect(self, upstream: Upstream) -> None:
-        """Begin to open a connection."""
-        raise NotImplementedError
-
-    def resume(self, upstream: Upstream) -> None:
-        """Retry a connection's refused and queued requests, now that none are in flight."""
-        raise NotImplementedError
-
-    def reroute(self, upstream: Upstream) -> None:
-        """Retry the requests of a broken connection where that is safe, and fail the others."""
-        raise NotImplementedError
-
-    def fetch(self, upstream: Upstream, slot: int, start: int, on_end: RecordsCallback) -> None:
-        """Fetch a broken connection's records from the index ``start`` on. It served ``slot``."""
-        raise NotImplementedError
-
-    def claim(
-        self, upstream: Upstream, request: Request, ticket: bytes, later: list[Request]
-    ) -> None:
-        """Fetch a slow read's reply. ``later`` are the requests behind it on the connection."""
-        raise NotImplementedError
-
 
 class PoolDriver(Transport):
     """The interface between pools and the dispatcher.
@@ -52,9 +23,15 @@ class PoolDriver(Transport):
 
     def __init__(self, engine: Engine, loop: EventLoop) -> None:
         super().__init__(engine, loop)
-        self.events = ConnectionEvents()  # replaced before the first connection opens
+        # What connections report to the layer above the dispatcher (:mod:`.supervisor`).
+        self.on_open: list[Callable[[Upstream], None]] = []  # it is new, and has no socket yet
+        # It has stopped after a refusal, and no request is in flight any more.
+        self.on_stop: list[Callable[[Upstream], None]] = []
+        self.on_failure: list[Callable[[Upstream], None]] = []  # it has broken, and is closed
+        # A slow read has got a ticket for its reply. See :meth:`Upstream.take_ticket`.
+        self.on_ticket: list[Callable[[Upstream, Request, bytes, list[Request]], None]] = []
         # For client-side caching: the reports of nodes, and the ends of connections that had data.
-        self.on_tracking_report: Callable[[bytes], None] | None = None
+        self.on_tracking_report: list[Callable[[bytes], None]] = []
         self.on_close: list[Callable[[UpstreamNode], None]] = []
 
     def drop_abandoned(self, upstream: Upstream) -> None:
@@ -93,10 +70,10 @@ class Pool:
     """Connections for one purpose, at most one per node.
 
     - ``is_recorded``: its connections ask the nodes to record the replies to writes
-      (:mod:`.recovery`). By default, this is off for pools that receive push messages.
+      (:mod:`.recovery`).
     - ``carries_waits``: it registers blocked commands, which go to a new master first.
     - ``on_push``: called with each push message.
-    - ``awaits_pushes``: its nodes are probed while they are silent, as if it had ``on_push``.
+    - ``awaits_pushes``: its nodes are probed while they are silent, even without a request.
     - ``on_loss``: called with the node when a connection ends, unless the pool was closed.
     """
 
@@ -120,7 +97,7 @@ class Pool:
         self.driver = driver
         self.upstreams: dict[UpstreamNode, Upstream] = {}
         self.holds: dict[int, Hold] = {}  # by slot
-        self.is_recorded = on_push is None
+        self.is_recorded = True
         self.carries_waits = False
         self.on_push = on_push
         self.awaits_pushes = False
@@ -131,7 +108,8 @@ class Pool:
         upstream = self.upstreams.get(target)
         if upstream is None:
             upstream = self.upstreams[target] = Upstream(self, target)
-            self.driver.events.connect(upstream)
+            for notify in self.driver.on_open:
+                notify(upstream)
         return upstream
 
     def hold(self, slot: int) -> Hold:
@@ -175,8 +153,8 @@ class Upstream(PipelinedConnection):
         # of requests that must have been answered before the hold is released.
         self._holds: list[tuple[int, Hold]] = []
 
-    def begin(self, sock: socket.socket, wire: Wire) -> None:
-        super().begin(sock, wire)
+    def begin(self, sock: socket.socket, wire: Wire, release: Callable[[], None]) -> None:
+        super().begin(sock, wire, release)
         self.pool.driver.drop_abandoned(self)
         self.flush()
 
@@ -191,7 +169,8 @@ class Upstream(PipelinedConnection):
         if not self.is_closed:
             self.target.is_lost = self.sock is None
             self.close()
-            self.pool.driver.events.reroute(self)
+            for notify in self.pool.driver.on_failure:
+                notify(self)
 
     def hold_slot(self, slot: int) -> None:
         """Hold back new requests for a slot until this connection's pending ones are answered."""
@@ -231,16 +210,20 @@ class Upstream(PipelinedConnection):
 
     def _take_push(self, wire: bytes) -> None:
         pool = self.pool
-        take = pool.driver.on_tracking_report if wire.startswith(REPORT) else pool.on_push
-        if take is not None:
-            take(wire)
+        if wire.startswith(REPORT):
+            for notify in pool.driver.on_tracking_report:
+                notify(wire)
+        elif pool.on_push is not None:
+            pool.on_push(wire)
 
-    def _take_ticket(self, request: Request, ticket: bytes, later: list[Request]) -> None:
-        self.pool.driver.events.claim(self, request, ticket, later)
+    def take_ticket(self, request: Request, ticket: bytes, later: list[Request]) -> None:
+        for notify in self.pool.driver.on_ticket:
+            notify(self, request, ticket, later)
 
     def _after_replies(self) -> None:
         if self.is_stopped:
             if not self._sent:
-                self.pool.driver.events.resume(self)
+                for notify in self.pool.driver.on_stop:
+                    notify(self)
         elif self._holds:
             self._release_answered()

@@ -9,6 +9,7 @@ executed, and is sent again. If the shard has discarded the records, or has no m
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -26,7 +27,7 @@ from sentrio.cluster.router.upstream.errors import (
 )
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.overtaking import find_overtaken, is_step, may_write
-from sentrio.cluster.router.upstream.pool import Pool, RecordsCallback, Upstream
+from sentrio.cluster.router.upstream.pool import Pool, Upstream
 from sentrio.cluster.router.upstream.request import Callback, Request
 from sentrio.cluster.transactions.protocol.completions import ELSEWHERE, FOUND, UNKNOWN
 from sentrio.node.protocol.replies import ERROR
@@ -37,6 +38,9 @@ from sentrio.node.protocol.retries import DENIALS, NOT_EXECUTED
 FINAL_ERRORS: Final = (b"-ERR ", b"-REFUSED", b"-NOREPLY", *DENIALS)
 # How often the deadlines of newly held requests are started.
 FAILURE_INTERVAL_NS: Final = 1_000_000_000
+
+RecordsCallback = Callable[[dict[int, bytes], bool], None]
+"""Takes completion records by index, and whether they are all that the router has not received."""
 
 
 class Recoveries:

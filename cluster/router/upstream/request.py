@@ -126,10 +126,15 @@ class RequestGroup:
 
     __slots__ = ("requests", "is_lenient", "make_plan", "replies")
 
-    def __init__(self, requests: list[list[bytes]], is_lenient: bool = False) -> None:
+    def __init__(
+        self,
+        requests: list[list[bytes]],
+        is_lenient: bool = False,
+        make_plan: Callable[[Execution], Plan] | None = None,
+    ) -> None:
         self.requests = requests
         self.is_lenient = is_lenient
-        self.make_plan: Callable[[Execution], Plan] | None = None
+        self.make_plan = make_plan
         self.replies: list[bytes] = []
 
     def encode(self) -> bytes:

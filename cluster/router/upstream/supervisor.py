@@ -41,7 +41,7 @@ from sentrio.cluster.router.upstream.overtaking import (
     is_step,
     may_write,
 )
-from sentrio.cluster.router.upstream.pool import ConnectionEvents, Hold, RecordsCallback, Upstream
+from sentrio.cluster.router.upstream.pool import Hold, Upstream
 from sentrio.cluster.router.upstream.recovery import Recoveries
 from sentrio.cluster.router.upstream.request import (
     REDIRECTION,
@@ -65,7 +65,7 @@ ASKING: Final = [b"ASKING"]
 MAX_SLOT_HOLD_NS: Final = 250_000_000
 
 
-class ConnectionSupervisor(ConnectionEvents):
+class ConnectionSupervisor:
     """Opens the connections of all pools, and handles their failures. ``start`` spawns a task."""
 
     def __init__(
@@ -80,24 +80,21 @@ class ConnectionSupervisor(ConnectionEvents):
         self._slots = dispatcher.slots
         self._connector = connector
         self._start = start
+        dispatcher.on_open.append(self._connect)
+        dispatcher.on_stop.append(self._resume)
+        dispatcher.on_failure.append(self._reroute)
+        dispatcher.on_ticket.append(self.claims.begin)
 
-    def connect(self, upstream: Upstream) -> None:
+    def _connect(self, upstream: Upstream) -> None:
         self._start(partial(self._connector.open, upstream))
-
-    def fetch(self, upstream: Upstream, slot: int, start: int, on_end: RecordsCallback) -> None:
-        self.recoveries.fetch(upstream, slot, start, on_end)
-
-    def claim(
-        self, upstream: Upstream, request: Request, ticket: bytes, later: list[Request]
-    ) -> None:
-        self.claims.begin(upstream, request, ticket, later)
 
     def retry(self) -> bool:
         """Advance the recoveries, and resend what is due. Return whether any work is left."""
         is_recovering = self.recoveries.poll()
         return self._dispatcher.release_due() or is_recovering
 
-    def resume(self, upstream: Upstream) -> None:
+    def _resume(self, upstream: Upstream) -> None:
+        """Retry a connection's refused and queued requests, now that none are in flight."""
         pool = upstream.pool
         waiting = upstream.refused + [(request, b"") for request in upstream.take_queue()]
         overtaken = find_overtaken(
@@ -241,7 +238,8 @@ class ConnectionSupervisor(ConnectionEvents):
                 importer.post(request)
                 importer.hold_slot(request.slot)
 
-    def reroute(self, upstream: Upstream) -> None:
+    def _reroute(self, upstream: Upstream) -> None:
+        """Retry the requests of a broken connection where that is safe, and fail the others."""
         pool, target = upstream.pool, upstream.target
         if pool.on_loss is not None and upstream.sock is not None:
             pool.on_loss(target)

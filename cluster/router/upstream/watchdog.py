@@ -58,7 +58,7 @@ class Watchdog:
             for pool in dispatcher.pools:
                 for target, upstream in pool.upstreams.items():
                     # A connection may wait for pushes, without a request.
-                    is_waiting = upstream.is_busy or pool.awaits_pushes or pool.on_push is not None
+                    is_waiting = upstream.is_busy or pool.awaits_pushes
                     if is_waiting and now_ns - upstream.last_read_ns > PROBE_INTERVAL_NS:
                         suspects.add(target)
         for target in sorted(suspects - self._asking, key=lambda each: (each.host, each.port)):

@@ -55,7 +55,7 @@ class MainProcess(Siblings):
         self._is_sized = False  # there are as many workers as the cluster needs
         self._is_stopping = False
         self._grow(server.config.integer("router-workers") or 1)
-        server.receive_socket = self._accept
+        server.acceptor = self
 
     async def serve(self, discovery: Discovery, dispatcher: Dispatcher) -> None:
         """Answer the workers. With `router-workers 0`, add one for each shard, up to the limit."""
@@ -140,7 +140,8 @@ class MainProcess(Siblings):
         """Return the number of clients of all workers, including those on their way to one."""
         return sum(self._given.values()) - sum(self.table.released) + len(self._waiting)
 
-    def _accept(self, is_encrypted: bool, sock: socket.socket, peer: object) -> None:
+    def accept(self, is_encrypted: bool, sock: socket.socket, peer: object) -> None:
+        """Pass a new client to a worker, or refuse it (``SocketAcceptor``)."""
         loop = self._server.loop
         kind = TLS_CLIENT if is_encrypted else PLAIN_CLIENT
         if self.count_clients() >= loop.limits.max_clients:

@@ -74,7 +74,7 @@ class WorkerProcess(Siblings):
             sock.close()
             return
         if kind != PEER:
-            self._server.receive_socket(kind == TLS_CLIENT, sock, peer)
+            self._server.serve_socket(kind == TLS_CLIENT, sock, peer)
         elif (connection := self._server.loop.adopt(sock, peer)) and not connection.closed:
             self.peers.add(connection.session)
 

@@ -260,9 +260,9 @@ class Coordinator(Execution):
     """The coordinator of one attempt to run a transaction across shards.
 
     ``txid`` must be unique to the attempt.
-    After any exception, the caller must send the messages of :meth:`abort`. The callback
-    ``before_first_round`` may ask for further locks. It runs only if a plan needs a reply before
-    the commit.
+    After any exception, the caller must send the messages of :meth:`abort`. The listeners in
+    ``on_first_round`` may ask for further locks. They run only if a plan needs a reply before the
+    commit.
 
     With ``collects_steps``, a plan that needs a reply yields an empty list instead of messages.
     The caller may run other plans, and must then call :meth:`send_collected` before it resumes any
@@ -282,7 +282,7 @@ class Coordinator(Execution):
         super().__init__(context)
         self.txid = txid
         self.shards: dict[object, _Shard] = {}  # by node
-        self.before_first_round: Callable[[], None] | None = None
+        self.on_first_round: list[Callable[[], None]] = []
         self.collects_steps = self.locks_first = self.was_late = False
         self._time = 0  # the transaction's time in Unix ms, once a request has needed it
         self._sent_at = 0  # the clock when the current round began; 0 between rounds
@@ -444,9 +444,8 @@ class Coordinator(Execution):
 
     def send_collected(self) -> Rounds:
         """Send the queued steps to their shards, and take the missing locks."""
-        if self.before_first_round is not None:
-            self.before_first_round()
-            self.before_first_round = None
+        while self.on_first_round:
+            self.on_first_round.pop()()
         while True:
             shards = [shard for shard in self.shards.values() if shard.steps or shard.missing]
             if not shards:

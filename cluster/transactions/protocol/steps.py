@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
-from typing import Final
+from typing import Final, Protocol
 
 from sentrio.cluster.transactions.protocol.lookahead import Lookahead
 from sentrio.cluster.transactions.protocol.messages import (
@@ -237,6 +237,13 @@ class ScriptState:
         self.loaded: dict[bytes, bytes] = {}
 
 
+class Requester(Protocol):
+    """The client's side of a plan."""
+
+    def is_abandoned(self) -> bool:
+        """Return whether the client no longer wants a reply."""
+
+
 class Execution(ABC):
     """One attempt to execute a plan, which is a generator that runs a request as steps at shards.
 
@@ -258,7 +265,7 @@ class Execution(ABC):
     lookaheads     the prefetched elements of recent moves between lists, keyed like passed_pops
     staged_values  how many large values have been sent to their destinations
     adopted_bytes  the total size of the small values that are sent to their destinations
-    is_abandoned   returns whether the client no longer wants a reply
+    requester      who waits for the current plan's reply; None before the first plan
     grace_ms       how much longer than usual the shards wait if the router falls silent
     script_state   the script state of the current plan's request
     """
@@ -279,7 +286,7 @@ class Execution(ABC):
         self.lookaheads: dict[tuple[bytes, ...], Lookahead] = {}
         self.staged_values = 0
         self.adopted_bytes = 0
-        self.is_abandoned: Callable[[], bool] = bool
+        self.requester: Requester | None = None
         self.grace_ms = 0
         self.script_state = ScriptState(0)
         self.deferred: list[Step] = []  # the deferred steps that have not been sent yet

@@ -109,7 +109,12 @@ class ShardTransactions(TaskComponent):
         self._migrating_keys = node.migration.migrating_keys
         self._flushing_slots = cluster.contents.flushing_slots
         self.workspace = Workspace(
-            engine, DATA_GROUPS, node.tracking, self._check_script, self._routed
+            engine,
+            DATA_GROUPS,
+            node.tracking,
+            self._check_script,
+            self._routed,
+            node.pubsub.count_receivers,
         )
         self._expirations = Expirations(engine.keyspace)
         self.reads = ShardReads(
@@ -144,7 +149,7 @@ class ShardTransactions(TaskComponent):
         self._last_warning = ""
         engine.keyspace.logged_states[LOG_NAME] = self
         node.loading.expired_key_checks.append(self._needs_expired_keys)
-        engine.keyspace.hide_uncommitted = self.workspace.in_place.undo_all
+        engine.keyspace.on_unlocked_read.append(self.workspace.in_place.undo_all)
         migration.slot_users.append(self.participant.is_using)
         node.replication.role.on_change.append(self._follow_role)
         server.loaded_hooks.append(self._begin)
@@ -302,13 +307,13 @@ class ShardTransactions(TaskComponent):
             self._is_guarding = True
             self._ticked_at = self._now()
             self.engine.guards.add(STAGE_ROUTE, self._guard.guard)
-            self.engine.keyspace.is_pinned = self._is_pinned
+            self.engine.keyspace.pin_checks.append(self._is_pinned)
             self._server.loop.barriers.add(BARRIER_SLOT_LOCKS, self._pass_locks_on)
 
     def _stop_guarding(self) -> None:
         self._is_guarding = False
         self.engine.guards.remove(self._guard.guard)
-        self.engine.keyspace.is_pinned = None
+        self.engine.keyspace.pin_checks.remove(self._is_pinned)
         self._server.loop.barriers.remove(BARRIER_SLOT_LOCKS)
 
     def _is_pinned(self, key: bytes) -> bool:

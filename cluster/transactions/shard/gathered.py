@@ -9,7 +9,7 @@ reads them. Large values of other shards arrive beforehand, and large results ar
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from sentrio.cluster.transactions.protocol.messages import (
     EXISTING,
@@ -52,12 +52,19 @@ class GatheredCommands:
     - ``used``: the keys of this shard that the command may use without naming them.
     """
 
-    def __init__(self, engine: Engine, data_groups: Sequence[Group], transfers: Transfers) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        data_groups: Sequence[Group],
+        transfers: Transfers,
+        count_receivers: Callable[[list[bytes]], int],
+    ) -> None:
         self.given: dict[bytes, bytes] = {}
         self.used: list[bytes] = []
         self._engine = engine
         self._transfers = transfers
         self._data_groups = data_groups
+        self._count_receivers = count_receivers
         self._scratch: ScratchEngine | None = None  # created on demand; most nodes never need it
         # The values that the scratch engine uses without copying them: database, key, value, and
         # the value's `accounted` memory, which is restored afterwards.
@@ -65,7 +72,7 @@ class GatheredCommands:
 
     def _begin_scratch(self) -> ScratchEngine:
         if self._scratch is None:
-            self._scratch = ScratchEngine(self._engine, self._data_groups)
+            self._scratch = ScratchEngine(self._engine, self._data_groups, self._count_receivers)
         self._scratch.begin()
         return self._scratch
 

@@ -3,7 +3,7 @@
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from sentrio.cluster.transactions.protocol.messages import StepRefused
@@ -62,7 +62,9 @@ class ScratchEngine(KeyspaceObserver):
     are listed in ``missing``.
     """
 
-    def __init__(self, real: Engine, groups: Sequence[Group]) -> None:
+    def __init__(
+        self, real: Engine, groups: Sequence[Group], count_receivers: Callable[[list[bytes]], int]
+    ) -> None:
         super().__init__(observes_keys=True, event_classes=ALL_EVENTS)
         self.available: set[bytes] | None = None
         self.missing: list[bytes] = []
@@ -74,6 +76,7 @@ class ScratchEngine(KeyspaceObserver):
         keyspace.random = real.keyspace.random
         keyspace.observe(self)
         self._original = real
+        self._count_receivers = count_receivers  # returns the reply to a PUBLISH
         self._engine = Engine(real.config, real.clock, real.log, keyspace)
         self._engine.offloading = real.offloading
         self._engine.observers.denials = real.observers.denials
@@ -105,7 +108,7 @@ class ScratchEngine(KeyspaceObserver):
 
     def _publish(self, session: Session, argv: list[bytes]) -> Reply:
         self.messages.append(argv)
-        return self._original.tentative.count_subscribers(argv)
+        return self._count_receivers(argv)
 
     def begin(self) -> None:
         """Copy the real engine's time and eviction policy. Call this before adding keys."""

@@ -116,12 +116,13 @@ class Workspace:
         tracking: Tracking,
         check_script: Callable[[Command, list[bytes]], Reply],
         routed: RoutedSubscribers,
+        count_receivers: Callable[[list[bytes]], int],
     ) -> None:
         self.handlers: dict[bytes, StepHandler] = {}
         self.observers: list[PartObserver] = []
         self.in_place = InPlaceWrites(engine)
         self.transfers = Transfers(engine, self.in_place)
-        self.gathered = GatheredCommands(engine, data_groups, self.transfers)
+        self.gathered = GatheredCommands(engine, data_groups, self.transfers, count_receivers)
         # The limit for the changes that scripts make while memory is full, or 0 for no limit.
         self.max_script_bytes = 0
         self._engine = engine

@@ -64,12 +64,13 @@ class Invalidations(KeyspaceObserver):
     - ``limit``: the maximum number of tracked keys, or 0 for no limit.
     - ``rounds``: the remaining passes of :meth:`review` over all tracked keys.
     - ``router_prefixes``: the prefixes that routers follow for their clients.
-    - ``forward``: in a router, sends keys to a REDIRECT target in another process. It takes the
-      tracking client, the ID of the target and the keys, and returns whether the target may exist.
+    - ``on_unknown_target``: in a router, sends keys to a REDIRECT target in another process. Each
+      takes the tracking client, the target's ID and the keys, and returns whether the target may
+      exist.
     """
 
     __slots__ = (
-        *("keys", "prefixes", "active", "limit", "rounds", "router_prefixes", "forward"),
+        *("keys", "prefixes", "active", "limit", "rounds", "router_prefixes", "on_unknown_target"),
         *("_engine", "_kinds", "_cursor"),
     )
 
@@ -81,7 +82,7 @@ class Invalidations(KeyspaceObserver):
         self.limit = 0
         self.rounds = 0
         self.router_prefixes = TrackedPrefixes()
-        self.forward: Callable[[Session, int, bytes | None], bool] | None = None
+        self.on_unknown_target: list[Callable[[Session, int, bytes | None], bool]] = []
         self._engine = engine
         self._kinds: dict[Command, int] = {}  # caches the results of `_find_kind`
         self._cursor = 0  # the scan cursor of `review`
@@ -233,7 +234,7 @@ class Invalidations(KeyspaceObserver):
         target = self._engine.sessions.get(tracker.redirect) if tracker.redirect else session
         if target is not None:
             deliver(target, content, tracker.redirect != 0)
-        elif self.forward is None or not self.forward(session, tracker.redirect, content):
+        elif not any(send(session, tracker.redirect, content) for send in self.on_unknown_target):
             break_redirect(session, tracker.redirect)
 
 

@@ -37,9 +37,9 @@ def load(data: bytes, keyspace: Keyspace, policy: str, *, alone: bool, step: int
     reader = RdbReader(CODECS, keyspace.limits)
     inserter = RecordInserter(keyspace, NOW, policy, sizes=reader.sizes)
     assert reader.feed(data[:9]) == []
-    reader.bulk_load = None if alone else inserter.bulk_load
+    bulk_load = None if alone else inserter.bulk_load
     for at in range(9, len(data), step):
-        inserter.insert(reader.feed(data[at : at + step]))
+        inserter.insert(reader.feed(data[at : at + step], bulk_load))
     check_end(reader)
 
 

@@ -75,7 +75,7 @@ class Host:
         server.command = self.wrap(server.command)
         server.directives += ["--bind", "0.0.0.0", "--protected-mode", "no"]
         server.ip = self.ip
-        server.enter_network = self.inside
+        server.namespace = self
 
     def publish(self, port: int, other: Host) -> None:
         """Let clients on this host reach a port of another one as the same port of 127.0.0.1.

@@ -58,10 +58,6 @@ _requester: Final = ContextVar[trio.MemorySendChannel[str] | None]("requester", 
 """The channel for the events of the request that this task, or its parent, is executing."""
 
 
-def ignore(_: str) -> None:
-    """Drop an event."""
-
-
 @contextlib.contextmanager
 def outside_request() -> Iterator[None]:
     """Keep the log events of this block out of the reply to the current control request."""
@@ -100,7 +96,7 @@ class ControlConnection:
         line, _, self._received = self._received.partition(b"\n")
         return line.decode(errors="replace") + "\n"
 
-    async def ask(self, *words: str, log: EventCallback = ignore) -> Any:
+    async def ask(self, *words: str, log: EventCallback | None = None) -> Any:
         """Send a request and return its result. Events go to ``log``.
 
         Raises ToolError, including when the supervisor of `sentrio up` exits without replying.
@@ -109,7 +105,7 @@ class ControlConnection:
             await self.send(" ".join(words))
         return await self.read_result(log)
 
-    async def read_result(self, log: EventCallback = ignore) -> Any:
+    async def read_result(self, log: EventCallback | None = None) -> Any:
         """Read the reply to the oldest unanswered request, and return its result as `ask` does."""
         while line := await self.receive():
             message = json.loads(line)
@@ -117,7 +113,8 @@ class ControlConnection:
                 return message["result"]
             if "error" in message:
                 raise find_error(message["exit_code"])(message["error"])
-            log(message["event"])
+            if log is not None:
+                log(message["event"])
         raise Failed(f"The cluster's supervisor has failed. See {UP_LOG_NAME} in the folder.")
 
     async def close(self) -> None:
@@ -203,7 +200,7 @@ def wrap(connected: socket.socket) -> ControlConnection:
     return ControlConnection(trio.SocketStream(trio.socket.from_stdlib_socket(connected)))
 
 
-async def ask(folder: Path, *words: str, log: EventCallback = ignore) -> Any:
+async def ask(folder: Path, *words: str, log: EventCallback | None = None) -> Any:
     """Send one request to the cluster in a folder, and return its result.
 
     Events go to ``log``. Raises NotRunning if the cluster is not running, and other ToolErrors.
@@ -261,7 +258,7 @@ class ControlServer:
     async def serve(
         self,
         link: ControlConnection,
-        on_loss: Callable[[], None] = lambda: None,
+        on_loss: Callable[[], None] | None = None,
         *,
         follows: bool = False,
     ) -> None:
@@ -290,7 +287,7 @@ class ControlServer:
                 unfinished += 1
                 if len(requests) == 1:
                     nursery.start_soon(answer_all)
-            if unfinished:
+            if unfinished and on_loss is not None:
                 on_loss()
         await link.close()
 

@@ -22,6 +22,7 @@ from sentrio.cluster.router.upstream.errors import UNCERTAIN
 from sentrio.cluster.router.upstream.identity import ROUTER, ROUTER_LOGIN, Identity
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Upstream
+from sentrio.cluster.router.upstream.recovery import Recoveries
 from sentrio.cluster.router.upstream.request import Callback, Receiver, Request
 from sentrio.node.protocol import refusals, retries
 from sentrio.node.protocol.replies import ERROR
@@ -166,14 +167,15 @@ class Registration(Receiver):
 class Registry:
     """The registrations of all clients, and their connections."""
 
-    def __init__(self, dispatcher: Dispatcher) -> None:
+    def __init__(self, dispatcher: Dispatcher, recoveries: Recoveries) -> None:
         self.dispatcher = dispatcher
+        self._recoveries = recoveries
         self.last_id = 0
         self.active: dict[int, Registration] = {}  # by ID
         self.postponed: dict[Registration, None] = {}
         # The number of blocked clients that wait for a key, by database and key.
         self.awaited: dict[tuple[int, bytes], int] = {}
-        self._pool = dispatcher.open_pool(on_loss=self._note_loss)
+        self._pool = dispatcher.open_pool(on_push=self._take_push, on_loss=self._note_loss)
         self._pool.carries_waits = True
         # The waits that are following their slots, each with the new owner and a deadline.
         self._arriving: dict[Registration, tuple[UpstreamNode, int]] = {}
@@ -183,8 +185,7 @@ class Registry:
 
     def send(self, request: Request) -> None:
         """Send a registration to the owner of its slot."""
-        if self._pool.on_push is None:
-            self._pool.on_push = self._take_push
+        self._pool.awaits_pushes = True
         self.dispatcher.send(self._pool, request)
 
     def post(self, upstream: Upstream, argv: list[bytes]) -> None:
@@ -216,7 +217,7 @@ class Registry:
             if now_ns > deadline_ns:
                 self.note_arrival(registration)
         if not self.active:
-            self._pool.on_push = None  # the watchdog probes the nodes of a pool that has a handler
+            self._pool.awaits_pushes = False
         elif now_ns - self._heartbeat_ns >= HEARTBEAT_INTERVAL_NS:
             self._heartbeat_ns = now_ns
             for upstream in self._pool.upstreams.values():
@@ -273,7 +274,7 @@ class Registry:
                 registration.note_loss()
         for broken, registrations in uncertain.items():
             on_end = partial(self._take_records, registrations)
-            self.dispatcher.events.fetch(broken, registrations[0].slot, FIRST_WAIT_INDEX, on_end)
+            self._recoveries.fetch(broken, registrations[0].slot, FIRST_WAIT_INDEX, on_end)
 
     def _take_records(
         self, registrations: list[Registration], records: dict[int, bytes], is_complete: bool

@@ -62,8 +62,7 @@ class ReplicaWaiter:
         self._blocking.hidden.discard(wait)
         # A command that asks for nothing must not wait for a silent master without a limit.
         if timeout_ms := int(wait.argv[-1]) if any(self.wanted) else 1:
-            wait.on_alarm = self._expire
-            self._blocking.resume_after(wait, timeout_ms)
+            self._blocking.resume_after(wait, timeout_ms, self._expire)
         masters = registry.dispatcher.slots.masters()
         self._registrations = [AckRegistration(registry, self, slot) for slot, _ in masters]
         for registration in self._registrations:
@@ -94,7 +93,7 @@ class ReplicaWaiter:
             self.finish(self.wait.timeout_reply)
         else:
             self._is_expired = True
-            self._blocking.resume_after(self.wait, GRACE_MS)
+            self._blocking.resume_after(self.wait, GRACE_MS, self._expire)
             self.advance()
 
     def _clean_up(self, wait: Wait) -> None:

@@ -9,6 +9,7 @@ from sentrio.cluster.router.sessions.blocking.registry import GRACE_MS, Registry
 from sentrio.cluster.router.sessions.blocking.replicas import ReplicaWaiter
 from sentrio.cluster.router.sessions.blocking.waiter import Waiter
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests
+from sentrio.cluster.router.upstream.recovery import Recoveries
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, ReplyError
 
@@ -16,10 +17,12 @@ from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, ReplyError
 class BlockingRouter:
     """The handlers of blocking commands."""
 
-    def __init__(self, handlers: Handlers, cross_slot: CrossSlotRequests) -> None:
+    def __init__(
+        self, handlers: Handlers, cross_slot: CrossSlotRequests, recoveries: Recoveries
+    ) -> None:
         self._cross_slot = cross_slot
         self._dispatcher = cross_slot.coordination.dispatcher
-        self.registry = Registry(self._dispatcher)
+        self.registry = Registry(self._dispatcher, recoveries)
         handlers[b"wait"] = handlers[b"waitaof"] = self.wait_for_replicas
 
     def route(self, client: Client, call: Call) -> Reply:

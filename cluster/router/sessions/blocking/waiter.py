@@ -121,8 +121,7 @@ class Waiter:
         wait.on_unblock = self._unblock
         client.withdraw = self._withdraw
         if arguments.timeout_ms:
-            wait.on_alarm = self._expire
-            self._engine.blocking.resume_after(wait, arguments.timeout_ms)
+            self._engine.blocking.resume_after(wait, arguments.timeout_ms, self._expire)
         if self._has_one_owner():
             self._delegate()
         elif arguments.kind == CONSUMER_GROUP:
@@ -348,9 +347,9 @@ class Waiter:
             self._ending = ending
             if not is_recalled:
                 timeout_ms = self._client.dispatcher.timeout_ns // 1_000_000
-                self._wait.on_alarm = partial(self._give_up, ending)
-                is_read = self.arguments.kind == STREAM
-                self._engine.blocking.resume_after(self._wait, GRACE_MS if is_read else timeout_ms)
+                delay_ms = GRACE_MS if self.arguments.kind == STREAM else timeout_ms
+                give_up = partial(self._give_up, ending)
+                self._engine.blocking.resume_after(self._wait, delay_ms, give_up)
 
     def _give_up(self, ending: Callable[[], None]) -> None:
         """Stop waiting for the node's decision. Only for a read is the decision of no account."""
@@ -367,7 +366,7 @@ class Waiter:
             self._stop(self._time_out)
         else:
             self._is_expired = True
-            self._engine.blocking.resume_after(self._wait, GRACE_MS)
+            self._engine.blocking.resume_after(self._wait, GRACE_MS, self._expire)
             self._advance()
         # The event loop flushes the dispatcher after handling input, but not after a timer.
         self._client.dispatcher.flush()

@@ -94,6 +94,7 @@ class NodeFeed:
         """Open a connection. The caller must then :meth:`send` all subscriptions."""
         # The dispatcher does not get this pool, since it closes connections to nodes without slots.
         self._pool = Pool(self._dispatcher, self._take_frame, self._lose)
+        self._pool.is_recorded = False
         self._id = feed_id
         self._position = 0
         self._order.open(feed_id)

@@ -17,6 +17,10 @@ from sentrio.node.protocol.resp import take_requests
 from tests.support.engine.inprocess import LocalServer
 
 
+def make_entry(stream: RecordedStream) -> list[bytes]:
+    return [b"ECHO", b"%d %b" % (stream.floor, stream.take_records())]
+
+
 class RecordedEngine:
     """An engine whose entries are ``ECHO <floor> <records>``."""
 
@@ -25,15 +29,11 @@ class RecordedEngine:
         self._chunks: list[bytes] = []
         engine.marks_replies = True
         engine.command_log.attach(self._chunks.append)
-        engine.recorder.make_entry = lambda stream: [
-            b"ECHO",
-            b"%d %b" % (stream.floor, stream.take_records()),
-        ]
 
     def open(self) -> Session:
         session = self.engine.open_session()
         session.wake = lambda: None
-        session.stream = RecordedStream(session, b"name")
+        session.stream = RecordedStream(session, b"name", make_entry)
         session.set_gate(GATE_STREAM, True)
         return session
 

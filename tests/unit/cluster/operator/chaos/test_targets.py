@@ -30,7 +30,7 @@ from sentrio.cluster.operator.chaos.processes import (
 )
 from sentrio.cluster.operator.chaos.schedule import KINDS, ClusterSize
 from sentrio.cluster.operator.model.errors import Failed, Refused
-from sentrio.cluster.operator.model.local.control import ControlServer, ignore, listen
+from sentrio.cluster.operator.model.local.control import ControlServer, listen
 from sentrio.cluster.operator.model.local.folder import PLAN_NAME
 from sentrio.cluster.operator.model.local.plan import ClusterPlan
 from sentrio.cluster.operator.up.processes import ManagedProcess, start, stop
@@ -198,7 +198,7 @@ def test_folder_without_a_cluster_is_refused(tmp_path: Path) -> None:
 @pytest.fixture
 async def nodes(tmp_path: Path, nursery: trio.Nursery) -> AsyncIterator[list[ManagedProcess]]:
     """The nodes of a supervisor that serves the folder's control socket. The test adds them."""
-    supervisor = ClusterSupervisor(ClusterPlan(3, 1, 7000), tmp_path, ExitStack(), ignore)
+    supervisor = ClusterSupervisor(ClusterPlan(3, 1, 7000), tmp_path, ExitStack(), print)
     server = ControlServer(ControlHandlers(supervisor).handlers)
 
     async def reap() -> None:
