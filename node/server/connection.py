@@ -73,6 +73,7 @@ class Connection:
         session: Session,
         wire: Wire,
         max_bulk_size: int,
+        tls: SecureWire | None,
     ) -> None:
         self.owner = owner
         self.sock = sock
@@ -106,8 +107,7 @@ class Connection:
         self.output_lost = False  # the connection is broken: discard all replies
         self.watched = 0  # the events that the poller reports; 0: the socket is not registered
         self.closed = False  # the event loop has dropped the connection
-        # None if the connection is not encrypted, or close_notify has been sent.
-        self._tls = wire if isinstance(wire, SecureWire) else None
+        self._tls = tls  # None if the connection is not encrypted, or close_notify has been sent
 
     @property
     def is_abandoned(self) -> bool:

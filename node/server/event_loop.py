@@ -301,7 +301,7 @@ class EventLoop(ConnectionOwner):
             return None
         session = self.engine.open_session()
         connection = Connection(
-            self, sock, session, wire or self.open_wire(sock), self.limits.bulk_size
+            self, sock, session, wire or self.open_wire(sock), self.limits.bulk_size, tls=wire
         )
         self.connections[connection.fd] = connection
         try:
