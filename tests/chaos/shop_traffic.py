@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from typing import Final
+from typing import Any, Final
 
 from bench.exchanges import TIMEOUT_SECONDS, Address
 from bench.shop.catalogue import CONSUMERS, ShopRequest, draw_requests, list_data
@@ -52,11 +52,12 @@ class ShopTraffic(OpenLoad):
         self.job_count += len(latencies.jobs)
         self.longest_wait_seconds = max([self.longest_wait_seconds, *latencies.requests])
         with Client(self._address, timeout=TIMEOUT_SECONDS) as client:
-            values = client("MGET", *self._counters)
+            values: Any = client("MGET", *self._counters)
             found = {key: int(each or 0) for key, each in zip(self._counters, values, strict=True)}
             assert found == self._counters
             # These keys would expire while replicas are compared with their masters.
-            client("DEL", *client("KEYS", "limit:*"))
+            limits: Any = client("KEYS", "limit:*")
+            client("DEL", *limits)
 
     def _send(self, request: ShopRequest, arrival: float) -> None:
         for command, key in _COUNTING.findall(request.data):

@@ -642,7 +642,9 @@ class Arrival(Visitor):
         self.ends = socket.socketpair()
         loop = self._loop = server.server.loop
         wire = loop.open_wire(self.ends[0])
-        self.connection = Connection(loop, self.ends[0], self.session, wire, loop.limits.bulk_size)
+        self.connection = Connection(
+            loop, self.ends[0], self.session, wire, loop.limits.bulk_size, tls=None
+        )
         self.session.socket.fd = self.connection.fd
         self.welcome = all(check(self.connection) for check in loop.accept_checks)
         loop.connections[self.connection.fd] = self.connection
