@@ -445,6 +445,11 @@ class AppendOnlyFile(Component):
             self.base_size = self.directory.file_size(base.name)
         name = manifest.last_incremental().name
         try:
+            if not existed and directory.file_size(name):
+                # An interrupted rewrite has left this file, whose changes follow another base.
+                set_aside(directory.path_of(name), files, self._clock.wall(), log.warning)
+                if directory.file_size(name):
+                    raise LoadFailed
             descriptor = files.append(self.directory.path_of(name))
             offset = files.size_of(descriptor)
         except OSError as error:
@@ -675,6 +680,10 @@ class AppendOnlyFile(Component):
         files = self._files
         log = self._log
         manifest = self.directory.manifest.copy()
+        # After a crash, an incremental file without any manifest would look like a damaged log.
+        is_first = self.state == WAIT_REWRITE and manifest.is_empty
+        if is_first and not self.directory.persist(self.directory.manifest):
+            return False
         base = manifest.add_base(snapshot=self._snapshot_base)
         try:
             files.rename(

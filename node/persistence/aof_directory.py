@@ -229,7 +229,8 @@ class AofDirectory:
         except OSError as error:
             self._log.warning(f"Fail to fsync AOF directory {self.path}: {error.strerror}.")
             return False
-        self.lengths.write(self.path, manifest)
+        if not manifest.is_empty:  # such a copy could hide the loss of the next manifest
+            self.lengths.write(self.path, manifest)
         return True
 
     def remove_history(self, remove: Callable[[str], None], kept: list[str]) -> None:

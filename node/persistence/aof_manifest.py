@@ -184,7 +184,7 @@ def format_manifest(manifest: AofManifest) -> bytes:
             *manifest.incremental,
         )
     ]
-    return b"".join(lines)
+    return b"".join(lines) or b"# The log has no files yet.\n"  # an empty file counts as damaged
 
 
 def parse_manifest(content: bytes, name: str) -> AofManifest:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import shutil
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -13,8 +14,10 @@ from sentrio.node.persistence.aof_checksums import seal_batch
 from sentrio.node.persistence.loading import READ_CHUNK_BYTES
 from sentrio.node.server.server import LoadFailed, ShutdownRequest
 from tests.support.clients.wire import OK
-from tests.unit.node.persistence.logged import STARTED, LoggedNode, wire
+from tests.support.engine.faulty import FaultyFiles
+from tests.unit.node.persistence.logged import STARTED, Ended, LoggedNode, wire
 
+FIRST_INCR = "appendonlydir/appendonly.aof.1.incr.aof"
 INCR = "appendonlydir/appendonly.aof.2.incr.aof"
 MANIFEST = "appendonlydir/appendonly.aof.manifest"
 LENGTHS = "appendonlydir/appendonly.aof.synced"
@@ -181,6 +184,47 @@ def test_a_log_that_has_lost_its_only_manifest_is_not_overwritten(folder: Path) 
     values, log = load()
     assert values is None
     assert f"{MANIFEST} is damaged" in log
+
+
+def enable_log_and_crash(monkeypatch: pytest.MonkeyPatch, made: LoggedNode, name: str) -> None:
+    """Enable the log, set b during its rewrite, and crash once the files up to ``name`` exist."""
+    rename = FaultyFiles.rename
+
+    def rename_and_crash(files: FaultyFiles, old: str, new: str) -> None:
+        rename(files, old, new)
+        if new.endswith(name) and Path(FIRST_INCR).exists():
+            raise Ended
+
+    made.batch("CONFIG SET appendonly yes", "SET b 2")
+    with closing(made), monkeypatch.context() as patch:
+        patch.setattr(FaultyFiles, "rename", rename_and_crash)
+        with pytest.raises(Ended):
+            made.settle()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_base", [False, True])
+def test_a_crash_while_the_log_is_enabled_leaves_the_previous_one(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, has_base: bool
+) -> None:
+    made = LoggedNode("--appendonly", "no")
+    made.batch("SET a 1")
+    if has_base:
+        made.batch("BGREWRITEAOF")
+        made.settle()
+    enable_log_and_crash(monkeypatch, made, FIRST_INCR)
+    assert load("--appendonly", "no")[0] == [None, None, None]
+    for _ in range(2):  # the second start would replay a file that the first has adopted
+        assert load()[0] == [b"1" if has_base else None, None, None]
+
+
+@pytest.mark.slow
+def test_the_loss_of_a_first_manifest_is_noticed(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    enable_log_and_crash(monkeypatch, LoggedNode("--appendonly", "no"), MANIFEST)
+    (folder / MANIFEST).unlink()
+    assert load()[0] is None
 
 
 @pytest.mark.parametrize("appended", [0, 1, 20])
