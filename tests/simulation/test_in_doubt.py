@@ -25,6 +25,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.protocol.slots import key_slot
 from tests.plugins.suites import long
+from tests.simulation.everything import Node
 from tests.simulation.routed import Scene, play, send_together
 from tests.simulation.two_shards import get_machine, get_participant, wipe_sentinel
 from tests.workload.deployment import NotYet
@@ -356,3 +357,24 @@ def test_a_lost_connection_is_reported_without_advice_on_slot_moves(
 
     run(scenario)
     assert "ended: Connection lost to the other shard. Their slots" in capsys.readouterr().out
+
+
+def test_a_part_stays_prepared_while_its_node_lacks_a_command(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def scenario(outage: Outage) -> None:
+        cluster, master = outage.cluster, outage.masters["b"]
+        await outage.lose()
+        await outage.await_doubt(master)
+        await cluster.call(master, "SAVE")  # as after a restart, the commit must repeat the write
+        assert isinstance(master, Node)
+        with monkeypatch.context() as patch:
+            for name in (b"incr", b"INCR"):
+                patch.delitem(master.engine.table.lookup, name)
+            await outage.end("a", messages.COMMIT)
+            await outage.end("b", messages.COMMIT)
+            assert (await cluster.route(master, "GET", "b")).code == "TRYAGAIN"
+        assert await cluster.order(master, "GET", "b") == b"1"
+
+    run(scenario)
+    assert capsys.readouterr().out.count("needs the unknown command INCR") == 1

@@ -111,6 +111,9 @@ class ParticipantDriver(Protocol):
     def may_finish(self) -> bool:
         """Return whether prepared parts may end now. They may even while new writes may not."""
 
+    def check_commands(self, part: TransactionPart) -> bool:
+        """Return whether the node has all commands in a part's changes. If not, log that."""
+
     def execute(
         self, part: TransactionPart, steps: list[tuple[bytes, list[bytes]]], replies: list[bytes]
     ) -> bool:
@@ -210,6 +213,10 @@ class Participant(ParticipantState):
             return self._recall(request, replies)
         if part is not None and part.slots:
             part.heard = now
+            # A part that outlives its connection may have been prepared with other modules.
+            if link != part.link and request.ending == COMMIT:
+                if not self._driver.check_commands(part):
+                    return UNAVAILABLE
             return self._end_prepared(part, request, replies)
         if self._is_stale(request, part):
             return STALE
@@ -517,6 +524,8 @@ class Participant(ParticipantState):
             return
         part = self.parts.get(txid)
         if part is not None and slot in part.slots and self._driver.may_finish():
+            if state != IS_ABSENT and not self._driver.check_commands(part):
+                return
             if slot in part.unknown:
                 part.unknown.remove(slot)
             if state == IS_ABSENT:

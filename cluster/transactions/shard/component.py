@@ -64,6 +64,7 @@ from sentrio.node.replication.sync.availability import SyncState
 from sentrio.node.server.barriers import BARRIER_SLOT_LOCKS
 from sentrio.node.server.tasks import TaskComponent
 from sentrio.node.server.waiting import wait_for_script
+from sentrio.node.system.log import once_per_text
 
 if TYPE_CHECKING:
     from sentrio.cluster.member.context import ClusterContext
@@ -147,6 +148,7 @@ class ShardTransactions(TaskComponent):
         self._dialer = MigrationDialer(server, cluster.state)
         self._asked: set[ClusterNode] = set()  # nodes with a status query in flight
         self._last_warning = ""
+        self._warn_once = once_per_text(server.log.warning)
         engine.keyspace.logged_states[LOG_NAME] = self
         node.loading.expired_key_checks.append(self._needs_expired_keys)
         engine.keyspace.on_unlocked_read.append(self.workspace.in_place.undo_all)
@@ -400,6 +402,19 @@ class ShardTransactions(TaskComponent):
         state = self._cluster.sync.availability.state
         serves_reads = state in (SyncState.OFF, SyncState.SERVING, SyncState.READ_ONLY)
         return serves_reads and not self.engine.keyspace.expiry_inhibitors & LOADING_DATA
+
+    def check_commands(self, part: TransactionPart) -> bool:
+        for change in part.changes:
+            if change[0] not in (EFFECT, DEFERRED):
+                continue
+            if not isinstance(self.engine.table.find_logged(change[3:]), Command):
+                self._warn_once(
+                    "A prepared transaction needs the unknown command "
+                    f"{change[3].decode(errors='backslashreplace')}. Its keys stay locked until "
+                    "this node is restarted with the module that has this command."
+                )
+                return False
+        return True
 
     def execute(
         self, part: TransactionPart, steps: list[tuple[bytes, list[bytes]]], replies: list[bytes]

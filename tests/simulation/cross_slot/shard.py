@@ -138,6 +138,9 @@ class Shard:
     def may_finish(self) -> bool:
         return self.may_log()
 
+    def check_commands(self, part: TransactionPart) -> bool:
+        return True
+
     def execute(
         self, part: TransactionPart, steps: list[tuple[bytes, list[bytes]]], replies: list[bytes]
     ) -> bool:
