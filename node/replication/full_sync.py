@@ -109,7 +109,3 @@ class FullSync(ChildStream):
         """Remove the snapshot's file. Transfers in progress keep their open descriptors."""
         with contextlib.suppress(OSError):
             self._files.remove(self.path)
-
-    def remove(self, replica: Replica) -> None:
-        replica.sync = None
-        super().remove(replica)

@@ -627,7 +627,6 @@ class MasterSide(Component):
         limit = config.integer("repl-timeout") * 1000
         now = self.engine.keyspace.now
         for replica in self._list_fed():
-            streamed = replica.sync is not None and replica.sync.streamed
             if replica.streaming:
                 if not replica.is_pre_psync and now - replica.session.last_read_ms > limit:
                     self._log.warning(
@@ -635,7 +634,7 @@ class MasterSide(Component):
                     )
                     replica.disconnect()
             elif replica.state == WAIT_BGSAVE_START or (
-                replica.state == WAIT_BGSAVE_END and not streamed
+                replica.state == WAIT_BGSAVE_END and not self._synchronizer.is_streaming_to(replica)
             ):
                 replica.push(KEEPALIVE)
             elif replica.unsent and now - replica.session.active > limit:

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.session import Session
 
 if TYPE_CHECKING:
-    from sentrio.node.replication.full_sync import FullSync
     from sentrio.node.replication.sync.protocol.commit import Progress
 
 # States of a replica, in order. A partial resync goes straight to CATCHING_UP.
@@ -77,7 +76,6 @@ class Replica:
         "requested",
         "snapshot_options",
         "since",
-        "sync",
         "loaded",
         "file",
         "file_left",
@@ -115,7 +113,6 @@ class Replica:
         self.requested = 0
         self.snapshot_options = SnapshotOptions()
         self.since = 0  # when the replica asked for a full resync, in Unix milliseconds
-        self.sync: FullSync | None = None  # the replica's snapshot; set only in WAIT_BGSAVE_END
         # True if the replica has sent an ACK while still in WAIT_BGSAVE_END. It has then already
         # loaded the streamed snapshot.
         self.loaded = False

@@ -188,7 +188,6 @@ class Synchronizer:
         """Attach a replica to a snapshot. Its stream will begin at the snapshot's position."""
         replica.state = WAIT_BGSAVE_END
         replica.position = sync.position
-        replica.sync = sync
         replica.loaded = False
         sync.replicas.append(replica)
         if sync.streamed:
@@ -278,9 +277,14 @@ class Synchronizer:
         )
         replica.close_after_flush()
 
+    def is_streaming_to(self, replica: Replica) -> bool:
+        """Return whether a replica is receiving a snapshot as the child writes it."""
+        sync = self._sync
+        return sync is not None and sync.streamed and replica in sync.replicas
+
     def on_ack(self, replica: Replica) -> None:
         """Process an ACK, which shows that the replica has loaded its streamed snapshot."""
-        if replica.state == WAIT_BGSAVE_END and replica.sync is not None and replica.sync.streamed:
+        if replica.state == WAIT_BGSAVE_END and self.is_streaming_to(replica):
             # The replica has the whole snapshot, so the child has exited or is about to.
             replica.loaded = True
             self._child.tick(self._engine.ended_ns)
@@ -293,8 +297,8 @@ class Synchronizer:
 
     def remove(self, replica: Replica) -> None:
         """Release the snapshot and the file that a disconnected replica was using."""
-        sync = replica.sync
-        if sync is not None:
+        sync = self._sync
+        if sync is not None and replica in sync.replicas:
             sync.remove(replica)
             if not sync.replicas and not sync.streamed and not sync.ended:
                 self._child.kill()  # no replica is left to send the file to

@@ -26,7 +26,8 @@ from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 from sentrio.node.replication.sync.availability import Availability, SyncState
 from sentrio.node.replication.sync.handover import Handover
 from sentrio.node.replication.sync.info import describe
-from sentrio.node.replication.sync.protocol.machine import SyncMachine, SyncSettings
+from sentrio.node.replication.sync.protocol.machine import SyncMachine
+from sentrio.node.replication.sync.protocol.machine_state import SyncSettings
 from sentrio.node.replication.sync.protocol.messages import VoteRequest, VoteResponse
 from sentrio.node.replication.sync.protocol.state import SavedState, generate_id
 from sentrio.node.replication.sync.protocol.timing import (

@@ -9,7 +9,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from sentrio.node.replication.sync.protocol.in_sync_set import InSyncSet
-from sentrio.node.replication.sync.protocol.machine import SyncMachine, SyncSettings
+from sentrio.node.replication.sync.protocol.machine import SyncMachine
+from sentrio.node.replication.sync.protocol.machine_state import SyncSettings
 from sentrio.node.replication.sync.protocol.messages import VoteRequest, VoteResponse
 from sentrio.node.replication.sync.protocol.state import SavedState
 from sentrio.node.replication.sync.protocol.timing import TICK_MS

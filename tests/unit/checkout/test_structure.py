@@ -37,8 +37,6 @@ CYCLIC_GROUPS: Final = (
     # timers take a `Context`, and a `ServerProcess` is a `FaultTarget`, which lists processes.
     r"node\.module_api\.(context|handler|server)",
     r"testing\.(outages|process|target)",
-    # The state and the steps of replication refer to each other.
-    r"node\.replication\..+",
 )
 SHARED_CLASS_NAMES: Final = {
     # The public API has the names that its users expect.

@@ -7,16 +7,12 @@ Stopping does less harm than acknowledging more writes, because the node's shard
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from sentrio.node.replication.sync.protocol.machine_state import SyncMachineState
+from sentrio.node.replication.sync.protocol.record import Record
 from sentrio.node.system.assertions import fatal
 
-if TYPE_CHECKING:
-    from sentrio.node.replication.sync.protocol.machine import SyncMachine
-    from sentrio.node.replication.sync.protocol.record import Record
 
-
-def check_state(machine: SyncMachine) -> None:
+def check_state(machine: SyncMachineState) -> None:
     """Raise AssertionError if the node's state after an event is impossible."""
     assert not (machine.is_linked and machine.is_fenced), fatal("a candidate acknowledges a master")
     in_sync = machine.in_sync
@@ -35,7 +31,7 @@ def check_state(machine: SyncMachine) -> None:
         assert commit.needs_disk, fatal("the only member commits writes that are not on its disk")
 
 
-def check_proposal(machine: SyncMachine, record: Record) -> None:
+def check_proposal(machine: SyncMachineState, record: Record) -> None:
     """Raise AssertionError if the node must not propose this master and in-sync set."""
     old = machine.record
     assert record.epoch == (0 if old is None else old.epoch) + 1, fatal("a record skips an epoch")

@@ -15,15 +15,19 @@ other node would:
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from random import Random
 from typing import Final, Protocol
 
 from sentrio.node.replication.sync.protocol import invariants
 from sentrio.node.replication.sync.protocol.commit import GRANT_MS
 from sentrio.node.replication.sync.protocol.in_sync_set import InSyncSet
+from sentrio.node.replication.sync.protocol.machine_state import (
+    PromotionRequest,
+    SyncMachineState,
+    SyncSettings,
+)
 from sentrio.node.replication.sync.protocol.messages import Report, VoteRequest, VoteResponse
-from sentrio.node.replication.sync.protocol.proposer import RecordProposer
 from sentrio.node.replication.sync.protocol.record import InSyncMember, Record
 from sentrio.node.replication.sync.protocol.recovery import (
     choose_successor,
@@ -85,37 +89,7 @@ class SyncDriver(Protocol):
         """Write a line to the log. ``level`` is "notice" or "warning"."""
 
 
-@dataclass(slots=True)
-class SyncSettings:
-    """The node's configuration. :meth:`SyncMachine.configure` applies a change."""
-
-    shard: str  # the shard's name; once there is a `Record`, the name in the record applies
-    name: str  # the node's address, used as `InSyncMember.name`
-    sentinels: tuple[str, ...]  # the sentinels' addresses
-    server_id: str = ""  # ``run_id`` in INFO
-    # If synchronous replication is disabled, the node's only action is to empty the in-sync set, if
-    # the sentinels' record of the shard names it as the master.
-    is_enabled: bool = True
-    replica_timeout: int = 1_000
-    min_replicas: int = 0
-    has_aof: bool = False
-    syncs_always: bool = False
-    # Set while keys are being imported. The source node deletes each key once this node has
-    # acknowledged it.
-    is_importing: bool = False
-    is_cache: bool = False  # the operator accepts writes whose only copy is in this node's memory
-
-
-@dataclass(frozen=True, slots=True)
-class PromotionRequest:
-    """A promotion that a sentinel or an operator has asked for."""
-
-    deadline: int
-    is_planned: bool  # the old master hands its role over, and stays in the in-sync set
-    accepts_loss: bool
-
-
-class SyncMachine:
+class SyncMachine(SyncMachineState):
     """The state machine of one node.
 
     Each ``now`` is a reading, in milliseconds and greater than 0, of a monotonic clock that
@@ -125,8 +99,6 @@ class SyncMachine:
     After each call, the caller checks ``in_sync``. If it is a new object, the node has been
     promoted: the caller takes the master role and a new replication ID, and calls
     :meth:`take_over`. If it has become None, no reply that is still waiting may be sent.
-
-    ``loaded`` is the replication ID and offset of the data that the node loaded at startup.
     """
 
     def __init__(
@@ -138,25 +110,15 @@ class SyncMachine:
         random: Random,
         now: int,
     ) -> None:
-        self.state = state
-        self.settings = settings
-        self.run = generate_id(random)
+        super().__init__(state, settings, loaded, random)
         self.deadline = now
-        self.in_sync: InSyncSet | None = None  # set while this node is the shard's master
-        self.request: PromotionRequest | None = None
         # The shard's record before this node's last promotion.
         self.replaced: Record | None = None
         self.has_promotion_failed = False  # the last promotion request timed out or was refused
-        # The node receives the stream of the master that the sentinels have recorded.
-        self.is_linked = False
         self.follows_async = False  # the node's last master does not take part in the protocol
         self.resumed_at = now  # when the last stall of the process ended, or when it started
         self._driver = driver
-        self._random = random
         self._now = now
-        # The IDs of the runs whose data this node has: the current run, and earlier runs that shut
-        # down cleanly.
-        self._runs = (self.run, *state.take_runs(*loaded))
         self._log_epoch = state.find_epoch(loaded[0])
         self._duplicates: tuple[str, ...] = ()
         self._has_new_duplicate = False  # `_duplicates` has a run that was not yet reported
@@ -171,7 +133,6 @@ class SyncMachine:
         self._polled_at = now - REPLICA_POLL_MS
         # The voter ID and the time of each sentinel's last up-to-date answer, by its address.
         self._last_answers: dict[str, tuple[str, int]] = {}
-        self._proposer = self._make_proposer()
         if settings.is_cache:
             state.min_offset = 0  # a cache does not load what an earlier run has synced
         elif loaded[1] < state.min_offset:
@@ -187,30 +148,6 @@ class SyncMachine:
         self._save()
 
     # Queries.
-
-    @property
-    def record(self) -> Record | None:
-        """The newest known record of the shard, which names its master and in-sync replicas."""
-        return self.state.record
-
-    @property
-    def shard(self) -> str:
-        return self.settings.shard if self.record is None else self.record.shard
-
-    @property
-    def member(self) -> InSyncMember:
-        """The entry that represents this node in the in-sync set."""
-        return InSyncMember(self.state.node, self.run, self.settings.name)
-
-    @property
-    def has_members(self) -> bool:
-        """Whether the shard is known to use synchronous replication."""
-        return self.record is not None and bool(self.record.members)
-
-    @property
-    def is_member(self) -> bool:
-        """Whether this node is in the in-sync set, and so has all acknowledged writes."""
-        return self.record is not None and self.record.find(self._runs) is not None
 
     @property
     def has_joined(self) -> bool:
@@ -248,12 +185,6 @@ class SyncMachine:
         Only an operator can then replace these sentinels, with FAILOVER ACCEPT-LOSS.
         """
         return self.has_members and self._proposer.has_lost_voters()
-
-    @property
-    def is_fenced(self) -> bool:
-        """Whether this node must not follow any master, because it may be promoted."""
-        own = self._proposer.own
-        return self.request is not None or (own is not None and bool(own.members))
 
     @property
     def is_deposed(self) -> bool:
@@ -589,9 +520,6 @@ class SyncMachine:
         if now - self._now > STALL_MS:
             self.resumed_at = now
         self._now = now
-
-    def _make_proposer(self) -> RecordProposer:
-        return RecordProposer(self.record, self.settings.sentinels, self.run, self._random)
 
     def _save(self) -> None:
         state = self.state
