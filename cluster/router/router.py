@@ -142,11 +142,11 @@ class Router(Component):
             pause = partial(clients.begin, clients.pause)
             handlers[b"client|pause"] = handlers[b"client|unpause"] = pause
         else:
-            WorkerState(handlers, siblings, broadcasting, clients, self.rights.log)
             self._totals = WorkerTotals(
                 siblings, broadcasting, self._info, self.coordination.patterns
             )
             telemetry.totals.append(self._totals.collect)
+            WorkerState(handlers, siblings, broadcasting, clients, self.rights.log, self._totals)
         config.on_change(("router-order", "router-timeout"), self._configure)
         config.on_change(
             ("masteruser", "masterauth", "requirepass", *CONTROL_DIRECTIVES), self._log_in

@@ -19,6 +19,7 @@ from sentrio.node.services.clients.pause import PAUSE_NONE, Pause
 
 if TYPE_CHECKING:
     from sentrio.cluster.router.administration.clients import ClusterClients
+    from sentrio.cluster.router.administration.worker_totals import WorkerTotals
     from sentrio.cluster.router.client import Client, Handlers
     from sentrio.cluster.router.sessions.broadcasting import Broadcasting
     from sentrio.cluster.router.workers.siblings import Siblings
@@ -39,13 +40,16 @@ class WorkerState:
         broadcasting: Broadcasting,
         clients: ClusterClients,
         acl_log: AclLog,
+        totals: WorkerTotals,
     ) -> None:
         self._siblings = siblings
         self._engine = siblings.engine
         self._filters = broadcasting.reply_filters
         self._clients = clients
         self._acl_log = acl_log
-        for name in (*self._filters, b"acl|log"):
+        self._totals = totals
+        broadcasting.relays[b"config|resetstat"] = self._reset_statistics
+        for name in {*self._filters, b"acl|log"} - {b"config|resetstat"}:
             broadcasting.relays[name] = partial(self._relay, name)
         handlers[b"client|pause"] = partial(clients.begin, self._share_pause)
         handlers[b"client|unpause"] = handlers[b"client|pause"]
@@ -71,6 +75,10 @@ class WorkerState:
             if number in self._siblings.list_others():
                 wire = await self._siblings.call(number, *call, wire) or wire
         return wire
+
+    async def _reset_statistics(self, client: Client, argv: list[bytes], wire: bytes) -> bytes:
+        await self._totals.gather()  # so that no earlier command is reported after the reset
+        return await self._relay(b"config|resetstat", client, argv, wire)
 
     def _filter_reply(self, name: bytes, protocol: int, argv: list[bytes], wire: bytes) -> bytes:
         if name != b"acl|log":

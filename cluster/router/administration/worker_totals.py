@@ -70,9 +70,8 @@ class WorkerTotals:
         self._patterns = patterns
         self._sections: dict[int, Sections] = {}  # by the base of the worker's client IDs
         self._of_exited: Sections = {}  # the counters of the workers that have exited
-        self._relay_reset = broadcasting.relays[b"config|resetstat"]
         broadcasting.relays |= dict.fromkeys(LOG_COMMANDS, self._read_logs)
-        broadcasting.relays |= {b"info": self._complete_info, b"config|resetstat": self._reset}
+        broadcasting.relays[b"info"] = self._complete_info
         siblings.procedures |= {
             "report": self._report,
             "add_report": self._add_report,
@@ -88,7 +87,7 @@ class WorkerTotals:
 
     async def collect(self) -> Fields:
         """Return the sums over all processes, for the metrics of the main process."""
-        await self._gather()
+        await self.gather()
         sections = self._add_up().values()
         return [(name, value) for fields in sections for name in fields for value in fields[name]]
 
@@ -96,7 +95,8 @@ class WorkerTotals:
         """Forget the reports (CONFIG RESETSTAT)."""
         self._sections, self._of_exited = {}, {}
 
-    async def _gather(self) -> None:
+    async def gather(self) -> None:
+        """Have all workers report to the main process now."""
         await self._report()
         await self._siblings.call_all("report")
 
@@ -105,20 +105,16 @@ class WorkerTotals:
     async def _complete_info(self, client: Client, argv: list[bytes], wire: bytes) -> bytes:
         if wire[0] == ERROR:
             return wire
-        await self._gather()
+        await self.gather()
         self._info.totals = await self._siblings.call(MAIN, "find_totals") or self._info.totals
         return self._info.insert_own(wire)
 
     async def _read_logs(self, client: Client, argv: list[bytes], wire: bytes) -> bytes:
         if wire[0] == ERROR:
             return wire
-        await self._gather()
+        await self.gather()
         reply = await self._siblings.call(MAIN, "answer_from_logs", argv, wire)
         return reply or encode_error(refusals.WORKER_SILENT)
-
-    async def _reset(self, client: Client, argv: list[bytes], wire: bytes) -> bytes:
-        await self._gather()  # so that no earlier command is reported after the reset
-        return await self._relay_reset(client, argv, wire)
 
     async def _report(self, totals: Sections | None = None) -> None:
         siblings, engine, info = self._siblings, self._engine, self._info
