@@ -185,7 +185,7 @@ async def rebalance(
         else:
             moves, balance = await _plan_by_load(pool, topology, slots, involved, request, display)
         moves = await keep_within_memory(pool, topology, moves, involved, display)
-    document = await _execute_plan(pool, topology, repairs, moves, options, display, _nothing)
+    document = await _execute_plan(pool, topology, repairs, moves, options, display)
     if request.by == BY_MEMORY and not display.dry_run:
         await check_relieved(pool)
     return {"by": request.by, "balance": balance, **document}
@@ -252,10 +252,6 @@ async def _plan_by_load(
     return moves, [asdict(share) for share in shares]
 
 
-def _nothing() -> None:
-    return None
-
-
 async def _execute_plan(
     pool: NodePool,
     topology: Topology,
@@ -263,7 +259,7 @@ async def _execute_plan(
     moves: list[Move],
     options: MoveOptions,
     display: Display,
-    begin: Callable[[], None],
+    begin: Callable[[], None] | None = None,
 ) -> dict[str, Any]:
     """Show the plan, ask for confirmation, call ``begin``, and carry out the plan."""
     if repairs:
@@ -282,7 +278,8 @@ async def _execute_plan(
     if display.dry_run:
         return document
     display.confirm("Move these slots?" if moves else "Finish the interrupted move?")
-    begin()
+    if begin is not None:
+        begin()
     if repairs:
         await apply_repairs(pool, topology, repairs, options, display)
         topology = await pool.survey()
