@@ -13,10 +13,10 @@
  *   NO_FENCE              a promoted source takes the catalog's word without setting a fence
  *   TAKE_BEFORE_COMMIT    the target proposes the transfer before its log has the keys
  *
- * The code asserts the rule that each of them breaks (cluster/managed/protocol/slot_invariants.py):
- *   - GRANT_BEFORE_COMMIT: check_grant
- *   - NO_FENCE: check_adoption, check_state and check_outcome
- *   - TAKE_BEFORE_COMMIT: check_state
+ * The code asserts the rule that each of them breaks (cluster/managed/protocol/):
+ *   - GRANT_BEFORE_COMMIT: _send_grant in slot_moves.py
+ *   - NO_FENCE: check_state in slot_invariants.py, and _check_transition in slot_moves.py
+ *   - TAKE_BEFORE_COMMIT: check_state in slot_invariants.py
  */
 
 #define A 0

@@ -1,6 +1,6 @@
 /*
- * One epoch of a shard's record or a cluster's catalog (proposer.py and acceptor.py in
- * node/replication/sync/protocol/): two nodes propose, with two ballots each, to three sentinels.
+ * One epoch of a shard's record or a cluster's catalog (proposer.py and votes.py in
+ * node/consensus/): two nodes propose, with two ballots each, to three sentinels.
  *
  * A response is a snapshot of the sentinel's vote. A node may see any of them late, or never.
  *
