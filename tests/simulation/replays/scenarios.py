@@ -133,7 +133,7 @@ async def catch_up(replay: Replay) -> None:
     await _resume_stream(replay, "b1", "b2", "SET likes 7")
     await replay.check("b2", "GET likes", "7")
 
-    await replay.begin("A former master has a write too many", "client a1 a2 sentinels")
+    await replay.begin("A former master has one write too many", "client a1 a2 sentinels")
     replay.lose("a1 -> a2: SET stock 99")
     await replay.send("client -> a1: SET stock 99")
     await replay.expect("a1 -> a2: SET stock 99")
