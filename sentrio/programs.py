@@ -212,7 +212,6 @@ def run_program(
         return 1
     config.log_warnings(log.warning)
     crashes = process.CrashReports(log)
-    on_fatal.append(crashes.abort)
     supervisor = process.ServiceManager(config.text("supervised"), os.environ, log)
     supervisor.starting()
     background = config.boolean("daemonize") and not supervisor.kind
@@ -230,6 +229,7 @@ def run_program(
     process.log_startup(log, bool(arguments), f"sentrio {program.name}")
     for name in config.ignored_directives():
         log.warning(f"The directive '{name}' is accepted, but has no effect in Sentrio.")
+    on_fatal.append(crashes.abort)
     try:
         return serve(program, config, log, clock, supervisor, succession, restarts, started)
     except process.CannotStart as error:
@@ -238,6 +238,8 @@ def run_program(
         print(str(error), file=sys.stderr)
     except Exception as error:
         crashes.report(error)
+    finally:
+        on_fatal.remove(crashes.abort)
     return 1
 
 
