@@ -15,6 +15,7 @@ import trio
 from sentrio.cluster.managed.waits.queues import MAX_RESERVATION_NS
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from tests.plugins.suites import long
 from tests.simulation.blocked_clients import (
     SETTLE_SECONDS,
@@ -89,11 +90,13 @@ def test_a_command_for_one_node_keeps_its_place_among_others(spanning: str, loca
 def test_more_blocked_clients_need_no_more_connections(request_: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         links = []
-        for number in range(4):
-            await workers.add(request_ % number)
-            assert await count_blocked(client) == number + 1
+        for numbers in (range(2), range(2, 8)):
+            for number in numbers:
+                await workers.add(request_ % number)
+                assert await count_blocked(client) == number + 1
+            await trio.sleep(2 * MAX_IDLE_SECONDS)  # the router counts its links at each tick
             links.append(await read_counter(client, "router_links"))
-        assert links[1] == links[-1]
+        assert links[1] <= links[0] + 1  # a refresh of the slot map may ask another node
         assert await client.call("WAIT", 1, 0) >= 1
 
     play_with_workers(scenario)
