@@ -125,7 +125,7 @@ def test_slow_retries_do_not_renew_the_deadline() -> None:
 def test_the_wait_for_a_silent_master_counts_towards_the_timeout(
     pipeline: Pipeline, code: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Each piece of a pipeline that arrives in pieces can take a timeout of its own.
+    # If the pipeline arrived in chunks, a later one would take a timeout of its own.
     monkeypatch.setattr("tests.simulation.network.MAX_CHUNKS", 1)
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
