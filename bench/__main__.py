@@ -12,12 +12,12 @@ from bench.benchmark import report_progress
 from bench.machine import describe_run
 from bench.programs import find_program, find_servers
 from bench.registry import MODULES, PUBLISHED, load_benchmark
-from bench.results import PUBLISHED_RUN, SHOP_RUN, Result, Run
+from bench.results import PUBLISHED_RUN, Result, Run
 from bench.runner import run_benchmark
 from bench.terminal import print_summary, print_table
 
 # For each benchmark of `publish`, so that one that hangs does not hold up the others.
-PUBLISH_TIMEOUT_SECONDS: Final = 600.0
+PUBLISH_TIMEOUT_SECONDS: Final = 1200.0
 
 
 class Benchmarks(click.Group):
@@ -69,7 +69,7 @@ def main(quick: bool, path: Path | None) -> None:
 @main.command()
 @click.pass_context
 def publish(context: click.Context) -> list[Result]:
-    """Run the benchmarks of docs/performance.md (40 minutes).
+    """Run the benchmarks of docs/performance.md (an hour).
 
     The results go to docs/performance.json, from which `python -m docgen.pages` writes the page. To
     repeat one of them: `./run bench --json docs/performance.json NAME`.
@@ -96,7 +96,7 @@ def run_all(
         path, timeout = path or PUBLISHED_RUN, PUBLISH_TIMEOUT_SECONDS
     servers = find_servers()
     run = describe_run(servers)
-    if path and path.resolve() in (PUBLISHED_RUN, SHOP_RUN):
+    if path and path.resolve() == PUBLISHED_RUN:
         _check_publishable(run, quick)
     for result in results:
         for program in load_benchmark(result.name).needs:

@@ -93,7 +93,7 @@ class Incrementer(Background):
 
 @benchmark(
     count_option("--kills", 3, 1, "Failovers in each setup."),
-    count_option("--timeout-ms", 5000, 2000, "Failure timeout of sentinels and cluster nodes."),
+    count_option("--timeout-ms", 2000, 2000, "Failure timeout of sentinels and cluster nodes."),
 )
 def run(servers: Servers, kills: int, timeout_ms: int) -> Iterator[Table]:
     """The outage after kill -9 of a master, and the writes lost.

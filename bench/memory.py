@@ -15,6 +15,7 @@ from bench.benchmark import (
     report_progress,
     rounds_option,
 )
+from bench.launched import run_up
 from bench.load import must
 from bench.programs import BEST_PEER, Commands, Servers
 from bench.results import (
@@ -166,7 +167,8 @@ def run(servers: Servers, elements: int, rounds: int) -> Iterator[Table]:
     The figure is the growth in the resident memory of a new standalone server, divided by the
     number of keys or elements. Keys, members and values have about a dozen bytes each. The error of
     `used_memory`, which `maxmemory` limits, is how far its growth is from that of the resident
-    memory. The resident memory of an empty server includes its code, which processes share.
+    memory. The resident memory of an empty server includes its code, which processes share. For
+    `sentrio up`, shared pages count once.
     """
     sizes, errors = [], []
     for shape in SHAPES:
@@ -181,7 +183,15 @@ def run(servers: Servers, elements: int, rounds: int) -> Iterator[Table]:
         )
     yield Table("Bytes per key or element", sizes, theirs=BEST_PEER)
     yield Table("Error of used_memory", errors, theirs="")
-    yield Table("Empty server", [_measure_empty(servers.pair)])
+    yield Table("Empty server", [_measure_empty(servers.pair), _measure_cluster(servers.ours)])
+
+
+def _measure_cluster(command: list[str]) -> Measurement:
+    with run_up(command) as document:
+        supervisor = psutil.Process(document["process_id"])
+        processes = [supervisor, *supervisor.children(recursive=True)]
+        size = sum(each.memory_full_info().pss for each in processes)
+    return Measurement("all processes of `sentrio up`", "MiB", size / 2**20)
 
 
 def _measure_empty(commands: Commands) -> Measurement:

@@ -14,7 +14,6 @@ from typing import Any, Final, Literal
 from tests.support.checkout.installation import ROOT
 
 PUBLISHED_RUN: Final = ROOT / "docs" / "performance.json"
-SHOP_RUN: Final = ROOT / "docs" / "shop.json"
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,11 +122,7 @@ class Table:
 
 @dataclass(slots=True)
 class Result:
-    """One benchmark's options and tables. If it has failed, ``error`` says why.
-
-    ``note`` is added by hand to a published result that replaces the one of its run, and says when
-    and why it was measured again.
-    """
+    """One benchmark's options and tables. If it has failed, ``error`` says why."""
 
     name: str
     description: str
@@ -135,7 +130,6 @@ class Result:
     tables: list[Table] = field(default_factory=list)
     seconds: int = 0
     error: str | None = None
-    note: str = ""
 
     def __getitem__(self, title: str) -> Table:
         return {table.title: table for table in self.tables}[title]
@@ -217,7 +211,7 @@ def format_quantity(value: float, unit: str) -> str:
     if value == math.inf:
         return "never"
     number = f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
-    return f"{number}{unit}" if unit in ("", "%", "/s") else f"{number} {unit}"
+    return f"{number}{unit}" if unit in ("", "%", "×", "/s") else f"{number} {unit}"
 
 
 def format_ratio(ratio: float) -> str:

@@ -38,7 +38,7 @@ MAX_GROWTH: Final = 2.0
     SHARDS_OPTION,
     ONLY_OPTION,
     UP_OPTION,
-    seconds_option(2.0, "How long each side is measured at each operation."),
+    seconds_option(1.0, "How long each side is measured at each operation."),
     warm_up_option(4.5),
     count_option("--elements", 1_000_000, 1_000, "Size of the large keys in the `by size` rows."),
 )

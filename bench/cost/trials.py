@@ -48,6 +48,11 @@ class Trial:
         return math.inf if self.error else self._times.total() / len(self._durations)
 
     @property
+    def rate(self) -> float:
+        """The operations per second."""
+        return 0.0 if self.error else len(self._durations) / self._seconds
+
+    @property
     def latency_ms(self) -> float:
         """The median duration of an operation."""
         return math.inf if self.error else statistics.median(self._durations) * 1000
@@ -80,8 +85,7 @@ class Trial:
             return f"FAILED: {self.error}"
         times, count = self._times, len(self._durations)
         parts = ", ".join(f"{role} {times[role] / count:.1f}" for role in ROLES if times[role])
-        rate = count / self._seconds
-        return f"{self.deployment.name:>10}{self.cost:9.1f} µs{rate:9,.0f}/s   {parts}"
+        return f"{self.deployment.name:>10}{self.cost:9.1f} µs{self.rate:9,.0f}/s   {parts}"
 
 
 def is_selected(operation: Operation, texts: Sequence[str]) -> bool:

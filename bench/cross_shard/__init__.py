@@ -2,4 +2,5 @@
 
 - :mod:`.catalogue`: the operations.
 - :mod:`.latency`: their round trips on a network with delay.
+- :mod:`.hot_keys`: contention between the workers of a router.
 """

@@ -6,26 +6,26 @@ import argparse
 import sys
 from pathlib import Path
 
-from bench.results import PUBLISHED_RUN, SHOP_RUN, Run
+from bench.results import PUBLISHED_RUN, Run
 from docgen.pages import (
     command_line,
     commands,
     compatibility,
     configuration,
     metrics,
-    performance,
     python_api,
-    shop,
 )
+from docgen.pages.performance.excerpts import EXCERPTS, update_excerpt
+from docgen.pages.performance.pages import write_files
 
 argparse.ArgumentParser(description=__doc__).parse_args()
 pages = (command_line, commands, compatibility, configuration, metrics, python_api)
 files = {page.NAME: page.write() for page in pages}
 files["../deploy/helm/sentrio/directives.txt"] = configuration.write_names()
-docs, shop_run = Path(__file__).resolve().parents[2] / "docs", Run.load(SHOP_RUN)
-files |= performance.write_files(Run.load(PUBLISHED_RUN), shop.write_section(shop_run))
-sizing = (docs / shop.SIZING_PAGE).read_text(encoding="utf-8")
-files[shop.SIZING_PAGE] = shop.update_sizing(sizing, shop_run)
+docs, run = Path(__file__).resolve().parents[2] / "docs", Run.load(PUBLISHED_RUN)
+files |= write_files(run)
+for name in EXCERPTS:
+    files[name] = update_excerpt(name, (docs / name).read_text(encoding="utf-8"), run)
 for name, text in files.items():
     target = docs / name
     target.parent.mkdir(exist_ok=True)

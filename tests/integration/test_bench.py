@@ -16,7 +16,7 @@ from bench.registry import MODULES, PUBLISHED
 from bench.results import Result, Run
 from bench.runner import run_benchmark
 from bench.slow_network import NOT_PERMITTED
-from docgen.pages import performance
+from docgen.pages.performance.pages import APPENDIX, PAGE, write_files
 from sentrio.testing import scale_timeout
 from tests.conftest import require_newest, require_valkey
 
@@ -104,10 +104,10 @@ def test_a_quick_run_is_not_published() -> None:
 def test_results_are_rendered_as_a_page_with_charts(tmp_path: Path, name: str) -> None:
     run_quickly(tmp_path / "run.json", name)
     run = Run.load(tmp_path / "run.json")
-    files = performance.write_files(run)
-    page = files.pop(performance.NAME)
-    assert run.results["sync-replication"]["On and off"].rows[0].format_cells()[1] in page
-    assert len(files) >= len(run.results)
+    files = write_files(run)
+    page, appendix = files.pop(PAGE), files.pop(APPENDIX)
+    assert run.results["sync-replication"]["On and off"].rows[0].format_cells()[1] in appendix
+    assert files
     for chart, text in files.items():
         assert f"]({chart})" in page
         ET.fromstring(text)

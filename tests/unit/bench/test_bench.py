@@ -15,7 +15,6 @@ import bench.results
 from bench.registry import MODULES, PUBLISHED, load_benchmark
 from bench.results import (
     PUBLISHED_RUN,
-    SHOP_RUN,
     Measurement,
     Result,
     Run,
@@ -26,8 +25,10 @@ from bench.results import (
     max_value,
     min_ratio,
 )
-from docgen.pages import performance, shop
-from docgen.pages.charts import Curve, draw_bars, draw_curves, draw_ratios
+from docgen.pages.performance.blocks import IMAGES, MEAN
+from docgen.pages.performance.charts import Curve, draw_bars, draw_curves, draw_ratios
+from docgen.pages.performance.excerpts import EXCERPTS, update_excerpt
+from docgen.pages.performance.pages import APPENDIX, PAGE, SECTIONS, write_files
 
 OUTAGES = Table(
     "Outages",
@@ -54,7 +55,7 @@ def test_benchmark_takes_its_options_and_describes_its_method(name: str) -> None
 
 
 def test_each_published_benchmark_has_a_section() -> None:
-    assert list(performance.SECTIONS) == list(PUBLISHED)
+    assert [name for each in SECTIONS for name in each.benchmarks] == list(PUBLISHED)
 
 
 @pytest.mark.parametrize(
@@ -88,24 +89,23 @@ def test_a_run_survives_as_standard_json(tmp_path: Path) -> None:
     assert Run.load(tmp_path / "run.json") == run
 
 
-def test_bars_have_one_scale_and_show_misses() -> None:
+def test_bars_have_one_scale() -> None:
     chart = ET.fromstring(draw_bars("Title", OUTAGES.rows, ("A", "B")))
     widths = [float(each.attrib["width"]) for each in chart.findall("{*}rect[@height='14']")]
     assert [each / widths[1] for each in widths] == pytest.approx([0.025, 1, 0.05, 0], abs=0.001)
     texts = [each.text for each in chart.findall("{*}text")]
     assert texts[3:] == [
         *("one <master>", "150 ms", "6,000 ms"),
-        *("two masters", "300 ms (target missed)", "never"),
+        *("two masters", "300 ms", "never"),
     ]
 
 
 def test_dots_do_not_overlap_or_leave_the_axis() -> None:
-    rows = [Measurement("GET", "µs", ours, 1, max_ratio(2)) for ours in (0.01, 0.25, 1, 1, 100)]
+    rows = [Measurement("GET", "µs", ours, 1) for ours in (0.01, 0.25, 1, 1, 100)]
     dots = ET.fromstring(draw_ratios("Title", {"A": rows}, "B")).findall("{*}circle")
     places = [(float(dot.attrib["cx"]), dot.attrib["cy"]) for dot in dots]
     assert len(set(places)) == len(rows)
     assert 0 < places[0][0] == places[1][0] < places[2][0] < places[4][0] < 760
-    assert [dot.attrib["class"] for dot in dots] == ["ours"] * 4 + ["missed"]
 
 
 def test_points_of_a_curve_lie_at_the_labels_of_their_values() -> None:
@@ -121,25 +121,35 @@ def test_points_of_a_curve_lie_at_the_labels_of_their_values() -> None:
 
 def test_page_admits_a_failed_benchmark() -> None:
     failed = Result("failover", "What.\n\nHow.", {"kills": 3}, [OUTAGES], 7, "No server.")
-    page = performance.write_files(make_run(failed))[performance.NAME]
-    visible, _, collapsed = page.partition("<details")
-    assert "| [Failover](#failover) (failed) | 1 | 1 |" in visible
-    assert "`No server.`" in visible
-    assert "| Outages: two masters | 300 ms | never |  | ≤ 250 ms |" in visible
-    assert "./run bench failover --kills 3" in collapsed
+    files = write_files(make_run(failed))
+    assert "`No server.`" in files[PAGE]
+    assert "| two masters | 300 ms | never |  |\n" in files[APPENDIX]
+    assert "./run bench failover --kills 3" in files[APPENDIX]
 
 
-def test_page_and_charts_are_fresh() -> None:
+def test_published_run_is_complete() -> None:
+    errors = {result.name: result.error for result in Run.load(PUBLISHED_RUN)}
+    assert errors == dict.fromkeys(PUBLISHED)
+
+
+def test_pages_and_charts_are_fresh() -> None:
     docs = PUBLISHED_RUN.parent
-    paths = [docs / performance.NAME, *(docs / performance.IMAGES).iterdir()]
+    paths = [docs / PAGE, docs / APPENDIX, *(docs / IMAGES).iterdir()]
     found = {str(path.relative_to(docs)): path.read_text(encoding="utf-8") for path in paths}
-    files = performance.write_files(Run.load(PUBLISHED_RUN), shop.write_section(Run.load(SHOP_RUN)))
-    assert found == files, "run python -m docgen.pages"
+    assert found == write_files(Run.load(PUBLISHED_RUN)), "run python -m docgen.pages"
 
 
-def test_table_for_sizing_is_fresh() -> None:
-    page = (SHOP_RUN.parent / shop.SIZING_PAGE).read_text(encoding="utf-8")
-    stale = page.replace(" µs |", " ms |")
-    assert stale != page == shop.update_sizing(stale, Run.load(SHOP_RUN)), (
+@pytest.mark.parametrize("name", EXCERPTS)
+def test_excerpts_are_fresh(name: str) -> None:
+    page = (PUBLISHED_RUN.parent / name).read_text(encoding="utf-8")
+    stale = page.replace("/s |", "/h |")
+    assert stale != page == update_excerpt(name, stale, Run.load(PUBLISHED_RUN)), (
         "run python -m docgen.pages"
     )
+
+
+def test_limits_in_the_readme_are_the_measured_ones() -> None:
+    results = Run.load(PUBLISHED_RUN).results
+    readme = (PUBLISHED_RUN.parents[1] / "README.md").read_text(encoding="utf-8")
+    assert f"[{results['cost']['3 shards'][MEAN].ratio:.0f} times the CPU time]" in readme
+    assert f" {results['memory']['Empty server'].rows[-1].ours:.0f} MiB " in readme

@@ -20,6 +20,18 @@ from tests.tools.vocabulary import list_files
 
 COMMANDS = list_commands()
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/*/*.md")])
+USER_PAGES = [
+    ROOT / "README.md",
+    *(
+        path
+        for path in PAGES
+        if DOCS in path.parents and "internals" not in path.relative_to(DOCS).parts
+    ),
+]
+HISTORY = re.compile(
+    r"commit `?[0-9a-f]{7}|earlier (?:build|commit)|targets? missed|missed target|project's target",
+    re.IGNORECASE,
+)
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 FENCE = re.compile(r"```.*?```", re.DOTALL)
 pages = pytest.mark.parametrize("path", PAGES, ids=lambda path: str(path.relative_to(ROOT)))
@@ -86,6 +98,14 @@ def test_source_files_exist(page: Path) -> None:
 @pages
 def test_fences_are_closed(path: Path) -> None:
     assert path.read_text().count("```") % 2 == 0
+
+
+@pytest.mark.parametrize("path", USER_PAGES, ids=lambda path: str(path.relative_to(ROOT)))
+def test_pages_for_users_tell_no_history(path: Path) -> None:
+    """Only the paragraph that says what was measured, when and where may name a commit."""
+    paragraphs = (" ".join(each.split()) for each in path.read_text().split("\n\n"))
+    prose = "\n".join(each for each in paragraphs if not each.lstrip("*").startswith("Measured on"))
+    assert HISTORY.findall(prose) == []
 
 
 def test_every_page_is_in_the_menu() -> None:

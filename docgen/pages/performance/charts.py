@@ -26,14 +26,14 @@ AXIS_WIDTH: Final = 62  # to the left of a panel
 
 _STYLE: Final = (
     "svg{--paper:#fff;--ink:#1f2328;--faint:#59636e;--rule:#d1d9e0;"
-    "--ours:#0969da;--theirs:#a5aeb8;--missed:#c4432b}"
+    "--ours:#0969da;--theirs:#a5aeb8}"
     "@media(prefers-color-scheme:dark){svg{--paper:#161b22;--ink:#e6edf3;--faint:#9da7b3;"
-    "--rule:#3d444d;--ours:#4493f8;--theirs:#6e7681;--missed:#ff8a65}}"
+    "--rule:#3d444d;--ours:#4493f8;--theirs:#6e7681}}"
     "text{font:13px system-ui,-apple-system,'Segoe UI',Helvetica,Arial,sans-serif;fill:var(--ink)}"
     ".paper{fill:var(--paper);stroke:var(--rule)}.title{font-size:15px;font-weight:600}"
     ".note{font-size:12px;fill:var(--faint)}.value{font-size:12px}"
     ".end{text-anchor:end}.middle{text-anchor:middle}"
-    ".ours{fill:var(--ours)}.theirs{fill:var(--theirs)}.missed{fill:var(--missed)}"
+    ".ours{fill:var(--ours)}.theirs{fill:var(--theirs)}"
     "line{stroke:var(--rule)}line.parity{stroke:var(--faint)}"
 )
 _CURVE_STYLE: Final = (
@@ -68,10 +68,7 @@ def draw_bars(title: str, rows: Sequence[Measurement], legend: Sequence[str]) ->
         for kind, value in (("ours", row.ours), ("theirs", row.theirs or 0)):
             length = max(value * scale, 1) if value < math.inf else 0
             shapes.append(_draw_box(left, y, length, BAR_HEIGHT, kind))
-            text, style = format_quantity(value, row.unit), "note"
-            if kind == "ours":
-                style = "value missed" if row.is_missed else "value"
-                text += " (target missed)" if row.is_missed else ""
+            text, style = format_quantity(value, row.unit), "value" if kind == "ours" else "note"
             shapes.append(_draw_text(left + length + 6, y + 11.5, text, style))
             y += BAR_HEIGHT + 1
         y += 10
@@ -94,9 +91,8 @@ def draw_ratios(title: str, groups: Mapping[str, Sequence[Measurement]], legend:
         for row, column in zip(ranked, columns, strict=True):
             heights[column] += 1
             x, top = parity + column * DOT_SPACING, y + 2 - heights[column] * DOT_SPACING
-            kind = "missed" if row.is_missed else "ours"
             hint = f"<title>{escape(row.name)}: {format_ratio(row.ratio)}</title>"
-            shapes.append(f'<circle cx="{x:.1f}" cy="{top}" r="3" class="{kind}">{hint}</circle>')
+            shapes.append(f'<circle cx="{x:.1f}" cy="{top}" r="3" class="ours">{hint}</circle>')
         shapes += [_draw_line(left, y, WIDTH - 50, y), _draw_text(left - 30, y - 4, name, "end")]
     axis = []
     for power in range(-MAX_OCTAVES, MAX_OCTAVES + 1):
@@ -106,7 +102,7 @@ def draw_ratios(title: str, groups: Mapping[str, Sequence[Measurement]], legend:
         axis.append(_draw_text(x, y + 20, f"{edge}{2.0**power:g}×", "note middle"))
     axis.append(_draw_text(parity - 14, y + 40, "← Sentrio needs less", "note end"))
     axis.append(_draw_text(parity + 14, y + 40, "Sentrio needs more →", "note"))
-    key = _draw_legend({"ours": legend, "missed": "target missed"})
+    key = _draw_legend({"ours": legend})
     return _frame(title, y + 56, [*key, *axis, *shapes])
 
 

@@ -1,0 +1,9 @@
+"""Writes all that the pages say about speed, from the run that `./run bench publish` has saved.
+
+Every figure in the prose comes from the run, and no sentence presumes who has won.
+
+- :mod:`.pages` assembles the page on performance, and the list of all measurements.
+- :mod:`.shop`, :mod:`.cluster` and :mod:`.features` write the sections, as :mod:`.blocks`.
+- :mod:`.charts` draws their plots.
+- :mod:`.excerpts` updates the tables in pages that are written by hand.
+"""

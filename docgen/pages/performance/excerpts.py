@@ -1,0 +1,54 @@
+"""The generated tables in the README and in the page on sizing."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from bench.results import Result, Run
+from docgen.pages.performance import cluster, shop
+from docgen.pages.performance.blocks import Block, format_blocks, ours, tabulate, theirs
+
+_GENERATED: Final = re.compile(r"(<!-- Generated .*?-->\n).*?(<!-- End)", re.DOTALL)
+
+
+def _summarize(run: Run) -> Iterator[Block]:
+    failover = _get_result(run, "failover")
+    yield cluster.tabulate_uniform_load(_get_result(run, "cluster-throughput"))
+    outages = {table.title: table["median outage"] for table in failover.tables[1:-1]}
+    timeout = failover.options["timeout_ms"] / 1000
+    yield tabulate(
+        [f"Recovery from `kill -9`, with a timeout of {timeout:g} s", "Sentrio", "Redis"],
+        ([title, ours(row), theirs(row)] for title, row in outages.items()),
+    )
+
+
+def _size(run: Run) -> Iterator[Block]:
+    yield f"""
+        [We measured](../performance.md#mixed-traffic) three shards on {run.machine["cores"]} cores
+        of {run.machine["processor"]}:"""
+    yield shop.tabulate_sizing(_get_result(run, "shop"))
+
+
+# By the path of the page, from `docs/`.
+EXCERPTS: Final[dict[str, Callable[[Run], Iterator[Block]]]] = {
+    "../README.md": _summarize,
+    "how-to/sizing.md": _size,
+}
+
+
+def update_excerpt(name: str, page: str, run: Run) -> str:
+    """Return the text of a page with a new excerpt between its two comments. Raises ValueError."""
+    excerpt = format_blocks(EXCERPTS[name](run))
+    return _GENERATED.sub(lambda found: f"{found[1]}\n{excerpt}\n{found[2]}", page)
+
+
+def _get_result(run: Run, name: str) -> Result:
+    result = run.results.get(name)
+    if result is None or result.error:
+        raise ValueError(
+            f"The benchmark {name} has no complete result. "
+            f"Run `./run bench --json docs/performance.json {name}`."
+        )
+    return result

@@ -1,0 +1,113 @@
+"""The section on mixed traffic, and the table for sizing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from bench.results import Result, Table
+from bench.shop.points import COST, MEDIAN, OFFERED, SERVED, TAIL, WAKE_UPS
+from docgen.pages.performance.blocks import Block, Chart, ours, tabulate
+from docgen.pages.performance.charts import Curve, draw_curves
+
+# Each of their tables is a point: what one side does at one rate.
+BENCHMARKS_OF_POINTS: Final = ("shop", "shop-delays")
+BENCHMARKS: Final = (*BENCHMARKS_OF_POINTS, "shop-overload")
+SIZED_RATE: Final = 100_000
+# The name of each side in the plot, and its color.
+SIDES: Final = {
+    "3 shards": ("Sentrio, 3 shards", "ours"),
+    "1 shard": ("Sentrio, 1 shard", "second"),
+    "Redis": ("Redis", "third"),
+    "Valkey": ("Valkey", "theirs"),
+}
+_LATENCIES: Final = (MEDIAN, TAIL, f"jobs: {MEDIAN}", f"messages: {MEDIAN}")
+
+
+def describe_mixed_traffic(shop: Result, delays: Result, overload: Result) -> Iterator[Block]:
+    """Show the latency against the offered load, also with delays and under overload."""
+    limits = {side: ours(_get_limit(shop, side)[SERVED]) for side in SIDES}
+    yield _plot(shop)
+    yield f"""
+        A shop's reads, writes, pipelines and transactions arrive at random, on 64 connections.
+        **Three shards serve up to {limits["3 shards"]}, and one shard {limits["1 shard"]}.** Redis
+        serves {limits["Redis"]} and Valkey {limits["Valkey"]}, without waiting for their replicas.
+        All processes share the same cores, so more shards add work here, but no capacity."""
+    rate = delays.options["rate"]
+    points = {each.ours: each for each in shop.tables if each.title.endswith(f", {rate:,}/s")}
+    points |= {f"{each.ours}, {each.title.lower()}": each for each in delays.tables}
+    yield _tabulate_points(f"At {rate:,} requests per second", points, (*_LATENCIES, COST))
+    yield "Jobs and messages are timed until delivery. Processor time is per request."
+    yield from _describe_overload(overload)
+
+
+def tabulate_all_points(result: Result) -> str:
+    """Return a table with a row for each side at each rate."""
+    points = {each.title: each for side in SIDES for each in result.tables if each.ours == side}
+    return _tabulate_points("", points, (SERVED, *_LATENCIES, COST, WAKE_UPS))
+
+
+def tabulate_sizing(shop: Result) -> str:
+    """Return the processor time of each role at the highest rate, and at about half of it."""
+    limit = _get_limit(shop, "3 shards")
+    half = limit[SERVED].ours / 2
+    point = min(_list_points(shop, "3 shards"), key=lambda each: abs(each[OFFERED].ours - half))
+    names = {role.capitalize(): f"{COST}: {role}" for role in ("router", "masters", "replicas")}
+    rows = [
+        [
+            label,
+            ours(limit[name]),
+            ours(point[name]),
+            f"{point[name].ours * SIZED_RATE / 1e6:.0f}",
+        ]
+        for label, name in (names | {"All processes": COST}).items()
+    ]
+    headings = [
+        "Per request",
+        f"At the highest rate, {ours(limit[SERVED])}",
+        f"At {ours(point[OFFERED])}",
+        f"Busy cores for {SIZED_RATE:,}/s at that cost",
+    ]
+    return tabulate(headings, rows)
+
+
+def _plot(shop: Result) -> Chart:
+    def make_curve(side: str, figure: str) -> Curve:
+        points = [(each[OFFERED].ours, each[figure].ours) for each in _list_points(shop, side)]
+        return Curve(*SIDES[side], points, _get_limit(shop, side)[SERVED].ours)
+
+    panels = {
+        name.capitalize(): [make_curve(side, name) for side in SIDES] for name in (MEDIAN, TAIL)
+    }
+    title = "Latency of mixed traffic against offered load (lower is better)"
+    return Chart("shop", title, draw_curves(title, panels))
+
+
+def _describe_overload(result: Result) -> Iterator[Block]:
+    rates, memory, failures = result.tables
+    worst = rates["served in the worst interval"]
+    early = sum(row.theirs or 0 for row in memory.rows)
+    failovers, errors = map(ours, failures.rows)
+    yield f"""
+        **Under overload,** with {ours(rates[OFFERED])} offered on
+        {result.options["connections"]:,} pipelining connections, three shards serve
+        {ours(rates[SERVED])}. The worst of six intervals of {result.options["seconds"]:g} s has
+        {worst.ratio:.0%} of the peak rate. The router and the nodes take up to {early:,.0f} MiB in
+        the first half, and {sum(row.ours for row in memory.rows):,.0f} MiB in the second. Masters
+        failed over: {failovers}. Requests that got an error: {errors}."""
+
+
+def _get_limit(shop: Result, side: str) -> Table:
+    return shop[f"{side}, highest rate"]
+
+
+def _list_points(shop: Result, side: str) -> list[Table]:
+    return [each for each in shop.tables if each.ours == side and each.rows[0].name == OFFERED]
+
+
+def _tabulate_points(heading: str, points: Mapping[str, Table], figures: Sequence[str]) -> str:
+    rows = []
+    for label, point in points.items():
+        cells = {row.name: ours(row) for row in point.rows}
+        rows.append([label, *(cells.get(name, "") for name in figures)])
+    return tabulate([heading, *map(str.capitalize, figures)], rows)
