@@ -151,5 +151,7 @@ def test_excerpts_are_fresh(name: str) -> None:
 def test_limits_in_the_readme_are_the_measured_ones() -> None:
     results = Run.load(PUBLISHED_RUN).results
     readme = (PUBLISHED_RUN.parents[1] / "README.md").read_text(encoding="utf-8")
-    assert f"[{results['cost']['3 shards'][MEAN].ratio:.0f} times the CPU time]" in readme
+    cost = results["cost"]["3 shards"]
+    assert f"[{cost[MEAN].ratio:.1f} times the CPU time]" in readme
+    assert f" {max(row.ratio for row in cost.rows):.0f} times at worst" in readme
     assert f" {results['memory']['Empty server'].rows[-1].ours:.0f} MiB " in readme
