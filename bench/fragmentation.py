@@ -306,9 +306,7 @@ def run(servers: Servers, megabytes: int, shape: Sequence[str]) -> Iterator[Tabl
     Both servers are filled with strings, nine tenths of which are then deleted or expire. As caches
     with `allkeys-lru`, they get values that grow from about 50 bytes to 30 kB and shrink again;
     each step writes as much as `maxmemory`. Finally, Sentrio alone is filled with each shape of
-    data, takes a snapshot, loses nine tenths of the data, and is flushed. Its resident memory
-    should fall to 1.25 times `used_memory` plus 16 MiB, and a snapshot should copy 5% of the data
-    at most.
+    data, takes a snapshot, loses nine tenths of the data, and is flushed.
     """
     size = megabytes * MEGABYTE
     rows = []

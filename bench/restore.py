@@ -132,8 +132,8 @@ def run(servers: Servers, keys: int, rounds: int) -> Iterator[Table]:
     the start of the tool and its verification of the backup. Unless a row says otherwise, the
     servers have neither replicas nor persistence.
 
-    `redis-cli --pipe` writes the same keys into one Redis server from a file of commands. All
-    figures are medians. Processor time is that of the tools and the servers together.
+    `redis-cli --pipe` writes the same keys into one Redis server from a file of commands. With
+    several rounds, figures are medians. Processor time includes both the tools and the servers.
     """
     with tempfile.TemporaryDirectory() as one, tempfile.TemporaryDirectory() as other:
         report_progress("taking the backups")

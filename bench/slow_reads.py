@@ -78,7 +78,7 @@ def run(servers: Servers, keys: int, rounds: int) -> Iterator[Table]:
     Each read goes to Redis, to a Sentrio node that is the only one in its cluster, and to a router
     in front of that node. It ends with the last byte of its reply, which the client does not parse.
     Meanwhile, another client sends a SET every half millisecond, and its longest wait counts.
-    Figures are medians of the rounds.
+    With several rounds, figures are medians.
     """
     times, waits = [], []
     with (

@@ -75,7 +75,9 @@ def format_page(results: Sequence[TrialResult], command: str, build: str) -> str
         _wrap(
             "Does a system keep the writes that it has acknowledged? This test kills, pauses and "
             "partitions real servers, each in its own network namespace, and [checks every "
-            "reply](reference/chaos.md#what-is-checked) to clients on both sides."
+            "reply](reference/chaos.md#what-is-checked) to clients on both sides. Keeping writes "
+            "has a price, so compare the outages too: Sentrio stops accepting writes that it "
+            "cannot replicate."
         ),
         _wrap(
             f"**Measured on {dt.datetime.now(dt.UTC):%Y-%m-%d} with {build}.** All systems ran at "
@@ -105,8 +107,8 @@ def format_page(results: Sequence[TrialResult], command: str, build: str) -> str
             f"clients send up to {settings.rate:g} requests per second, and never repeat one. Half "
             "of them keep asking for the current master. The others stay with a master until it "
             "fails them. With sentinels, all check the role of a server when they connect. "
-            "Outages are those of the first half, which partitions leave with the "
-            f"majority, measured by a write every {settings.probe_interval:g} s. A write that is "
+            "Outages are measured by the clients that keep asking, which partitions leave with the "
+            f"majority, with a write every {settings.probe_interval:g} s. A write that is "
             "lost later counts as a success there."
         ),
         _wrap(

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from bench.results import Measurement, Result, Table
+from bench.results import Measurement, Result, Table, average_rows
 from docgen.pages.performance.blocks import MEAN, Block, ours, plot, ratio, tabulate, theirs
 
 # The operations in the charts. A label ends before the name's colon.
@@ -25,6 +25,8 @@ def describe_cost(result: Result) -> Iterator[Block]:
     """Compare the processor time with that of Redis, and say how to reduce it."""
     three, one = result["3 shards"], result["1 shard"]
     worst = three.rows[1]
+    operations = three.rows[2:]
+    expensive = sum(row.ratio > 10 for row in operations)
     growth = max(result["Small changes"].rows, key=lambda row: row.ratio)
     rows = [
         Measurement(name.partition(":")[0], "×", three[name].ratio, one[name].ratio)
@@ -33,11 +35,12 @@ def describe_cost(result: Result) -> Iterator[Block]:
     title = "Processor time of all processes, relative to Redis (lower is better)"
     yield plot("cost", title, Table(title, rows, three.title, one.title))
     yield f"""
-        Across {len(one.rows) - 2} operations without hash tags, **three shards need
+        Across {len(operations)} operations without hash tags, **three shards need
         {ratio(three[MEAN])} the processor time of Redis, and one shard {ratio(one[MEAN])}.** That
-        counts all processes, against one Redis with a replica. The worst operation needs
-        {ratio(worst)} on three shards ({worst.name.removeprefix("worst: ")}), and the worst on one
-        shard {ratio(one.rows[1])}."""
+        counts all processes, against one Redis with a replica, once the router has moved frequently
+        combined ("hot") keys to the same shard. On three shards, {expensive} operations need more
+        than 10×, and the worst needs {ratio(worst)} ({worst.name.removeprefix("worst: ")}). The
+        worst on one shard needs {ratio(one.rows[1])}."""
     yield f"""
         A write passes through the router, a master and a synchronous replica. If it is atomic
         across shards, it also takes a commit and
@@ -62,10 +65,10 @@ def describe_round_trips(result: Result) -> Iterator[Block]:
     yield plot("round-trips", title, table, [table[name] for name in LATENCY_EXAMPLES])
     yield f"""
         Through the router, a read needs at least two round trips and a write three, where Redis
-        needs one. **The mean of {len(table.rows) - 1} operations, most of them across shards, is
-        {ours(table[MEAN])}.** The worst takes {ours(worst)} ({worst.name}). A round trip here lasts
-        {result.options["round_trip_ms"]:g} ms, and the figures include waiting for the disk and for
-        a core."""
+        needs one. **On average, {len(table.rows) - 1} operations, most of them across shards, take
+        {ours(table[MEAN])} round trips,** against {theirs(table[MEAN])} on Redis. The worst takes
+        {ours(worst)} ({worst.name}). A round trip here lasts {result.options["round_trip_ms"]:g}
+        ms, and the figures include waiting for the disk and for a core."""
 
 
 def describe_queues(result: Result) -> Iterator[Block]:
@@ -73,24 +76,27 @@ def describe_queues(result: Result) -> Iterator[Block]:
     three, one = result["3 shards"], result["1 shard"]
     _, *libraries = three.rows
     worst = min(libraries, key=lambda row: row.ratio)
+    untagged = [row.name for row in libraries if "hash tag" not in row.name]
+    means = [average_rows([table[name] for name in untagged]).ratio for table in (three, one)]
     rows = [
         Measurement(row.name, "%", 100 * row.ratio, 100 * one[row.name].ratio) for row in libraries
     ]
     title = "Jobs per second, relative to Redis (higher is better)"
     yield plot("queues", title, Table(title, rows, three.title, one.title))
     yield f"""
-        With one producer and one worker, **queues run at {three[MEAN].ratio:.0%} of their rate on
-        Redis with three shards, and at {one[MEAN].ratio:.0%} with one.** {worst.name} loses the
-        most: it does {ours(worst)} instead of {theirs(worst)}."""
+        With one producer, one worker and no hash tags, **queues run at {means[0]:.0%} of their rate
+        on Redis with three shards, and at {means[1]:.0%} with one.** {worst.name} loses the most:
+        it completes {worst.ours:,.0f} jobs per second instead of {worst.theirs:,.0f}."""
 
 
 def describe_hot_keys(result: Result) -> Iterator[Block]:
     """Show what contention between a router's workers costs."""
     ((row,),) = (table.rows for table in result.tables)
     yield f"""
-        A router's [workers](reference/router.md#workers) take turns at keys that they all need.
-        With a MULTI across shards, 16 clients enqueue jobs at {theirs(row)} through one worker, and
-        at {ours(row)} through {result.options["workers"]}."""
+        The [worker processes of a router](reference/router.md#workers) wait for each other when
+        their transactions lock the same keys. With a MULTI across shards, 16 clients enqueue jobs
+        at {theirs(row)} through one process, and at {ours(row)} through
+        {result.options["workers"]} processes."""
 
 
 def describe_uniform_load(result: Result) -> Iterator[Block]:
@@ -99,9 +105,9 @@ def describe_uniform_load(result: Result) -> Iterator[Block]:
     title = "Requests per second under redis-benchmark, 50 clients (higher is better)"
     yield plot("uniform-load", title, result.tables[0], rows)
     yield """
-        This is the best case: each request has one key, and clients in lockstep fill every batch.
-        The router is compared with one master and its replica, and the nodes with a cluster of
-        three shards. Only Sentrio waits for its replicas."""
+        This is the best case: each request has one key, and the clients never pause, so the servers
+        handle many requests at once. The router is compared with one master and its replica, and
+        the nodes with a cluster of three shards. Only Sentrio waits for its replicas."""
 
 
 def tabulate_uniform_load(result: Result) -> str:
@@ -110,7 +116,9 @@ def tabulate_uniform_load(result: Result) -> str:
         [name, ours(redis), theirs(redis), theirs(valkey)]
         for name, redis, valkey in _pair_rates(result)
     ]
-    return tabulate(["`redis-benchmark`, 50 clients", "Sentrio", "Redis", "Valkey"], rows)
+    return tabulate(
+        ["Best case: `redis-benchmark`, 50 clients", "Sentrio", "Redis", "Valkey"], rows
+    )
 
 
 def _pair_rates(result: Result) -> Iterator[tuple[str, Measurement, Measurement]]:

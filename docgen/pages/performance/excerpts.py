@@ -15,6 +15,7 @@ _GENERATED: Final = re.compile(r"(<!-- Generated .*?-->\n).*?(<!-- End)", re.DOT
 
 def _summarize(run: Run) -> Iterator[Block]:
     failover = _get_result(run, "failover")
+    yield shop.describe_highest_rates(_get_result(run, "shop"))
     yield cluster.tabulate_uniform_load(_get_result(run, "cluster-throughput"))
     outages = {table.title: table["median outage"] for table in failover.tables[1:-1]}
     timeout = failover.options["timeout_ms"] / 1000

@@ -33,10 +33,11 @@ def _describe_cpu(result: Result) -> Iterator[Block]:
     title = "Processor time per request, relative to the faster of Redis and Valkey"
     yield Chart("cpu", title, draw_ratios(title, setups, "one workload"))
     yield f"""
-        Processor time per request limits what one shard can serve. Across {len(ranked)} workloads,
-        **a standalone node needs {plain} the time of Redis or Valkey**, whichever is faster at each
-        (geometric mean). The ratio is {replicated} with an append-only file and a replica, and
-        {clustered} in cluster mode."""
+        Processor time per request limits what one shard can serve. Across {len(ranked)} pipelined
+        workloads, **a standalone node needs {plain} the time of Redis or Valkey**, whichever is
+        faster at each. The ratio is {replicated} with an append-only file and an asynchronous
+        replica, and {clustered} in cluster mode. Without pipelines, a GET needs
+        {ratio(result["Without pipelining"]["GET, 50 clients"])}."""
     familiar = [standalone[name] for name in FAMILIAR_REQUESTS]
     title = "Processor time of common requests, standalone (lower is better)"
     yield plot("cpu-common", title, standalone, familiar)
@@ -44,11 +45,14 @@ def _describe_cpu(result: Result) -> Iterator[Block]:
     large = max(result["Large atomic writes"].rows, key=lambda row: row.ratio)
     sparse = result["Without pipelining"].rows[-1]
     slower = [row for row in ranked if row.ratio > 1]
+    celery, rq, bullmq = (ratio(standalone[name]) for name in ("Celery", "RQ", "BullMQ"))
     yield f"""
-        A standalone node is slower in {len(slower)} of these workloads. The ratios range from
-        {ratio(ranked[0])} for {ranked[0].name} to {ratio(ranked[-1])} for {ranked[-1].name}. Of
-        the large atomic writes, which delay all other clients, {large.name} has the highest ratio,
-        at {ratio(large)}. With a millisecond between requests, a node needs {ratio(sparse)}."""
+        A standalone node is slower in {len(slower)} of these workloads, by up to
+        {ratio(ranked[-1])} ({ranked[-1].name}). The recorded traffic of Celery needs {celery}, that
+        of RQ {rq}, and that of BullMQ {bullmq}. A SET that evicts a key needs
+        {ratio(result["Full cache"].rows[0])}. Of the large atomic writes, which delay all other
+        clients, {large.name} has the highest ratio, at {ratio(large)}. With a millisecond between
+        requests, a node needs {ratio(sparse)}."""
     title = "The workloads with the highest ratios, standalone (lower is better)"
     yield plot("cpu-slowest", title, standalone, ranked[::-1][:SLOWEST_COUNT])
 
@@ -87,7 +91,9 @@ def describe_failover(result: Result) -> Iterator[Block]:
         {result.options["kills"]} kills, with a failure timeout of {timeout} for both. With
         [synchronous replication](reference/sync-replication.md), Sentrio's sentinels act as soon as
         the dead process refuses connections, while Redis waits for the timeout. A master that only
-        falls silent, as when its host loses power, costs Sentrio the timeout too."""
+        falls silent, as when its host loses power, costs Sentrio the timeout too, and
+        [a partition](partitions.md) can cost more. Redis Cluster cannot fail over without a
+        majority of its masters."""
     yield f"""
         Over all kills, Sentrio lost {sum(row.ours for row in lost):.0f} acknowledged writes, and
         Redis {sum(row.theirs or 0 for row in lost):.0f}. A plain client behind the router, which
@@ -113,14 +119,15 @@ def describe_router(result: Result) -> Iterator[Block]:
     """Show what the second hop costs."""
     routes, proxies = result["Routed and direct"], result["Processor time of the proxy"]
     latency, rate = routes["GET, 1 client: latency"], routes["GET, 50 clients"]
+    pipelined = routes["GET, 50 clients, pipelines of 16"]
     (transaction,) = result["Transactions"].rows
     yield plot("router", "Processor time of the proxy per request (lower is better)", proxies)
     yield f"""
         The [router](reference/router.md) adds a second hop. A single client's GET takes
-        {ours(latency)} through it, and
-        {theirs(latency)} directly. With 50 clients, the rate is {rate.ratio:.0%} of the direct
-        one. Transactions across two shards run at {transaction.ratio:.0%} of the rate of those in
-        one slot."""
+        {ours(latency)} through it, and {theirs(latency)} directly. With 50 clients, the rate is
+        {rate.ratio:.0%} of the direct one, and with pipelines {pipelined.ratio:.0%}. Transactions
+        across two shards run at {transaction.ratio:.0%} of the rate of those in one slot. The plot
+        compares the router with twemproxy, a Redis proxy written in C."""
 
 
 def describe_slow_reads(result: Result) -> Iterator[Block]:
@@ -133,8 +140,9 @@ def describe_slow_reads(result: Result) -> Iterator[Block]:
     yield plot("slow-reads", title, waits, direct)
     yield f"""
         Sentrio runs a [slow read](reference/slow-reads.md) in a forked child, and keeps serving
-        other clients. During `KEYS *` on {keys:,} keys, **another client waits {ours(wait)} at
-        most**, compared with {theirs(wait)} on Redis. The reads themselves take
+        other clients. During `KEYS *` on {keys:,} keys, **another client waited up to
+        {ours(wait)}**, compared with {theirs(wait)} on Redis. The longest wait during any read was
+        {ours(max(waits.rows, key=lambda row: row.ours))}. The reads themselves take
         {format_ratio(ratios[0])} to {format_ratio(ratios[-1])} as long as on Redis. The collections
         here have {keys // 2:,} elements."""
 
@@ -157,6 +165,7 @@ def describe_fragmentation(result: Result) -> Iterator[Block]:
     """Compare how much freed memory the servers keep."""
     resident = result["Resident memory"]
     peak, end = (resident[f"nine tenths deleted: {when}"] for when in ("peak", "afterwards"))
+    drifting = resident["drifting sizes: peak"]
     rows = [row for row in resident.rows if row.unit == "MiB"]
     title = f"Resident memory with {result.options['megabytes']} MiB of data (lower is better)"
     yield plot("fragmentation", title, resident, rows)
@@ -164,7 +173,9 @@ def describe_fragmentation(result: Result) -> Iterator[Block]:
         Sentrio defragments by default, and [returns freed memory](reference/memory.md) to the
         operating system. When nine of every ten keys are deleted, its resident memory falls from
         {ours(peak)} to {ours(end)}. That of Redis, with `activedefrag` switched on and the same
-        thresholds, falls from {theirs(peak)} to {theirs(end)}."""
+        thresholds, falls from {theirs(peak)} to {theirs(end)}. While the sizes of its values
+        change, a full cache temporarily exceeds its `maxmemory`: Sentrio reaches {ours(drifting)},
+        and Redis {theirs(drifting)}. These figures exclude the memory of the empty server."""
 
 
 def describe_restore(result: Result) -> Iterator[Block]:
@@ -174,7 +185,7 @@ def describe_restore(result: Result) -> Iterator[Block]:
         result["Taking the backup"],
     )
     times = [row for row in restoring.rows if row.name.endswith(": time")]
-    plain, _, durable = times
+    plain, mixed, durable = times
     names = ("strings", "mixed data", "strings, with replicas and AOF")
     rows = [replace(row, name=name) for row, name in zip(times, names, strict=True)]
     yield plot("restore", "Time to load the keys (lower is better)", restoring, rows)
@@ -183,8 +194,9 @@ def describe_restore(result: Result) -> Iterator[Block]:
         {result.options["keys"]:,} small strings and loads it into three shards in {ours(plain)},
         or in {ours(durable)} if they have synchronous replicas and append-only files. For
         comparison, `redis-cli --pipe` writes the same keys into one Redis server without
-        persistence in {theirs(plain)}. Taking the backup lasts {ours(backup["time"])}, and pauses
-        writes for {ours(backup["pause of writes"])}."""
+        persistence in {theirs(plain)}. With hashes and TTLs among the keys, the restore takes
+        {ours(mixed)}, against {theirs(mixed)}. Taking the backup lasts {ours(backup["time"])}, and
+        pauses writes for {ours(backup["pause of writes"])}."""
 
 
 def describe_reshard(result: Result) -> Iterator[Block]:

@@ -13,6 +13,7 @@ from docgen.pages.performance.charts import Curve, draw_curves
 # Each of their tables is a point: what one side does at one rate.
 BENCHMARKS_OF_POINTS: Final = ("shop", "shop-delays")
 BENCHMARKS: Final = (*BENCHMARKS_OF_POINTS, "shop-overload")
+MIN_SERVED_SHARE: Final = 0.95  # of the offered rate, for a side to count as keeping up
 SIZED_RATE: Final = 100_000
 # The name of each side in the plot, and its color.
 SIDES: Final = {
@@ -26,19 +27,35 @@ _LATENCIES: Final = (MEDIAN, TAIL, f"jobs: {MEDIAN}", f"messages: {MEDIAN}")
 
 def describe_mixed_traffic(shop: Result, delays: Result, overload: Result) -> Iterator[Block]:
     """Show the latency against the offered load, also with delays and under overload."""
-    limits = {side: ours(_get_limit(shop, side)[SERVED]) for side in SIDES}
+    points_kept_up = [
+        each
+        for each in _list_points(shop, "3 shards")
+        if each[SERVED].ours >= MIN_SERVED_SHARE * each[OFFERED].ours
+    ]
+    sustained = max((each[OFFERED].ours for each in points_kept_up), default=0)
     yield _plot(shop)
     yield f"""
         A shop's reads, writes, pipelines and transactions arrive at random, on 64 connections.
-        **Three shards serve up to {limits["3 shards"]}, and one shard {limits["1 shard"]}.** Redis
-        serves {limits["Redis"]} and Valkey {limits["Valkey"]}, without waiting for their replicas.
-        All processes share the same cores, so more shards add work here, but no capacity."""
+        {describe_highest_rates(shop)} Latency rises steeply before saturation: of the plotted
+        rates, {sustained:,.0f}/s is the highest that three shards keep up with. All processes share
+        the same cores, so more shards add work here, but no capacity."""
     rate = delays.options["rate"]
     points = {each.ours: each for each in shop.tables if each.title.endswith(f", {rate:,}/s")}
     points |= {f"{each.ours}, {each.title.lower()}": each for each in delays.tables}
     yield _tabulate_points(f"At {rate:,} requests per second", points, (*_LATENCIES, COST))
-    yield "Jobs and messages are timed until delivery. Processor time is per request."
+    yield """
+        Jobs and messages are timed until delivery. Processor time is per request. Each row covers a
+        few seconds, so its 99th percentile is rough. The rows with a slow network or disk are from
+        a separate run, so small differences from the first row are noise."""
     yield from _describe_overload(overload)
+
+
+def describe_highest_rates(shop: Result) -> str:
+    """Return two sentences with the highest rate of each side."""
+    three, one, redis, valkey = (ours(_get_limit(shop, side)[SERVED]) for side in SIDES)
+    return f"""
+        **Three shards saturate at {three}, and one shard at {one}.** Redis serves {redis} and
+        Valkey {valkey}, without waiting for their replicas."""
 
 
 def tabulate_all_points(result: Result) -> str:
@@ -91,10 +108,11 @@ def _describe_overload(result: Result) -> Iterator[Block]:
     yield f"""
         **Under overload,** with {ours(rates[OFFERED])} offered on
         {result.options["connections"]:,} pipelining connections, three shards serve
-        {ours(rates[SERVED])}. The worst of six intervals of {result.options["seconds"]:g} s has
-        {worst.ratio:.0%} of the peak rate. The router and the nodes take up to {early:,.0f} MiB in
-        the first half, and {sum(row.ours for row in memory.rows):,.0f} MiB in the second. Masters
-        failed over: {failovers}. Requests that got an error: {errors}."""
+        {ours(rates[SERVED])}, since pipelines make larger batches. The other requests wait in the
+        clients' sockets, so latency keeps growing. The worst of six intervals of
+        {result.options["seconds"]:g} s has {ours(worst)}. The router and the nodes take up to
+        {early:,.0f} MiB in the first half, and {sum(row.ours for row in memory.rows):,.0f} MiB in
+        the second. There were {failovers} failovers and {errors} errors."""
 
 
 def _get_limit(shop: Result, side: str) -> Table:
