@@ -73,7 +73,9 @@ class SoakWorkload(ChurnWorkload):
         deployment.min_replicas = deployment.min_sync_replicas = 0
         deployment.node_lines.append("min-replicas-to-write 0")
         deployment.node_lines.append("repl-backlog-size 16kb")  # so that it is full from the start
-        deployment.node_lines.append("busy-reply-threshold 5000")  # the shop accepts no BUSY
+        # The shop accepts no BUSY. The workload's functions have thousands of commands, and can
+        # take many seconds if they run in a router, where each command needs a round trip.
+        deployment.node_lines.append("busy-reply-threshold 0")
         super().__init__(deployment, CHURN_REPEATS)
         self.memory: dict[str, list[int]] = defaultdict(list)
         self.descriptors: dict[str, list[int]] = defaultdict(list)
