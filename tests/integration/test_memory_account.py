@@ -10,6 +10,7 @@ from typing import Final
 
 import pytest
 
+from sentrio.testing import wait_until
 from tests.conftest import StartServer
 from tests.plugins.suites import long
 from tests.support.clients.wire import Client
@@ -178,9 +179,14 @@ def test_used_memory_tracks_rss_growth(start_node: StartServer, mix: str) -> Non
         client("FLUSHALL", "SYNC")
         used_before, rss_before = memory(client)
         client.send_all(MIXES[mix]())
-        used, rss = memory(client)
-        ratio = (used - used_before) / (rss - rss_before)
-        print(f"{mix}: {ratio:.3f} of {(rss - rss_before) / 2**20:.1f} MiB")
-        assert abs(ratio - 1) <= MORE_TOLERANCE.get(mix, TOLERANCE)
+
+        def is_within_tolerance() -> bool:
+            used, rss = memory(client)
+            ratio = (used - used_before) / (rss - rss_before)
+            print(f"{mix}: {ratio:.3f} of {(rss - rss_before) / 2**20:.1f} MiB")
+            return abs(ratio - 1) <= MORE_TOLERANCE.get(mix, TOLERANCE)
+
+        # The node defragments its data and returns free pages in the background.
+        wait_until(is_within_tolerance, "the resident memory to match used_memory")
         client("FLUSHALL", "SYNC")
         assert memory(client)[0] == used_before
