@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -360,8 +360,12 @@ def test_the_fence_of_a_sentrio_cluster_survives_a_failover_and_a_restart(
                 subscriber("SUBSCRIBE", "news")
                 migration.cut_over()
                 late.send("SET", "late", "write")
-                await_blocked_write(source.master_of("late"))
+                # The router holds the write, so no client of the paused master is blocked.
+                wait_until(lambda: " cmd=set " in router.call("CLIENT", "LIST"), "the write", LIMIT)
                 migration.finish("done")
+                # The router keeps retrying, so the write may reach the fence before the kill.
+                with suppress(Closed, ConnectionResetError):
+                    assert "NOREPLICAS" in repr(late.read())
                 assert_disconnected(late, subscriber)
         for _ in range(2):  # the second failover promotes the node that has restarted
             with source.master_of("a").killed():
