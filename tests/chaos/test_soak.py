@@ -32,7 +32,9 @@ from tests.chaos.loopback import Host, Loopback, run_on_loopback
 from tests.chaos.shop_traffic import ShopTraffic
 from tests.workload.churn import ChurnWorkload
 from tests.workload.clients import Client
+from tests.workload.deployment import NotYet
 from tests.workload.faults import Round, kill
+from tests.workload.platform import Broken, Process
 from tests.workload.sync_deployment import SyncCluster
 
 pytestmark = [
@@ -45,6 +47,7 @@ SHOP_RATE: Final = 300  # requests per second
 CHURN_REPEATS: Final = 20
 MAX_MEMORY_GROWTH_BYTES: Final = 1_000_000  # from one quarter to the next
 MAX_DESCRIPTOR_GROWTH: Final = 2
+MAX_SHOWN_VALUES: Final = 5
 # The rounds of each quarter.
 QUARTER: Final = 3 * (
     ["kill", "move whole"],
@@ -107,6 +110,32 @@ class SoakWorkload(ChurnWorkload):
         await trio.to_thread.run_sync(shop.settle)
         totals = f"{shop.request_count:,} requests and {shop.job_count:,} jobs so far"
         self._platform.note("shop", f"{totals}, longest wait {shop.longest_wait_seconds:.1f} s")
+
+    async def _compare_replicas(self, master: Process, replicas: Sequence[Process]) -> None:
+        try:
+            await super()._compare_replicas(master, replicas)
+        except Broken as error:
+            # An hour on real processes cannot be replayed, and one digest does not name the keys.
+            for replica in replicas:
+                error.add_note(await self._describe_differences(master, replica))
+            raise
+
+    async def _describe_differences(self, *nodes: Process) -> str:
+        """Return the keys whose digests differ between two nodes, and the first of their values."""
+        order = self._deployment.order
+        keys = sorted({key for node in nodes for key in await order(node, "KEYS", "*")})
+        digests = [await order(node, "DEBUG", "DIGEST-VALUE", *keys) for node in nodes]
+        differing = [key for key, one, other in zip(keys, *digests, strict=True) if one != other]
+        lines = [f"Keys that differ now: {differing}"]
+        for key in differing[:MAX_SHOWN_VALUES]:
+            requests = [(name, key) for name in ("TYPE", "PEXPIRETIME", "DUMP")]
+            for node in nodes:
+                try:
+                    value = str((await self._deployment.ask(node, ("READONLY",), *requests))[1:])
+                except NotYet as refusal:  # for example, the key's slot has another owner
+                    value = str(refusal)
+                lines.append(f"{node.name} {key!r}: {value:.2000}")
+        return "\n".join(lines)
 
     async def _open_shop(self) -> ShopTraffic:
         if self._shop is None:
