@@ -383,10 +383,19 @@ async def _interrupt_service(round: Round) -> None:
     cluster, master = round.deployment, round.master
     slot = 1 if round.shard is cluster.shards[0] else SLOTS - 1  # of no hash tag
     await cluster.order(master, "CONFIG", "SET", "cluster-require-full-coverage", "yes")
+
+    async def change(subcommand: str) -> None:
+        try:
+            await cluster.call(master, "CLUSTER", subcommand, slot)
+        except NotYet as reason:
+            # An earlier attempt may have succeeded although its reply was late.
+            if f"Slot {slot} is already" not in str(reason):
+                raise
+
     for _ in range(16):
-        await cluster.order(master, "CLUSTER", "DELSLOTS", slot)
+        await cluster.insist(partial(change, "DELSLOTS"))
         await round.wait(0, 0, 0.1)
-        await cluster.order(master, "CLUSTER", "ADDSLOTS", slot)
+        await cluster.insist(partial(change, "ADDSLOTS"))
         await round.wait(0.02)
 
 
