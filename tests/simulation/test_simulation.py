@@ -11,13 +11,16 @@ import subprocess
 import sys
 from contextlib import suppress
 from functools import partial
+from itertools import cycle
 from typing import Any
 
 import pytest
+import trio
 
 from sentrio.cluster.member.bus_auth import BusAuthenticator
 from sentrio.cluster.operator.backup.attempts import Unavailable
 from sentrio.cluster.operator.backup.loader import Loader
+from sentrio.cluster.operator.backup.snapshot import Snapshot
 from sentrio.cluster.operator.backup.write_pause import WritePause
 from sentrio.cluster.protocol.slot_moves import SlotMove, SlotMoves
 from sentrio.cluster.router.upstream.recovery import Recovery
@@ -200,6 +203,14 @@ def test_the_workload_finds_a_router_that_resends_every_write(
 
 @pytest.mark.long
 def test_the_workload_finds_a_backup_without_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    fork, delays = Snapshot.fork, cycle([0.0, 0.4])
+
+    async def fork_late(snapshot: Snapshot) -> int:
+        """Let the masters fork at different times, so that a commit fits in between."""
+        await trio.sleep(next(delays))
+        return await fork(snapshot)
+
+    monkeypatch.setattr(Snapshot, "fork", fork_late)
     monkeypatch.setattr(WritePause, "run", lambda _, work: work())
     with pytest.raises(Broken, match="a backup"):
         run_until_broken("backups")
