@@ -115,13 +115,14 @@ class SoakWorkload(ChurnWorkload):
         try:
             await super()._compare_replicas(master, replicas)
         except Broken as error:
-            # An hour on real processes cannot be replayed, and one digest does not name the keys.
+            # The error has only a digest of each whole dataset. A run on real processes cannot be
+            # replayed, so find the differing keys now, while the nodes are still running.
             for replica in replicas:
                 error.add_note(await self._describe_differences(master, replica))
             raise
 
     async def _describe_differences(self, *nodes: Process) -> str:
-        """Return the keys whose digests differ between two nodes, and the first of their values."""
+        """Return the keys whose digests differ between two nodes, and the values of a few."""
         order = self._deployment.order
         keys = sorted({key for node in nodes for key in await order(node, "KEYS", "*")})
         digests = [await order(node, "DEBUG", "DIGEST-VALUE", *keys) for node in nodes]

@@ -107,7 +107,8 @@ def test_results_are_rendered_as_a_page_with_charts(tmp_path: Path, name: str) -
     files = write_files(run)
     page, appendix = files.pop(PAGE), files.pop(APPENDIX)
     assert run.results["sync-replication"]["On and off"].rows[0].format_cells()[1] in appendix
-    assert files
+    section_count = page.count("\n## ")
+    assert len(files) >= section_count > 0
     for chart, text in files.items():
         assert f"]({chart})" in page
         ET.fromstring(text)

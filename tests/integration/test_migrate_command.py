@@ -363,7 +363,8 @@ def test_the_fence_of_a_sentrio_cluster_survives_a_failover_and_a_restart(
                 # The router holds the write, so no client of the paused master is blocked.
                 wait_until(lambda: " cmd=set " in router.call("CLIENT", "LIST"), "the write", LIMIT)
                 migration.finish("done")
-                # The router keeps retrying, so the write may reach the fence before the kill.
+                # The router keeps retrying the write, so the fence may refuse the write before
+                # the client is disconnected.
                 with suppress(Closed, ConnectionResetError):
                     assert "NOREPLICAS" in repr(late.read())
                 assert_disconnected(late, subscriber)

@@ -1,6 +1,7 @@
 """Writes all that the pages say about speed, from the run that `./run bench publish` has saved.
 
-Every figure in the prose comes from the run, and no sentence presumes who has won.
+The results in the text are filled in from that run. Word each sentence so that it stays true
+whichever server is faster in the next run.
 
 - :mod:`.pages` assembles the page on performance, and the list of all measurements.
 - :mod:`.shop`, :mod:`.cluster` and :mod:`.features` write the sections, as :mod:`.blocks`.
