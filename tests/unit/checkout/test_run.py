@@ -12,7 +12,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -343,6 +343,25 @@ def test_an_interrupt_leaves_nothing(checkout: Checkout, number: int) -> None:
     assert "Traceback" not in process.communicate(timeout=scale_timeout(30))[1]
     assert process.returncode == 130
     assert not (checkout.root / ".venv").exists()
+
+
+def test_an_interrupt_ends_a_step_that_is_just_starting(
+    checkout: Checkout, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    step = runpy.run_path(str(checkout.root / "run"))["step"]
+    child = subprocess.Popen(["cat"], stdin=subprocess.PIPE, process_group=0)
+
+    def start(*_: object, **__: object) -> subprocess.Popen[bytes]:
+        signal.raise_signal(signal.SIGTERM)
+        return child
+
+    monkeypatch.setattr(subprocess, "Popen", start)
+    with child, ExitStack() as stack:
+        handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
+        stack.callback(signal.signal, signal.SIGTERM, handler)
+        with pytest.raises(KeyboardInterrupt):
+            step("Compiling", "cat")
+        assert child.poll() is not None
 
 
 def test_concurrent_runs_install_once(checkout: Checkout) -> None:
