@@ -21,6 +21,7 @@ from sentrio.node.structures.module_value import ModuleValue
 from sentrio.node.types.hash.value import MAX_DEADLINE_MS, Hash
 from sentrio.node.types.stream.value import Stream
 from sentrio.node.types.string.hyperloglog import HEADER_BYTES, MAGIC
+from sentrio.node.types.zset.value import SortedSet
 
 CACHED_COUNT_OFFSET: Final = 8  # in the header of a HyperLogLog
 _BUNDLED: Final = {each.name: each for module in BUNDLED_MODULES for each in module._declared.types}
@@ -71,9 +72,12 @@ def _drop_expired(record: RdbRecord | None, horizon_ms: int) -> RdbRecord | None
 
 
 def _summarize(value: Value, horizon_ms: int) -> object:
-    """Return a value's digest, and whatever DEBUG DIGEST leaves out."""
+    """Return a summary of a value that is equal on all servers that have the same contents."""
     if isinstance(value, Hash):
         return _list_fields(value, horizon_ms)
+    if isinstance(value, SortedSet):
+        # The digest tells a score of -0 from 0, but only some encodings preserve the sign.
+        return dict(value.items())
     if isinstance(value, bytes | bytearray) and value.startswith(MAGIC):
         # PFCOUNT updates a HyperLogLog's cached count without a keyspace notification.
         return value[:CACHED_COUNT_OFFSET], value[HEADER_BYTES:]

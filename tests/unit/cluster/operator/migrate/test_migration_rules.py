@@ -18,6 +18,7 @@ from tests.support.engine.inprocess import LocalServer
 
 HORIZON_MS = 2_000_000_000_000
 GROUP = "XADD k 1 a b; XGROUP CREATE k g 0; XREADGROUP GROUP g c STREAMS k >"
+NEGATIVE_ZERO = f"ZADD k -0 {'m' * 65}"  # by default, too long for a listpack
 
 
 def make_record(script: str) -> RdbRecord:
@@ -35,6 +36,7 @@ def make_record(script: str) -> RdbRecord:
     ("script", "change"),
     [
         ("SET k a", "EXPIREAT k 3000000000"),
+        ("ZADD k 1 a", "ZADD k 2 a"),
         ("PFADD k a", "PFADD k b"),
         ("BF.ADD k a", "BF.ADD k b"),
         ("CF.ADD k a", "CF.ADD k a"),
@@ -64,6 +66,7 @@ def test_every_change_of_the_contents_is_a_difference(script: str, change: str) 
         ("TS.ADD k 1 1 CHUNK_SIZE 48", "TS.ADD k 1 1 CHUNK_SIZE 64"),
         ('JSON.SET k $ {"a":1,"b":2}', 'JSON.SET k $ {"b":2,"a":1}'),
         ("PFADD k a", "PFADD k a; PFCOUNT k"),
+        (NEGATIVE_ZERO, f"CONFIG SET zset-max-listpack-value 100; {NEGATIVE_ZERO}"),
         ("HSET k a 1", "HSET k a 1; HSETEX k EX 1 FIELDS 1 b 2"),
     ],
 )
