@@ -92,6 +92,7 @@ class Loopback:
 
     call_seconds = 0.00001
     offloads_reads = False
+    compares_digests = True
 
     def __init__(self, proxy: Proxy) -> None:
         self.port, self.bus_port = free_port(), free_port()

@@ -134,6 +134,7 @@ class Simulation:
     bus_port = PORT + BUS_PORT_OFFSET
     timeout = 1.0
     call_seconds = CALL_SECONDS
+    compares_digests = False
 
     def __init__(self, seed: int, trace: Trace, timeline: Timeline, nursery: trio.Nursery) -> None:
         self._draw = draw = random.Random(f"platform {seed}")

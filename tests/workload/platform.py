@@ -83,7 +83,8 @@ class Platform(Protocol):
 
     ``timeout`` is the time in seconds after which a silent server may be considered as failed: no
     working server is delayed for so long. ``call_seconds`` is about how long a command takes in a
-    script. With ``offloads_reads``, even the shortest range is a slow read for the nodes.
+    script. With ``offloads_reads``, even the shortest range is a slow read for the nodes. With
+    ``compares_digests``, the contents of a node are its DEBUG DIGEST.
     """
 
     port: int
@@ -91,6 +92,7 @@ class Platform(Protocol):
     timeout: float
     call_seconds: float
     offloads_reads: bool
+    compares_digests: bool
 
     @property
     def connector(self) -> Connector:

@@ -70,6 +70,13 @@ class Template(NamedTuple):
         keys = [argv[at] for at in self.positions]
         return Request(argv, keys, bool(self.command.flags & BLOCKING))
 
+    @property
+    def may_store_negative_zero(self) -> bool:
+        """Whether the request may give a member of a sorted set the score -0."""
+        if self.command.name in (b"zunionstore", b"zinterstore"):
+            return b"WEIGHTS" in map(bytes.upper, self.argv)
+        return self.command.name in (b"zadd", b"zincrby") and b"-0" in self.argv
+
 
 class _Provider(HypothesisProvider):
     """Draws without the constants of imported modules, which differ from one process to another."""
@@ -108,10 +115,15 @@ def find_template(family: str, line: int, variant: int) -> Template | None:
 
 
 class Requests:
-    """Draws requests. Most are of a few families, so that their commands meet each other."""
+    """Draws requests. Most are of a few families, so that their commands meet each other.
 
-    def __init__(self, draw: random.Random) -> None:
+    ``avoids_negative_zero`` is for tests that compare digests. As in Redis, a score of -0 becomes 0
+    when a small sorted set is loaded, which changes the digest (`findings/zero-loses-its-sign.sh`).
+    """
+
+    def __init__(self, draw: random.Random, *, avoids_negative_zero: bool = False) -> None:
         self._draw = draw
+        self._avoids_negative_zero = avoids_negative_zero
         self._favourites = draw.sample(sorted(TABLES), FAVOURITES)
         self._variants = draw.sample(range(VARIANTS), VARIANTS_PER_RUN)
         get_engine()  # now, since real servers do not wait for it
@@ -126,5 +138,7 @@ class Requests:
             found = [find_template(family, line, draw.choice(self._variants)) for line in lines]
             if draw.random() < 0.1:
                 found.insert(0, _make_template(draw.choice(PROLOGUE)))
+            if self._avoids_negative_zero:
+                found = [each for each in found if each and not each.may_store_negative_zero]
             if any(found):
                 return [template.fill(tag) for template in found if template is not None]

@@ -53,7 +53,10 @@ class Workload:
         self._deployment = deployment
         self._platform = deployment.platform
         self._ledger = Ledger()
-        self._requests = Requests(random.Random(deployment.draw.random()))
+        self._requests = Requests(
+            random.Random(deployment.draw.random()),
+            avoids_negative_zero=self._platform.compares_digests,
+        )
 
     async def run(self, plan: Sequence[Sequence[str]] = ()) -> None:
         """Run rounds with the faults that ``plan`` names, or with random ones. Raises Broken."""
