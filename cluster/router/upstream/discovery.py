@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
@@ -83,6 +84,7 @@ class Discovery:
         self._dispatcher = dispatcher
         self._network = network
         self._log = log
+        self._start = start
         self._seeds = [dispatcher.slots.find_target(*address) for address in seeds]
         self.credentials = Credentials()
         self._default_password: str | None = None
@@ -203,12 +205,18 @@ class Discovery:
         """Refresh the slot map from the first node that answers and is in a healthy majority.
 
         If there is no such node, use the node that knows of the latest promotions and slot moves.
+
+        Once a node has timed out, the others are asked in the order in which they answer a PING.
+        Many addresses can vanish together, and each of them would cost another timeout.
         """
         for target in self._seeds:
             self.find_probe(target)
         fallbacks: list[tuple[UpstreamNode, View, Reply]] = []
         refusal = b""
-        for probe in sorted(self._probes.values(), key=lambda probe: probe.target.silent_since_ns):
+        probes = sorted(self._probes.values(), key=lambda probe: probe.target.silent_since_ns)
+        pinged: trio.MemoryReceiveChannel[UpstreamProbe] | None = None
+        for at in range(len(probes)):
+            probe = probes[at] if pinged is None else await pinged.receive()
             target = probe.target
             if target.silent_since_ns and fallbacks:
                 break
@@ -224,6 +232,8 @@ class Discovery:
                 elif isinstance(error, PlainNode) and not self._catalog_id:
                     refusal = PLAIN_CLUSTER
                     await self._check_auth(probe)
+                elif target.silent_since_ns and pinged is None:
+                    pinged = self._ping_all(probes[at + 1 :])
             else:
                 self._catalog_id = info["cluster_catalog_id"]
                 await self._check_auth(probe)
@@ -242,6 +252,21 @@ class Discovery:
         else:
             self._dispatcher.slots.refusal = refusal
             self.refresh_soon()
+
+    def _ping_all(self, probes: list[UpstreamProbe]) -> trio.MemoryReceiveChannel[UpstreamProbe]:
+        """Ping nodes in the background. The channel gets each probe when it succeeds or fails."""
+        sender, receiver = trio.open_memory_channel[UpstreamProbe](len(probes))
+
+        async def ping(probe: UpstreamProbe) -> None:
+            try:
+                with contextlib.suppress(Unreachable):
+                    await self.find_probe(probe.target).call(["PING"])
+            finally:
+                sender.send_nowait(probe)
+
+        for probe in probes:
+            self._start(partial(ping, probe))
+        return receiver
 
     async def _find_importers(self) -> None:
         """Ask each master without slots whether it is importing keys.
