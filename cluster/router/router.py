@@ -87,8 +87,8 @@ class Router(Component):
         dispatcher, network = self.dispatcher, server.tls.to_nodes
         auth_gate = AuthGate(dispatcher, connections)
         self.discovery = Discovery(dispatcher, network, server.log, seeds, auth_gate, self._start)
-        connector = PoolConnector(dispatcher, self.discovery, network)
-        self.supervisor = ConnectionSupervisor(dispatcher, connector, self._start)
+        self._connector = PoolConnector(dispatcher, self.discovery, network)
+        self.supervisor = ConnectionSupervisor(dispatcher, self._connector, self._start)
         self._watchdog = Watchdog(dispatcher, self.discovery, self._start)
         self._isolation = IsolationDetector(self.discovery, server.network, server.log, self._start)
 
@@ -215,6 +215,7 @@ class Router(Component):
 
     def tick(self, now_ns: int) -> None:
         self.dispatcher.close_stale()
+        self._connector.tick(now_ns)
         self._watchdog.tick(now_ns)
         self._isolation.tick(now_ns)
         self.blocking.registry.tick(now_ns)

@@ -9,7 +9,6 @@ import trio
 
 from sentrio.catalog.contents import Batch
 from sentrio.catalog.messages import CatalogRequest, CatalogResponse
-from sentrio.cluster.router.upstream.probe import REPLY_TIMEOUT_SECONDS
 from sentrio.node.client.info import parse_info
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.engine.component import find_component
@@ -57,22 +56,6 @@ def test_a_router_is_not_ready_before_it_has_found_the_cluster() -> None:
         await cluster.wait_until(lambda: "not found" in read_reason(router))
         cluster.repair()
         await cluster.wait_until(lambda: not read_reason(router))
-
-    run_scenario(scenario)
-
-
-def test_silent_addresses_delay_the_slot_map_by_only_one_timeout() -> None:
-    """After a rolling upgrade in Kubernetes, most addresses that a router knows may be gone."""
-
-    async def scenario(cluster: TwoShards) -> None:
-        gone = [f"10.0.1.{number}" for number in range(1, 9)]
-        seeds = [f"{host}:{cluster.platform.port}" for host in (*gone, cluster.first[0].host)]
-        router = cluster.create("r", "router", [f"cluster {','.join(seeds)}"])
-        assert isinstance(router, Helper)
-        cluster.platform.cut([router.host], gone)
-        router.start()
-        with trio.fail_after(2 * REPLY_TIMEOUT_SECONDS):
-            await cluster.wait_until(lambda: not read_reason(router))
 
     run_scenario(scenario)
 

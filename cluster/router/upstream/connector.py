@@ -12,7 +12,7 @@ from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import NO_ACCESS
 from sentrio.cluster.router.upstream.identity import HELLO, IMPERSONATE
-from sentrio.cluster.router.upstream.node import UNKNOWN
+from sentrio.cluster.router.upstream.node import UNKNOWN, UpstreamNode
 from sentrio.cluster.router.upstream.pool import Upstream
 from sentrio.cluster.router.upstream.probe import LoginDenied
 from sentrio.cluster.router.upstream.request import Request
@@ -25,6 +25,8 @@ from sentrio.node.protocol.resp import encode_error, encode_request
 from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS, SecureConnector
 
 READ_BYTES: Final = 4096
+# If connecting to a master takes this long, the router checks whether it has been replaced.
+SLOW_CONNECT_NS: Final = 250_000_000
 OPEN_STREAM: Final = [b"CLUSTER", b"COMPLETIONS", b"OPEN"]
 
 
@@ -37,16 +39,13 @@ class PoolConnector:
         self._dispatcher = dispatcher
         self._discovery = discovery
         self._network = network
+        # The unfinished attempts to connect to masters, each with the time at which it began.
+        self._attempts: dict[trio.CancelScope, tuple[UpstreamNode, int]] = {}
 
     async def open(self, upstream: Upstream) -> None:
         """Connect to a node, verify its identity, and register the socket with the event loop."""
-        target = upstream.target
-        timeout = self._find_timeout(upstream)
         try:
-            # Requests are waiting, so limit the time for the connection and its TLS handshake more
-            # tightly than usual.
-            with trio.fail_after(2 * timeout):
-                stream = await self._network.connect(target.host, target.port, "", timeout)
+            stream = await self._connect(upstream)
         except (OSError, trio.TooSlowError):
             upstream.fail()
             return
@@ -73,6 +72,34 @@ class PoolConnector:
                 upstream.refuse(refusal)
             return
         upstream.begin(sock, self._dispatcher.loop.open_wire(sock), close)
+
+    def tick(self, now_ns: int) -> None:
+        """End slow attempts to connect to replaced masters, so that their requests can move on.
+
+        The address of a deleted pod or a lost host does not even refuse connections.
+        """
+        for scope, (target, began_ns) in self._attempts.items():
+            if now_ns - began_ns < SLOW_CONNECT_NS:
+                continue
+            if self._is_master(target):
+                self._discovery.successors.poll_replicas(target)
+            else:
+                scope.deadline = trio.current_time()
+
+    async def _connect(self, upstream: Upstream) -> trio.abc.Stream:
+        target, timeout = upstream.target, self._find_timeout(upstream)
+        # Requests are waiting, so limit the time for the connection and its TLS handshake more
+        # tightly than usual.
+        with trio.fail_after(2 * timeout) as scope:
+            if self._is_master(target):
+                self._attempts[scope] = target, self._dispatcher.engine.ended_ns
+            try:
+                return await self._network.connect(target.host, target.port, "", timeout)
+            finally:
+                self._attempts.pop(scope, None)
+
+    def _is_master(self, target: UpstreamNode) -> bool:
+        return any(master is target for _, master in self._dispatcher.slots.masters())
 
     def _find_timeout(self, upstream: Upstream) -> float:
         return CONNECT_TIMEOUT_SECONDS + self._discovery.find_probe(upstream.target).grace_seconds

@@ -101,13 +101,13 @@ class Discovery:
         self.on_first_contact: list[Callable[[UpstreamNode], Awaitable[object]]] = []
         self._password_listener = password_listener
         self._auth_check_due = -math.inf
-        self._successors = Successors(dispatcher, self.find_probe, start)
+        self.successors = Successors(dispatcher, self.find_probe, start)
         dispatcher.slots.on_stale.append(self.refresh_soon)
 
     def refresh_soon(self) -> None:
         """Schedule an early refresh, because a redirect or failure suggests a stale slot map."""
         self._refresh_requested.set()
-        self._successors.search()
+        self.successors.search()
 
     def log_in(self, credentials: Credentials, default_password: str | None) -> None:
         """Use new credentials for the probes from now on.
@@ -380,10 +380,10 @@ class Discovery:
                 self.find_probe(target)
                 if address is nodes[0]:
                     ranges.append((first, last, target))
-        self._successors.note_view(lines, found)
+        self.successors.note_view(lines, found)
         owners: list[UpstreamNode | None] = [None] * SLOTS
         for first, last, target in ranges:
-            owners[first : last + 1] = [self._successors.resolve(target)] * (last + 1 - first)
+            owners[first : last + 1] = [self.successors.resolve(target)] * (last + 1 - first)
         unlisted = self._find_unlisted(asked, view, found, failed)
         dispatcher.slots.slotless_masters = {
             target: dispatcher.slots.slotless_masters.get(target, False)

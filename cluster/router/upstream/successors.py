@@ -68,14 +68,18 @@ class Successors:
 
     def search(self) -> None:
         """Begin to poll the replicas of the masters that cannot be reached."""
-        for master, (_, replicas) in self._shards.items():
-            for replica in replicas if self._lacks_successor(master) else ():
-                if replica not in self._asked:
-                    self._asked.add(replica)
-                    self._start(partial(self._poll, master, replica))
+        for master in filter(_is_unreachable, self._shards):
+            self.poll_replicas(master)
+
+    def poll_replicas(self, master: UpstreamNode) -> None:
+        """Ask a master's replicas whether one has replaced it. Repeat while it is unreachable."""
+        for replica in self._shards[master][1] if self._lacks_successor(master) else ():
+            if replica not in self._asked:
+                self._asked.add(replica)
+                self._start(partial(self._poll, master, replica))
 
     def _lacks_successor(self, master: UpstreamNode) -> bool:
-        return _is_unreachable(master) and master in self._shards and master not in self._found
+        return master in self._shards and master not in self._found
 
     async def _poll(self, master: UpstreamNode, replica: UpstreamNode) -> None:
         began = trio.current_time()
@@ -84,6 +88,8 @@ class Successors:
                 await self._ask(master, replica)
             interval = (trio.current_time() - began) * POLL_BACKOFF
             await trio.sleep(min(max(interval, MIN_POLL_SECONDS), MAX_POLL_SECONDS))
+            if not _is_unreachable(master):
+                break
         self._asked.remove(replica)
 
     async def _ask(self, master: UpstreamNode, replica: UpstreamNode) -> None:
