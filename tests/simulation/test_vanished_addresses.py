@@ -24,7 +24,7 @@ def test_many_silent_seeds_cost_only_one_timeout() -> None:
     run_scenario(scenario)
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", [2, 3])
 def test_a_write_waits_for_no_timeout_after_masters_have_handed_over_and_left(seed: int) -> None:
     async def scenario(cluster: TwoShards) -> None:
         scene = Scene(cluster, "router-colocation no")

@@ -76,7 +76,7 @@ def _summarize(value: Value, horizon_ms: int) -> object:
     if isinstance(value, Hash):
         return _list_fields(value, horizon_ms)
     if isinstance(value, SortedSet):
-        # The digest tells a score of -0 from 0, but only some encodings preserve the sign.
+        # The digest distinguishes -0 from 0, but only some encodings preserve the sign.
         return dict(value.items())
     if isinstance(value, bytes | bytearray) and value.startswith(MAGIC):
         # PFCOUNT updates a HyperLogLog's cached count without a keyspace notification.

@@ -12,7 +12,7 @@ from sentrio.cluster.router.upstream.discovery import Discovery
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import NO_ACCESS
 from sentrio.cluster.router.upstream.identity import HELLO, IMPERSONATE
-from sentrio.cluster.router.upstream.node import UNKNOWN, UpstreamNode
+from sentrio.cluster.router.upstream.node import UNKNOWN
 from sentrio.cluster.router.upstream.pool import Upstream
 from sentrio.cluster.router.upstream.probe import LoginDenied
 from sentrio.cluster.router.upstream.request import Request
@@ -40,15 +40,24 @@ class PoolConnector:
         self._discovery = discovery
         self._network = network
         # The unfinished attempts to connect to masters, each with the time at which it began.
-        self._attempts: dict[trio.CancelScope, tuple[UpstreamNode, int]] = {}
+        self._attempts: dict[Upstream, int] = {}
 
     async def open(self, upstream: Upstream) -> None:
         """Connect to a node, verify its identity, and register the socket with the event loop."""
+        target = upstream.target
+        timeout = self._find_timeout(upstream)
+        if self._leads_to_master(upstream):
+            self._attempts[upstream] = self._dispatcher.engine.ended_ns
         try:
-            stream = await self._connect(upstream)
+            # Requests are waiting, so limit the time for the connection and its TLS handshake more
+            # tightly than usual.
+            with trio.fail_after(2 * timeout):
+                stream = await self._network.connect(target.host, target.port, "", timeout)
         except (OSError, trio.TooSlowError):
             upstream.fail()
             return
+        finally:
+            self._attempts.pop(upstream, None)
         close = partial(_close, stream)
         try:
             credentials = self._discovery.credentials
@@ -74,32 +83,23 @@ class PoolConnector:
         upstream.begin(sock, self._dispatcher.loop.open_wire(sock), close)
 
     def tick(self, now_ns: int) -> None:
-        """End slow attempts to connect to replaced masters, so that their requests can move on.
+        """Look for successors of masters that are slow to connect, and reroute requests to them.
 
         The address of a deleted pod or a lost host does not even refuse connections.
         """
-        for scope, (target, began_ns) in self._attempts.items():
-            if now_ns - began_ns < SLOW_CONNECT_NS:
+        for upstream, began_ns in self._attempts.items():
+            if upstream.is_closed or now_ns - began_ns < SLOW_CONNECT_NS:
                 continue
-            if self._is_master(target):
-                self._discovery.successors.poll_replicas(target)
-            else:
-                scope.deadline = trio.current_time()
+            if self._leads_to_master(upstream):
+                self._discovery.successors.poll_replicas(upstream.target)
+            elif not upstream.target.is_importing:
+                # `Upstream.fail` would report an outage, but the node may merely be far away.
+                upstream.close()
+                for notify in self._dispatcher.on_failure:
+                    notify(upstream)
 
-    async def _connect(self, upstream: Upstream) -> trio.abc.Stream:
-        target, timeout = upstream.target, self._find_timeout(upstream)
-        # Requests are waiting, so limit the time for the connection and its TLS handshake more
-        # tightly than usual.
-        with trio.fail_after(2 * timeout) as scope:
-            if self._is_master(target):
-                self._attempts[scope] = target, self._dispatcher.engine.ended_ns
-            try:
-                return await self._network.connect(target.host, target.port, "", timeout)
-            finally:
-                self._attempts.pop(scope, None)
-
-    def _is_master(self, target: UpstreamNode) -> bool:
-        return any(master is target for _, master in self._dispatcher.slots.masters())
+    def _leads_to_master(self, upstream: Upstream) -> bool:
+        return any(master is upstream.target for _, master in self._dispatcher.slots.masters())
 
     def _find_timeout(self, upstream: Upstream) -> float:
         return CONNECT_TIMEOUT_SECONDS + self._discovery.find_probe(upstream.target).grace_seconds

@@ -213,13 +213,16 @@ class Discovery:
             self.find_probe(target)
         fallbacks: list[tuple[UpstreamNode, View, Reply]] = []
         refusal = b""
-        probes = sorted(self._probes.values(), key=lambda probe: probe.target.silent_since_ns)
+        pending = sorted(self._probes.values(), key=lambda probe: probe.target.silent_since_ns)
         pinged: trio.MemoryReceiveChannel[UpstreamProbe] | None = None
-        for at in range(len(probes)):
-            probe = probes[at] if pinged is None else await pinged.receive()
-            target = probe.target
-            if target.silent_since_ns and fallbacks:
+        while pending:
+            if fallbacks and all(each.target.silent_since_ns for each in pending):
                 break
+            probe = pending[0] if pinged is None else await pinged.receive()
+            pending.remove(probe)
+            target = probe.target
+            if target.silent_since_ns and (fallbacks or pinged is not None):
+                continue
             if self._probes.get(target) is not probe:
                 continue  # the credentials have changed
             try:
@@ -233,7 +236,7 @@ class Discovery:
                     refusal = PLAIN_CLUSTER
                     await self._check_auth(probe)
                 elif target.silent_since_ns and pinged is None:
-                    pinged = self._ping_all(probes[at + 1 :])
+                    pinged = self._ping_all(pending)
             else:
                 self._catalog_id = info["cluster_catalog_id"]
                 await self._check_auth(probe)
@@ -254,13 +257,14 @@ class Discovery:
             self.refresh_soon()
 
     def _ping_all(self, probes: list[UpstreamProbe]) -> trio.MemoryReceiveChannel[UpstreamProbe]:
-        """Ping nodes in the background. The channel gets each probe when it succeeds or fails."""
+        """Ping nodes in the background. The channel receives each probe once its PING ends."""
         sender, receiver = trio.open_memory_channel[UpstreamProbe](len(probes))
 
         async def ping(probe: UpstreamProbe) -> None:
             try:
-                with contextlib.suppress(Unreachable):
-                    await self.find_probe(probe.target).call(["PING"])
+                await self.find_probe(probe.target).call(["PING"])
+            except Unreachable as error:
+                self._log_error(probe.target, error)
             finally:
                 sender.send_nowait(probe)
 

@@ -72,7 +72,7 @@ class Successors:
             self.poll_replicas(master)
 
     def poll_replicas(self, master: UpstreamNode) -> None:
-        """Ask a master's replicas whether one has replaced it. Repeat while it is unreachable."""
+        """Ask a master's replicas for their roles, and repeat while the master is unreachable."""
         for replica in self._shards[master][1] if self._lacks_successor(master) else ():
             if replica not in self._asked:
                 self._asked.add(replica)
