@@ -61,6 +61,11 @@ class NodeEntry(NamedTuple):
     master: str
     offset: int
 
+    @property
+    def address(self) -> tuple[str, int, int, int]:
+        """The IP address, the port, the bus port and the TLS port."""
+        return self.ip, self.port, self.bus_port, self.tls_port
+
 
 class ShardEntry(NamedTuple):
     """The catalog's entry for a shard.

@@ -407,3 +407,80 @@ def test_a_router_follows_a_move_that_its_first_node_cannot_learn_of() -> None:
         assert await cluster.call(router, "EXISTS", STILL_KEYS[0], "f") == 1
 
     run_scenario(scenario)
+
+
+# Addresses. A node of a large cluster need not connect to the viewer after it has moved, so these
+# tests keep it from doing so, and leave only the catalog.
+
+
+async def await_address(cluster: TwoShards, viewer: Process, node: Process, name: str) -> None:
+    """Wait until ``viewer`` has the address of ``node``, whose ID is ``name``."""
+    seen = get_machine(viewer).state.nodes[name]
+    with trio.fail_after(IDLE_POLL_MS / 1000 + 5):
+        await cluster.wait_until(lambda: seen.has_address and seen.ip == node.host)
+
+
+def test_a_new_address_is_adopted_although_the_old_link_seems_open() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        moved, viewer = cluster.first[1], cluster.second[1]
+        await await_catalog(cluster)
+        name = await cluster.identify(moved)
+        seen = get_machine(viewer).state.nodes[name]
+        await cluster.wait_until(lambda: seen.link is not None and seen.link.open)
+        spare = cluster.create("spare", "node", [])
+        cluster.platform.cut([moved.host, spare.host], [viewer.host])
+        moved.crash(power=True)
+        moved.host, spare.host = spare.host, moved.host
+        moved.start()
+        await await_address(cluster, viewer, moved, name)
+
+    # The viewer neither gives up the link, nor regards the node's last packet as old.
+    run_scenario(scenario, "cluster-node-timeout 60000")
+
+
+def test_a_starting_node_adopts_an_address_while_it_waits_for_a_pong_at_the_old_one() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        moved, viewer = cluster.first
+        await await_catalog(cluster)
+        name = await cluster.identify(moved)
+        foreign = cluster.create("foreign", "node", ["cluster-enabled yes"])
+        cluster.platform.cut([foreign.host, cluster.sentinel.host], [viewer.host])
+        viewer.crash(power=False)
+        moved.crash(power=False)
+        moved.host, foreign.host = foreign.host, moved.host
+        moved.start()
+        foreign.start()
+        await cluster.order(foreign, "PING")
+        foreign.freeze(True)
+        viewer.start()
+        await cluster.order(viewer, "PING")
+        seen = get_machine(viewer).state.nodes[name]
+        entries = get_machine(cluster.second[0]).catalog.view.topology.nodes
+        await cluster.wait_until(lambda: entries[name].ip == moved.host)
+        await cluster.wait_until(lambda: seen.link is not None and seen.link.open)
+        assert seen.ip == foreign.host
+        cluster.platform.heal()
+        cluster.platform.cut([moved.host], [viewer.host])
+        await await_address(cluster, viewer, moved, name)
+
+    run_scenario(scenario, "cluster-node-timeout 60000")
+
+
+def test_a_node_gets_its_address_back_after_another_server_has_had_it() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        absent, viewer = cluster.first[1], cluster.second[1]
+        await await_catalog(cluster)
+        name = await cluster.identify(absent)
+        seen = get_machine(viewer).state.nodes[name]
+        foreign = cluster.create("foreign", "node", ["cluster-enabled yes"])
+        absent.crash(power=False)
+        foreign.host, absent.host = absent.host, foreign.host
+        foreign.start()
+        await cluster.wait_until(lambda: seen.failed and not seen.has_address)
+        foreign.crash(power=False)
+        foreign.host, absent.host = absent.host, foreign.host
+        cluster.platform.cut([absent.host], [viewer.host])
+        absent.start()
+        await await_address(cluster, viewer, absent, name)
+
+    run_scenario(scenario)

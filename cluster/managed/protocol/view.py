@@ -120,12 +120,13 @@ class CatalogView:
         topology = self.topology
         assert epoch > self.epoch, fatal("the catalog's epoch goes back")
         self.epoch = epoch
+        before = topology.nodes.copy()
         changed = topology.apply(changes)
         names = [name for kind, name in changed if kind in (NODE, REMOVED)]
         others = dict.fromkeys(name for name in names if name != self._state.myself.name)
         for name in others:
             if name in topology.nodes:
-                self._update_node(name, topology.nodes[name])
+                self._update_node(name, topology.nodes[name], before.get(name))
             elif name in topology.removed:
                 self._remove_node(name)
         shards = {name for _, name in changed if name in topology.shards}
@@ -152,26 +153,34 @@ class CatalogView:
         is_linked = node.link is not None and node.link.open and node.name in self.announcements
         return is_linked and machine.now - node.data_received < machine.settings.node_timeout // 2
 
-    def _update_node(self, name: str, entry: NodeEntry) -> None:
+    def _update_node(self, name: str, entry: NodeEntry, previous: NodeEntry | None) -> None:
         machine = self._machine
         node = self._state.find(name)
-        address = (entry.ip, entry.port, entry.bus_port, entry.tls_port)
         if node is None:
             if not entry.ip:
                 return
             node = ClusterNode(name, MASTER | NOFAILOVER, machine.now)
             node.shard = entry.shard
-            node.move_to(address)
+            node.move_to(entry.address)
             self._state.forgotten.pop(name, None)
             self._state.add(node)
             machine.save()
-        elif entry.ip and node.address != address and not (node.link and node.link.open):
-            machine.set_address(node, address)
+        else:
+            # An open link proves little: its host may be gone, or another server may have accepted
+            # it. The catalog announces a move only once, and no ping need follow.
+            has_moved = previous is not None and previous.address != entry.address
+            has_answered = node.link is not None and node.pong_received > node.link.created
+            if has_moved or not has_answered:
+                self._adopt_address(node, entry)
         if not self._is_in_contact(node):
             node.hostname, node.human_name = entry.hostname, entry.human_name
             node.offset = node.offset or entry.offset
             machine.learn_client_addresses(node, entry.client_addresses)
             machine.save()
+
+    def _adopt_address(self, node: ClusterNode, entry: NodeEntry) -> None:
+        if entry.ip and node.address != entry.address:
+            self._machine.set_address(node, entry.address)
 
     def _remove_node(self, name: str) -> None:
         machine = self._machine
@@ -217,7 +226,7 @@ class CatalogView:
         for node in self._state.others():
             entry = topology.nodes.get(node.name)
             if entry is not None:
-                self._adopt_health(node)
+                self._adopt_health(node, entry)
                 if node.is_replica and node.master is None:
                     self._adopt_role(node, entry)
         # If the sentinels have recorded this node as a master, only `ShardSlots` may change the
@@ -229,7 +238,7 @@ class CatalogView:
             if head is not None and name != own:
                 self._place_slots(head, shard, kept)
 
-    def _adopt_health(self, node: ClusterNode) -> None:
+    def _adopt_health(self, node: ClusterNode, entry: NodeEntry) -> None:
         machine = self._machine
         has_failed = node.name in self.topology.failed
         if has_failed and not node.failed:
@@ -239,6 +248,8 @@ class CatalogView:
             machine.log("notice", f"Clear FAIL state for node {node.name}: the sentinels reach it.")
             node.flags &= ~FAIL
             node.dialed_at = 0
+            if not node.has_address:  # another server has answered there in the meantime
+                self._adopt_address(node, entry)
             machine.save()
             machine.recheck_state()
 
