@@ -15,7 +15,7 @@ from sentrio.node.bundle import BUNDLED_MODULES
 from sentrio.node.config import Config
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
-from sentrio.node.key_transfer.component import Migration
+from sentrio.node.key_transfer.component import KeyTransfers
 from sentrio.node.keyspace.data_type import DataType
 from sentrio.node.module_api.component import Modules
 from sentrio.node.persistence import dump
@@ -97,7 +97,7 @@ class NodeComponents(NamedTuple):
     debugging: Debugging
     functions: Functions
     loading: Loading
-    migration: Migration
+    key_transfers: KeyTransfers
     modules: Modules
     pause: Pause
     pubsub: PubSub
@@ -179,7 +179,7 @@ def _make_components(
     replication = Replication(server, role, history, child, snapshots, loading, aof, pause, pubsub)
     replication.master_side.on_restore.append(eviction.raise_limit)
     telemetry.checks.append(replication.sync.find_unready_reason)
-    migration = Migration(server, replication.sync)
+    key_transfers = KeyTransfers(server, replication.sync)
     scrub = make_scrub(server, aof, snapshots, replication)
 
     debugging.add(b"aof-flush-sleep", 3, 3, aof.delay_flushes)
@@ -215,7 +215,7 @@ def _make_components(
         latency,
         debugging,
         ServerCommands(server),
-        migration,
+        key_transfers,
         telemetry,
         scripts,
         ProducerCleanup(server.engine),
@@ -235,7 +235,7 @@ def _make_components(
         debugging,
         functions,
         loading,
-        migration,
+        key_transfers,
         modules,
         pause,
         pubsub,

@@ -46,10 +46,10 @@ class ManagedCluster(ClusterMode):
         self.shard_log = ShardLog(server, self, node)
         self.changes = CatalogChanges(server, self)
         self.machine = ManagedMachine(
-            self.state, Settings(), self, self.migration, self.shard_log, random
+            self.state, Settings(), self, self.slot_migration, self.shard_log, random
         )
         self.messages = HeldMessages(self.engine, self)
-        self.transactions = ShardTransactions(server, self, self.migration, node)
+        self.transactions = ShardTransactions(server, self, self.slot_migration, node)
         self.on_slots_moved.append(self.transactions.note_new_slots)
         self.sharing = Sharing(server, self, self.changes, self.transactions)
         self.shard_log.on_catalog_response += [self.sharing.review, self.changes.review]

@@ -49,7 +49,7 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         engine, cluster, cluster.shard_log, cluster.transactions.participant
     )
     shards = ClusterShards(server, cluster, node.modules)
-    open_slots = OpenSlots(server, cluster, node.migration)
+    open_slots = OpenSlots(server, cluster, node.key_transfers)
     return [
         *shared,
         cluster.shard_log,
@@ -58,7 +58,7 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         cluster.messages,
         CatalogCommands(engine, cluster),
         cluster.transactions,
-        SentKeys(engine, cluster, node.migration, cluster.departing, node.pubsub.routed),
+        SentKeys(engine, cluster, node.key_transfers, cluster.departing, node.pubsub.routed),
         open_slots,
         SlotReturns(server, cluster),
         CompletionCommands(engine, cluster, completions),

@@ -29,7 +29,7 @@ from sentrio.node.server.waiting import wait_for_script
 if TYPE_CHECKING:
     from sentrio.cluster.managed.context import ManagedContext
     from sentrio.cluster.protocol.state import ClusterNode
-    from sentrio.node.key_transfer.component import Migration
+    from sentrio.node.key_transfer.component import KeyTransfers
     from sentrio.node.keyspace.database import Database
     from sentrio.node.server.server import Server
 
@@ -39,11 +39,13 @@ RETRY_SECONDS: Final = 0.5
 class OpenSlots(TaskComponent):
     """Tracks the migrating slots that transactions wait for, and finishes their migrations."""
 
-    def __init__(self, server: Server, cluster: ManagedContext, migration: Migration) -> None:
+    def __init__(
+        self, server: Server, cluster: ManagedContext, key_transfers: KeyTransfers
+    ) -> None:
         super().__init__(server.engine)
         self._server = server
         self._cluster = cluster
-        self._migration = migration
+        self._key_transfers = key_transfers
         self._dialer = MigrationDialer(server, cluster.state)
         self._wanted_at_ns: dict[int, int] = {}  # when a transaction first asked for each slot
         self._busy_shards: set[str] = set()  # the target shards for which a task is running
@@ -180,7 +182,7 @@ class OpenSlots(TaskComponent):
             # Skip keys that another MIGRATE is already sending, such as that of a resharding tool
             # or the retry of an interrupted one.
             await self._migrate(
-                db, [key for key in keys if not self._migration.is_key_migrating(key)], target
+                db, [key for key in keys if not self._key_transfers.is_key_migrating(key)], target
             )
             await self._check_move(slot, target)
         if self._cluster.contents.count([slot]) >= count:
@@ -199,7 +201,7 @@ class OpenSlots(TaskComponent):
         self.engine.refresh()
         # Use REPLACE: clients see this node's value as long as it has the key, so any copy at the
         # target is stale.
-        has_begun = self._migration.move(db, [*words, b"REPLACE", b"KEYS", *keys], note_end)
+        has_begun = self._key_transfers.move(db, [*words, b"REPLACE", b"KEYS", *keys], note_end)
         self.engine.propagation.settle_background()  # log the deletion of any expired keys
         if has_begun:
             await ended.wait()

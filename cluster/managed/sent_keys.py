@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from sentrio.cluster.member.slot_keys import DepartingKeys
     from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.session import Session
-    from sentrio.node.key_transfer.component import Migration
+    from sentrio.node.key_transfer.component import KeyTransfers
     from sentrio.node.key_transfer.transfer import KeyTransfer
     from sentrio.node.services.routed_subscribers import RoutedSubscribers
 
@@ -50,21 +50,21 @@ FENCED: Final = b"TRYAGAIN A later MIGRATE of the source's shard has replaced th
 class SentKeys(Component):
     """Records the keys that MIGRATE sends, and checks fencing tokens at the target.
 
-    Implements :class:`sentrio.node.key_transfer.component.TransferLog`.
+    Implements :class:`sentrio.node.key_transfers.component.TransferLog`.
     """
 
     def __init__(
         self,
         engine: Engine,
         cluster: ManagedContext,
-        migration: Migration,
+        key_transfers: KeyTransfers,
         departing: DepartingKeys,
         routed: RoutedSubscribers,
     ) -> None:
         super().__init__(engine)
         self._cluster = cluster
         self._shard = cluster.machine.shard
-        self._migration = migration
+        self._key_transfers = key_transfers
         self._departing = departing
         self._routed = routed
         # The key names that each transfer has added to the shard's table of sent keys.
@@ -73,7 +73,7 @@ class SentKeys(Component):
         self._is_guarding = False
         self._resend_at_ns = 0
         engine.table.intercept(Interception.MIGRATION_FENCE, self._restore)
-        migration.transfer_logs.append(self)
+        key_transfers.transfer_logs.append(self)
         cluster.sync.on_take_over.append(self._update_guard)
 
     # The source's side: recording and resending keys.
@@ -145,7 +145,7 @@ class SentKeys(Component):
                 continue  # the handler will reject its arguments
             for key in keys:
                 if _name(db, key) in self._shard.sent and (
-                    session.caller is not None or not self._migration.is_key_migrating(key)
+                    session.caller is not None or not self._key_transfers.is_key_migrating(key)
                 ):
                     return LOCKED
         return None
@@ -166,7 +166,7 @@ class SentKeys(Component):
         batches: dict[tuple[int, int], list[bytes]] = {}
         for name in list(self._shard.sent):
             index, key = _parse_name(name)
-            if self._migration.is_key_migrating(key):
+            if self._key_transfers.is_key_migrating(key):
                 continue
             if key_slot(key) in migrating and databases[index].peek(key) is not None:
                 batches.setdefault((index, key_slot(key)), []).append(key)
@@ -179,7 +179,7 @@ class SentKeys(Component):
                 config = self.engine.config
                 words = make_migrate(config, target, number, RESEND_TIMEOUT_MS)
                 words += [b"REPLACE", b"KEYS", *keys[:BATCH_KEYS]]
-                self._migration.move(databases[number], words, self._note_result)
+                self._key_transfers.move(databases[number], words, self._note_result)
 
     def _note_result(self, reply: Reply) -> None:
         if type(reply) is Error:

@@ -139,7 +139,7 @@ class ClusterMode(Component, ClusterDriver):
             is_granted=self._is_granted,
         )
         self.bus = Bus(server.tls.to_nodes, server.tls.admit_node, self._log, self.now, self.settle)
-        self.migration = SlotMigration(server, self, node)
+        self.slot_migration = SlotMigration(server, self, node)
         self._create_machine(node)
         self.bus.serve(self.machine)
         self.saver = Saver(

@@ -60,11 +60,11 @@ def install_member(server: Server, node: NodeComponents, cluster: ClusterMode) -
     node.telemetry.fields.append(queries.collect_info)
     return [
         cluster,
-        cluster.migration,
+        cluster.slot_migration,
         AnnouncedSubscriptions(cluster, node.pubsub),
         ClusterCommands(engine, cluster),
         queries,
-        SlotCommands(engine, cluster, OtherDatabases(server, cluster, node.migration)),
+        SlotCommands(engine, cluster, OtherDatabases(server, cluster, node.key_transfers)),
         SlotStatsCommand(engine, cluster, node),
         SlotMoveCommands(engine, cluster),
         SlotImportCommands(engine, cluster),

@@ -68,7 +68,9 @@ class PlainCluster(ClusterMode):
 
     def _create_machine(self, node: NodeComponents) -> None:
         random = self.engine.keyspace.random
-        self.machine = machine = PlainMachine(self.state, Settings(), self, self.migration, random)
+        self.machine = machine = PlainMachine(
+            self.state, Settings(), self, self.slot_migration, random
+        )
         self.changes = LocalChanges(machine, self.now)
 
     def _has_locks(self) -> bool:

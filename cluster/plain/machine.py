@@ -20,7 +20,7 @@ from sentrio.cluster.protocol import message
 from sentrio.cluster.protocol.driver import ClusterDriver, Settings
 from sentrio.cluster.protocol.machine import Machine
 from sentrio.cluster.protocol.message import Packet
-from sentrio.cluster.protocol.slot_moves import MigrationDriver
+from sentrio.cluster.protocol.slot_moves import SlotMigrationDriver
 from sentrio.cluster.protocol.state import ClusterLink, ClusterNode, State
 
 
@@ -35,7 +35,7 @@ class PlainMachine(Machine):
         state: State,
         settings: Settings,
         driver: ClusterDriver,
-        migration_driver: MigrationDriver,
+        migration_driver: SlotMigrationDriver,
         random: Random,
     ) -> None:
         super().__init__(state, settings, driver, random)

@@ -19,7 +19,7 @@ from sentrio.cluster.protocol.slot_moves import (
     ACK_INTERVAL_MS,
     GRANT_TIMEOUT_MS,
     GRANTED,
-    MigrationDriver,
+    SlotMigrationDriver,
     SlotMove,
     SlotMoves,
 )
@@ -37,7 +37,7 @@ class PlainMoves(SlotMoves):
     def __init__(
         self,
         machine: MachineCore,
-        driver: MigrationDriver,
+        driver: SlotMigrationDriver,
         health: FailureDetector,
         manual_failover: ManualFailover,
         ownership: Ownership,

@@ -142,7 +142,7 @@ class TryAgain(Exception):
     """The import must wait until old keys in its slots have been deleted."""
 
 
-class MigrationDriver:
+class SlotMigrationDriver:
     """The interface of slot migrations to their environment: a server, or a simulation."""
 
     def connect(self, move: SlotMove, target: ClusterNode) -> None:
@@ -221,7 +221,7 @@ class SlotMoves(ABC):
     def __init__(
         self,
         machine: MachineCore,
-        driver: MigrationDriver,
+        driver: SlotMigrationDriver,
         health: ClusterHealth,
         manual_failover: ManualFailover,
     ) -> None:

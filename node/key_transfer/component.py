@@ -323,7 +323,7 @@ class MigrateJob:
         self.wait = None
 
 
-class Migration(Component):
+class KeyTransfers(Component):
     """The MIGRATE command and the migrations in progress.
 
     ``asking`` is true in cluster mode, where the target imports the slot and needs RESTORE-ASKING.

@@ -15,7 +15,7 @@ from sentrio.cluster.member.config_file import format_state, parse_state
 from sentrio.cluster.plain.machine import PlainMachine
 from sentrio.cluster.protocol.driver import ClusterDriver, Settings
 from sentrio.cluster.protocol.message import FAILOVER_AUTH_ACK, decode
-from sentrio.cluster.protocol.slot_moves import MigrationDriver
+from sentrio.cluster.protocol.slot_moves import SlotMigrationDriver
 from sentrio.cluster.protocol.state import (
     MASTER,
     MYSELF,
@@ -77,9 +77,9 @@ class Peer(Host, ClusterDriver):
         self._planned = Planned(0.0, self.save)
 
     @property
-    def migration_driver(self) -> MigrationDriver:
+    def migration_driver(self) -> SlotMigrationDriver:
         """A driver that does nothing: without data, the node moves no slots."""
-        return MigrationDriver()
+        return SlotMigrationDriver()
 
     @property
     def name(self) -> str:

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.protocol.slot_moves import (
     FLUSHED,
-    MigrationDriver,
     MoveRefused,
+    SlotMigrationDriver,
     SlotMove,
     TryAgain,
 )
@@ -75,7 +75,7 @@ class Transfer:
         self.held: list[Entry] | None = None  # None: changes are sent at once
 
 
-class StoringPeer(Peer, MigrationDriver):
+class StoringPeer(Peer, SlotMigrationDriver):
     """One node. ``group`` has the ports of its shard, which stays the same."""
 
     world: MovesWorld
@@ -95,7 +95,7 @@ class StoringPeer(Peer, MigrationDriver):
         self._flushes_before: dict[SlotMove, int] = {}
 
     @property
-    def migration_driver(self) -> MigrationDriver:
+    def migration_driver(self) -> SlotMigrationDriver:
         return self
 
     # Lives.

@@ -68,7 +68,7 @@ class RoutedScans(Component):
         cluster = self._cluster
         state = cluster.state
         served = slot_bits(state.myself.slots) if state.up else 0
-        ahead = (served & ~(cluster.migration.leaving | cluster.hidden_slots.bits)) >> start
+        ahead = (served & ~(cluster.slot_migration.leaving | cluster.hidden_slots.bits)) >> start
         end = start + (ahead ^ (ahead + 1)).bit_length() - 1
         return min([end, *(slot for slot in state.migrating if slot >= start)])
 

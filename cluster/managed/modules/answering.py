@@ -141,7 +141,9 @@ class Answering:
         elif state.myself.is_master:
             slots |= self._request.asking & sum(1 << slot for slot in state.importing)
         return (
-            self._request.slots & slots & ~(cluster.migration.leaving | cluster.hidden_slots.bits)
+            self._request.slots
+            & slots
+            & ~(cluster.slot_migration.leaving | cluster.hidden_slots.bits)
         )
 
     def settle(self) -> Exclusions:

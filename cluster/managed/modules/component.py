@@ -63,7 +63,7 @@ class ClusterShards(Component):
     def is_alone(self) -> bool:
         state = self._state
         has_all = state.up and state.myself.slot_count == SLOTS
-        return has_all and not (state.migrating or self._cluster.migration.leaving)
+        return has_all and not (state.migrating or self._cluster.slot_migration.leaving)
 
     async def gather(
         self, execution: AsyncExecution, module: str, function: ShardFunction, request: bytes

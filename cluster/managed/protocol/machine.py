@@ -18,7 +18,7 @@ from sentrio.cluster.managed.protocol.slot_moves import ManagedMoves
 from sentrio.cluster.managed.protocol.view import CatalogView
 from sentrio.cluster.protocol.driver import ClusterDriver, Settings
 from sentrio.cluster.protocol.machine import PING_TOLERANCE_MS, Machine
-from sentrio.cluster.protocol.slot_moves import MigrationDriver
+from sentrio.cluster.protocol.slot_moves import SlotMigrationDriver
 from sentrio.cluster.protocol.state import ClusterNode, State, slot_bits
 
 # The sentinels detect failures, so a large cluster can afford to scan its nodes less often.
@@ -37,7 +37,7 @@ class ManagedMachine(Machine):
         state: State,
         settings: Settings,
         driver: ClusterDriver,
-        migration_driver: MigrationDriver,
+        migration_driver: SlotMigrationDriver,
         shard_driver: ShardDriver,
         random: Random,
     ) -> None:

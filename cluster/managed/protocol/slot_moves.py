@@ -32,7 +32,7 @@ from sentrio.cluster.protocol.slot_moves import (
     OBSERVED,
     PAUSED,
     SUCCESS,
-    MigrationDriver,
+    SlotMigrationDriver,
     SlotMove,
     SlotMoves,
 )
@@ -63,7 +63,7 @@ class ManagedMoves(SlotMoves):
     def __init__(
         self,
         machine: MachineCore,
-        driver: MigrationDriver,
+        driver: SlotMigrationDriver,
         health: ClusterHealth,
         manual_failover: ManualFailover,
         shard: OwnShard,

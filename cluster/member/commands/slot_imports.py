@@ -97,7 +97,7 @@ class SlotImportCommands(ClusterFamily):
         source = self._find_source(slots)
         if ctx.deny_blocking:
             raise ReplyError(b"ERR Command not allowed inside a transaction")
-        self._mode.migration.requests.send(
+        self._mode.slot_migration.requests.send(
             source, slots, self.engine.blocking.wait(ctx, argv, 0, None)
         )
         return NO_REPLY
@@ -109,7 +109,7 @@ class SlotImportCommands(ClusterFamily):
             raise ReplyError(b"ERR slot migration not allowed on replica.")
         if state.migrating or state.importing:
             raise ReplyError(b"ERR all slot states must be STABLE to start a slot migration task.")
-        awaited = self._mode.machine.slot_moves.imported | self._mode.migration.requests.slots
+        awaited = self._mode.machine.slot_moves.imported | self._mode.slot_migration.requests.slots
         owners: set[ClusterNode] = set()
         for first, last in find_ranges(slots):
             if awaited & (1 << last + 1) - (1 << first):

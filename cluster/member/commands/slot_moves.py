@@ -171,8 +171,8 @@ class SlotMoveCommands(ClusterFamily):
                 *(b"last_ack_time", move.last_received_at // 1000),
                 *(b"state", move.state.encode()),
                 *(b"message", move.message.encode()),
-                *(b"cow_size", self._mode.migration.copied_on_write(move)),
-                *(b"remaining_repl_size", self._mode.migration.remaining(move)),
+                *(b"cow_size", self._mode.slot_migration.copied_on_write(move)),
+                *(b"remaining_repl_size", self._mode.slot_migration.remaining(move)),
             ]
         )
 
@@ -205,7 +205,7 @@ class SlotMoveCommands(ClusterFamily):
     def synchronize(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Process a control message of a slot migration. Only ESTABLISH has a reply."""
         cluster = self._mode
-        migration = self._mode.migration
+        migration = self._mode.slot_migration
         word = argv[2].upper()
         if ctx.is_replaying and not ctx.gate & GATE_IMPORT:
             return self._observe(ctx, word, argv)
@@ -245,7 +245,7 @@ class SlotMoveCommands(ClusterFamily):
     def _establish(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Begin an import. The connection then carries the source's data."""
         cluster = self._mode
-        migration = self._mode.migration
+        migration = self._mode.slot_migration
         name, source, ranges = _read_request(argv)
         try:
             if not cluster.changes.prepare(ctx, gains_slots=True):

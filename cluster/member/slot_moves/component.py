@@ -24,7 +24,7 @@ from sentrio.cluster.member.slot_moves.slot_pause import SlotPause
 from sentrio.cluster.member.slot_moves.slot_snapshot import SlotSnapshot
 from sentrio.cluster.protocol.slot_moves import (
     FLUSHED,
-    MigrationDriver,
+    SlotMigrationDriver,
     SlotMove,
     SlotMoves,
 )
@@ -100,7 +100,7 @@ class Export:
         self.held_size = 0
 
 
-class SlotMigration(TaskComponent, MigrationDriver):
+class SlotMigration(TaskComponent, SlotMigrationDriver):
     """Drives the slot moves of the state machine: connections, snapshots and pauses."""
 
     def __init__(self, server: Server, cluster: MigrationContext, node: NodeComponents) -> None:
@@ -112,7 +112,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
         self._cluster = cluster
         self._redirector = cluster.redirector
         self._child = node.child
-        self._migrate = node.migration
+        self._key_transfers = node.key_transfers
         self._pause = SlotPause(self.engine, cluster.redirector)
         self._grants = GrantGuard(self.engine, cluster.redirector)
         self._dialer = MigrationDialer(server, cluster.state)
@@ -377,7 +377,7 @@ class SlotMigration(TaskComponent, MigrationDriver):
 
     def list_shrinking_slots(self) -> list[int]:
         """Return the slots from which a FLUSHSLOT or a MIGRATE that has begun will delete keys."""
-        slots = [key_slot(key) for key in self._migrate.migrating_keys]
+        slots = [key_slot(key) for key in self._key_transfers.migrating_keys]
         return slots + self._cluster.contents.flushing_slots
 
     def pause(self, slots: int) -> None:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from sentrio.cluster.protocol.state import ClusterNode
     from sentrio.node.config import Config
     from sentrio.node.engine.session import Session
-    from sentrio.node.key_transfer.component import Migration
+    from sentrio.node.key_transfer.component import KeyTransfers
     from sentrio.node.server.server import Server
 
 TIMEOUT_MS: Final = 60_000  # the same timeout as in redis-cli
@@ -36,10 +36,12 @@ def make_migrate(config: Config, target: ClusterNode, db: int, timeout_ms: int) 
 class OtherDatabases:
     """Moves the keys of migrating slots that are not in database 0."""
 
-    def __init__(self, server: Server, cluster: ClusterContext, migration: Migration) -> None:
+    def __init__(
+        self, server: Server, cluster: ClusterContext, key_transfers: KeyTransfers
+    ) -> None:
         self._config = server.config
         self._cluster = cluster
-        self._migration = migration
+        self._key_transfers = key_transfers
         self._moving: set[int] = set()  # the slots with a MIGRATE in flight
         self._failed: dict[int, Error] = {}  # the error of each slot's failed MIGRATE
 
@@ -59,10 +61,10 @@ class OtherDatabases:
         if target is None:
             return False
         for db, keys in self._cluster.contents.batches([slot]):
-            if any(map(self._migration.is_key_migrating, keys)):
+            if any(map(self._key_transfers.is_key_migrating, keys)):
                 return True  # a client's MIGRATE is already moving these keys
             words = [*make_migrate(self._config, target, db.index, TIMEOUT_MS), b"KEYS", *keys]
-            if self._migration.move(db, words, partial(self._end, session, slot)):
+            if self._key_transfers.move(db, words, partial(self._end, session, slot)):
                 self._moving.add(slot)
                 return True
         return False

@@ -91,7 +91,7 @@ class ShardTransactions(TaskComponent):
         self,
         server: Server,
         cluster: ClusterContext,
-        migration: SlotMigration,
+        slot_migration: SlotMigration,
         node: NodeComponents,
     ) -> None:
         super().__init__(server.engine)
@@ -99,7 +99,7 @@ class ShardTransactions(TaskComponent):
         self.participant = Participant(self, int(server.run_id[:15], 16))
         self._server = server
         self._cluster = cluster
-        self._migration = migration
+        self._slot_migration = slot_migration
         self._node = node
         self._routed = node.pubsub.routed
         # Each request needs these, and their owners' attributes are slow to read, since those are
@@ -107,7 +107,7 @@ class ShardTransactions(TaskComponent):
         self._state = cluster.state
         self._keyspace = engine.keyspace
         self._moves = cluster.machine.slot_moves.all
-        self._migrating_keys = node.migration.migrating_keys
+        self._migrating_keys = node.key_transfers.migrating_keys
         self._flushing_slots = cluster.contents.flushing_slots
         self.workspace = Workspace(
             engine,
@@ -152,7 +152,7 @@ class ShardTransactions(TaskComponent):
         engine.keyspace.logged_states[LOG_NAME] = self
         node.loading.expired_key_checks.append(self._needs_expired_keys)
         engine.keyspace.on_unlocked_read.append(self.workspace.in_place.undo_all)
-        migration.slot_users.append(self.participant.is_using)
+        slot_migration.slot_users.append(self.participant.is_using)
         node.replication.role.on_change.append(self._follow_role)
         server.loaded_hooks.append(self._begin)
         server.config.on_change(("cluster-transaction-chunk-size", "maxmemory"), self._configure)
@@ -383,7 +383,7 @@ class ShardTransactions(TaskComponent):
         state = self._state
         leaving = self._cluster.machine.slot_moves.leaving if self._moves else 0
         is_shrinking = len(self._migrating_keys) > 0 or len(self._flushing_slots) > 0
-        shrinking = self._migration.list_shrinking_slots() if is_shrinking else []
+        shrinking = self._slot_migration.list_shrinking_slots() if is_shrinking else []
         return state.up and owns_all(state, locks, leaving, shrinking)
 
     def read_clock(self) -> int:

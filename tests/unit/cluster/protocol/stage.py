@@ -28,7 +28,7 @@ from sentrio.cluster.protocol.message import (
     decode,
     encode,
 )
-from sentrio.cluster.protocol.slot_moves import MigrationDriver
+from sentrio.cluster.protocol.slot_moves import SlotMigrationDriver
 from sentrio.cluster.protocol.state import (
     MASTER,
     PFAIL,
@@ -159,7 +159,7 @@ class Stage(ClusterDriver):
             fake.link = None
         state = parse_state(self.disk, self.now)
         self.disk = format_state(state)
-        self.machine = PlainMachine(state, self.settings, self, MigrationDriver(), Random(1))
+        self.machine = PlainMachine(state, self.settings, self, SlotMigrationDriver(), Random(1))
         if state.myself.master is not None:
             self.follow(state.myself.master)
 

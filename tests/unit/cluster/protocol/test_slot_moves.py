@@ -18,8 +18,8 @@ from sentrio.cluster.protocol.slot_moves import (
     GRANT_TIMEOUT_MS,
     GRANTED,
     SUCCESS,
-    MigrationDriver,
     MoveRefused,
+    SlotMigrationDriver,
     SlotMove,
     TryAgain,
 )
@@ -36,7 +36,7 @@ LAST = SLOTS - 1  # a slot of the last master
 NAME = "c" * 40
 
 
-class Connections(MigrationDriver):
+class Connections(SlotMigrationDriver):
     """Records what a machine does. ``old`` has slots whose old keys are not deleted yet."""
 
     def __init__(self, stage: Stage) -> None:
