@@ -146,7 +146,7 @@ def parse_state(content: bytes, now: int) -> State:
     for node in nodes.values():
         if node.is_replica and node.master is not None:
             node.config_epoch = 0  # a replica's line shows its master's epoch
-    state.find_audiences()
+    state.update_audiences()
     return state
 
 

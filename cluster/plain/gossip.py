@@ -58,7 +58,8 @@ class Gossip(BusPeers):
 
     def connect_all(self) -> None:
         """Connect to the nodes that have no link."""
-        for node in self._list_unlinked(max(self._settings.node_timeout, MIN_HANDSHAKE_TIMEOUT_MS)):
+        self._abort_stalled(max(self._settings.node_timeout, MIN_HANDSHAKE_TIMEOUT_MS))
+        for node in self._list_unlinked():
             self._connect(node)
 
     def _extend_ping(self, packet: Packet, receiver: ClusterNode | None) -> None:

@@ -74,11 +74,10 @@ class BusPeers(ABC):
 
     # Links.
 
-    def _list_unlinked(self, handshake_timeout: int) -> list[ClusterNode]:
-        """Abort connection attempts and handshakes that take too long. Return the nodes to dial."""
+    def _abort_stalled(self, handshake_timeout: int) -> None:
+        """Abort connection attempts and handshakes that take too long."""
         machine = self._machine
         connect_timeout = TLS_CONNECT_TIMEOUT_MS if self._state.tls else CONNECT_TIMEOUT_MS
-        unlinked = []
         for node in self._state.others():
             if node.in_handshake and machine.now - node.created > handshake_timeout:
                 machine.remove(node)
@@ -86,9 +85,10 @@ class BusPeers(ABC):
             link = node.link
             if link is not None and not link.open and machine.now - link.created >= connect_timeout:
                 machine.drop_link(link)
-            if node.link is None and node.has_address:
-                unlinked.append(node)
-        return unlinked
+
+    def _list_unlinked(self) -> list[ClusterNode]:
+        """Return the nodes that have an address, but no link."""
+        return [node for node in self._state.others() if node.link is None and node.has_address]
 
     def link_to_all(self, now: int) -> None:  # noqa: B027 a full mesh has all links
         """Make sure that all nodes link to this one, because it has subscribers."""

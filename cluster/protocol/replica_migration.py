@@ -28,7 +28,7 @@ class ReplicaMigration:
         mine = self._machine.myself.master
         barrier = self._machine.settings.migration_barrier
         can_spare = mine is not None and mine.working_replicas > barrier
-        return can_spare and self._find_orphan() is not None
+        return can_spare and self._update_orphans() is not None
 
     def migrate_if_needed(self) -> None:
         """Migrate to a master without working replicas, if this replica is the one to move."""
@@ -36,7 +36,7 @@ class ReplicaMigration:
         state = self._state
         settings = machine.settings
         mine = machine.myself.master
-        target = self._find_orphan()
+        target = self._update_orphans()
         if target is None or mine is None or not settings.allow_replica_migration or not state.up:
             return
         max_replicas = max((node.working_replicas for node in state.masters()), default=0)
@@ -50,8 +50,8 @@ class ReplicaMigration:
             machine.log("notice", f"Migrating to orphaned master {target.name}")
             machine.replicate(target, machine.now)
 
-    def _find_orphan(self) -> ClusterNode | None:
-        """Return the first orphaned master, and update ``orphaned_at`` of all nodes."""
+    def _update_orphans(self) -> ClusterNode | None:
+        """Update ``orphaned_at`` of all nodes, and return the first orphaned master."""
         found: ClusterNode | None = None
         for node in self._state.nodes.values():
             orphaned = (

@@ -164,6 +164,9 @@ class SlotMigrationDriver:
         before the changes, or :meth:`SlotMoves.fail`.
         """
 
+    def flush(self, move: SlotMove) -> None:
+        """Queue the changes that have been logged so far. May call :meth:`SlotMoves.fail`."""
+
     def is_caught_up(self, move: SlotMove) -> bool:
         """Return whether the backlog of unsent data is small enough to pause writes."""
         return True
@@ -177,12 +180,9 @@ class SlotMigrationDriver:
         Both are sets of slots, as bits. Unlike :meth:`pause`, this also applies to reads.
         """
 
-    def is_empty(self, move: SlotMove) -> bool:
-        """Return whether the slots have no leftover keys from when this node last owned them.
-
-        If they do, start deleting the keys. The source retries afterwards.
-        """
-        return True
+    def find_leftovers(self, move: SlotMove) -> int:
+        """Return the slots, as bits, that still have keys from when this node last owned them."""
+        return 0
 
     def prepare(self, move: SlotMove) -> None:
         """Check that the disk has room to save the slots' new owner.
@@ -361,7 +361,8 @@ class SlotMoves(ABC):
             )
         if state.migrating or state.importing:
             raise MoveRefused("Slots are being manually migrated")
-        if not self.driver.is_empty(move):
+        if leftovers := self.driver.find_leftovers(move):
+            machine.driver.delete_keys(leftovers)
             state.stale_slots |= move.slots
             machine.save()
             raise TryAgain
@@ -502,6 +503,8 @@ class SlotMoves(ABC):
         """Pause writes to the slots if the target has almost caught up."""
         if self.prevents_pause or self._machine.driver.is_busy():
             return
+        if move.state == WAITING_TO_PAUSE:
+            self.driver.flush(move)  # this may end the move
         if move.state == WAITING_TO_PAUSE and self.driver.is_caught_up(move):
             self._set_state(move, PAUSED)
             move.paused_at = move.updated

@@ -338,14 +338,14 @@ class State:
             self._leave_master(replica)
         del self.nodes[node.name]
         if node.client_addresses.text:
-            self.find_audiences()
+            self.update_audiences()
 
     def set_client_addresses(self, node: ClusterNode, addresses: ClientAddresses) -> None:
         """Set the addresses that a node announces to clients."""
         node.client_addresses = addresses
-        self.find_audiences()
+        self.update_audiences()
 
-    def find_audiences(self) -> None:
+    def update_audiences(self) -> None:
         """Recompute :attr:`audiences` after nodes or their client addresses have changed."""
         self.audiences = None
         announced = [other.client_addresses for other in self.nodes.values()]

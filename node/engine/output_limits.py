@@ -160,8 +160,11 @@ class OutputLimits:
         self._report(session, size)
         return True
 
-    def is_exceeded(self, session: Session) -> bool:
-        """Return whether unsent output is at the hard limit, or at the soft limit for too long."""
+    def check_exceeded(self, session: Session) -> bool:
+        """Return whether unsent output is at the hard limit, or at the soft limit for too long.
+
+        If so, log that. The caller must close the connection.
+        """
         hard, soft, seconds = self._find(session)
         size = session.out_size
         if session.promises is not None:

@@ -268,11 +268,8 @@ class EventLoop(ConnectionOwner):
             if engine.ended_ns > until:
                 return  # the poller will report the remaining connections again
 
-    def has_room(self) -> bool:
-        """Return whether maxclients allows another client.
-
-        A half-closed client's socket may be closed to make room.
-        """
+    def make_room(self) -> bool:
+        """Close a half-closed client at maxclients, and return whether another client fits."""
         limit = self.limits.max_clients
         if self.limits.reserve:
             limit += self.limits.reserve + self.engine.client_stats.links
@@ -295,7 +292,7 @@ class EventLoop(ConnectionOwner):
         I/O, for TLS. ``outbound`` means that this server opened the connection, which skips
         ``on_accept`` and ``accept_checks``.
         """
-        if not self.has_room():
+        if not self.make_room():
             self.statistics.refused += 1
             _send_and_close(wire or SocketWire(sock), sock, TOO_MANY_CLIENTS)
             return None
@@ -1199,7 +1196,7 @@ class EventLoop(ConnectionOwner):
         """Disconnect a client that does not read its replies (client-output-buffer-limit)."""
         session = connection.session
         was_congested = session.is_congested
-        if self.engine.output_limits.is_exceeded(session):
+        if self.engine.output_limits.check_exceeded(session):
             self.drop(connection)
         elif was_congested and not session.is_congested:
             # The client's queued requests may run again, but no socket event would resume them.

@@ -36,7 +36,7 @@ class TlsHandshakes:
     def begin(self, sock: socket.socket, peer: object) -> None:
         """Begin the handshake with a client that has just connected."""
         loop = self._loop
-        if not loop.has_room() or len(self._open) >= loop.limits.max_clients + loop.limits.reserve:
+        if not loop.make_room() or len(self._open) >= loop.limits.max_clients + loop.limits.reserve:
             loop.statistics.refused += 1
             sock.close()  # an error cannot be sent before the handshake
             return

@@ -171,7 +171,7 @@ class LeaderElection:
     def _may_promote_member(self, master: Master) -> bool:
         """Return whether a failover of a master with an in-sync set may begin."""
         now = self._context.now
-        if self.is_replaced(master):
+        if self.check_replaced(master):
             return False
         if not master.failover_start:
             return True
@@ -187,8 +187,11 @@ class LeaderElection:
             return now - member.promotion_failed_at >= MEMBER_RETRY_MS
         return is_demoted_member(master) and now - master.failover_state_since >= MEMBER_RETRY_MS
 
-    def is_replaced(self, master: Master) -> bool:
-        """Return whether a master needs no failover, because another node has been promoted."""
+    def check_replaced(self, master: Master) -> bool:
+        """Return whether a master needs no failover, because another node has been promoted.
+
+        If the promoted node is still awaited, request a tick for the end of that wait.
+        """
         if find_successor(master) is not None:
             return True
         until = master.promotion_recorded_at + SUCCESSOR_TIMEOUT_MS

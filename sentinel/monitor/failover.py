@@ -167,7 +167,7 @@ class FailoverLeader:
 
     def _abort_if_needless(self, master: Master) -> bool:
         """Abort the failover if the shard has a master again. Return whether it was aborted."""
-        if self._election.is_replaced(master):
+        if self._election.check_replaced(master):
             abort_failover(self._context, master, "-failover-abort-master-changed", MASTER_CHANGED)
         elif not master.has(S_DOWN | FORCE_FAILOVER) and is_current_master(master, master):
             abort_failover(self._context, master, "-failover-abort-master-up", MASTER_CHANGED)

@@ -49,7 +49,7 @@ class Identities:
         """
         master = instance.master if isinstance(instance, ReplicaInstance) else instance
         if master.cluster is None:
-            is_foreign = self._is_foreign(master, instance, info)
+            is_foreign = self._check_foreign(master, instance, info)
             remedy = f"If it does after all, run SENTINEL RESET {master.name}."
         else:
             # A node that is loading its data reports no shard yet.
@@ -82,9 +82,10 @@ class Identities:
                 return True
         return self._is_member(master, hello.master_host, hello.master_port)
 
-    def _is_foreign(
+    def _check_foreign(
         self, master: Master, instance: Master | ReplicaInstance, info: InstanceInfo
     ) -> bool:
+        """Return whether a server belongs to another deployment. If it is ours, learn its IDs."""
         ids = info.ids
         if not master.known_ids:
             if instance is master:

@@ -208,7 +208,7 @@ class MovesWorld(ClusterWorld):
         if not node.alive or not node.machine.myself.is_master:
             return None
         self._forget_counters(slot_bits(node.machine.myself.slots))
-        node.flush()
+        node.flush_all()
         return f"{node.port}"
 
     def _cancel(self) -> str | None:

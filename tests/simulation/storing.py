@@ -162,7 +162,7 @@ class StoringPeer(Peer, SlotMigrationDriver):
         """Return a slot's counter."""
         return max(self.keys.get(slot, ()), default=0)
 
-    def flush(self) -> None:
+    def flush_all(self) -> None:
         """Execute FLUSHALL."""
         self.write("FLUSHALL")
         for move in list(self.transfers):
@@ -414,10 +414,8 @@ class StoringPeer(Peer, SlotMigrationDriver):
     def pause(self, slots: int) -> None:
         self.paused_slots = slots
 
-    def is_empty(self, move: SlotMove) -> bool:
-        left = self.find_nonempty_slots(move.slots)
-        self.delete_keys(left)
-        return not left
+    def find_leftovers(self, move: SlotMove) -> int:
+        return self.find_nonempty_slots(move.slots)
 
     def hide_keys(self, move: SlotMove) -> None:
         self.hidden_slots |= set(iterate_slots(move.slots))

@@ -195,7 +195,7 @@ def test_simulation_detects_an_injected_bug(
 def test_the_workload_finds_a_router_that_resends_every_write(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Recovery, "_find_reply", lambda *_: None)
+    monkeypatch.setattr(Recovery, "_recover_reply", lambda *_: None)
     # A repeated write can first show in a read whose keys no longer agree.
     with pytest.raises(Broken, match=r"twice|both get|not of one instant"):
         run_until_broken("kills")

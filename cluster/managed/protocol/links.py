@@ -131,7 +131,8 @@ class ManagedPeers(BusPeers):
         is_meshed = self._is_fully_linked or not self._view.is_sparse
         shards = set() if is_meshed else self._list_needed_shards()
         due = []
-        for node in self._list_unlinked(max(self._settings.node_timeout, HANDSHAKE_TIMEOUT_MS)):
+        self._abort_stalled(max(self._settings.node_timeout, HANDSHAKE_TIMEOUT_MS))
+        for node in self._list_unlinked():
             if not self._is_remote(node):
                 self._connect(node)
             elif not (is_meshed or node.inbound or node.shard in shards):

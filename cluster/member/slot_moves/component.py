@@ -77,9 +77,6 @@ class MigrationContext(ClusterContext, Protocol):
     departing: DepartingKeys
     saver: Saver
 
-    def delete_keys(self, slots: int) -> None:
-        """Delete the keys of lost slots in the background. ``slots`` is a bit mask."""
-
 
 class Export:
     """The connection and the buffered data of a slot migration away from this node."""
@@ -357,12 +354,14 @@ class SlotMigration(TaskComponent, SlotMigrationDriver):
         if not size:
             self._moves.pause_if_ready(export.move)
 
+    def flush(self, move: SlotMove) -> None:
+        self._flush(self._exports[move])
+
     def is_caught_up(self, move: SlotMove) -> bool:
         export = self._exports[move]
         limit = self._config.integer("slot-migration-max-failover-repl-bytes")
         if export.held or self._is_changing(move.slots):
             return False
-        self._flush(export)
         return limit < 0 or export.held_size + export.replica.unsent <= limit
 
     def _is_changing(self, slots: int) -> bool:
@@ -440,11 +439,8 @@ class SlotMigration(TaskComponent, SlotMigrationDriver):
             )
         session.killed = True
 
-    def is_empty(self, move: SlotMove) -> bool:
-        left = self._cluster.contents.used(move.slots)
-        if left:
-            self._cluster.delete_keys(left)
-        return not left
+    def find_leftovers(self, move: SlotMove) -> int:
+        return self._cluster.contents.used(move.slots)
 
     def prepare(self, move: SlotMove) -> None:
         self.spawn(self._prepare, move)

@@ -37,10 +37,13 @@ class FullShards:
         self._remedies: dict[str, str] = {}  # by the master's address
         self._due = -math.inf
 
-    def list_remedies(
+    def update_remedies(
         self, survey: Survey, probes: Mapping[Address, NodeProbe], nursery: trio.Nursery
     ) -> dict[Address, str]:
-        """Return the remedy for each overfull master. No slot can move while a master is faulty."""
+        """Return the remedy for each overfull master, and examine their slots again if that is due.
+
+        No slot can move while a master is faulty, so there is no remedy then.
+        """
         masters = {str(each.address): each for each in survey.masters}
         if not survey.is_cluster or any(m.level is not Severity.GOOD for m in masters.values()):
             return {}

@@ -374,7 +374,7 @@ class DeploymentObserver:
         for text in after.warnings:
             if text not in before.warnings:
                 self._emit(LogEvent(_now(), text, Severity.TRANSIENT))
-        overfull = self._full_shards.list_remedies(after, self._nodes.probes, nursery)
+        overfull = self._full_shards.update_remedies(after, self._nodes.probes, nursery)
         self.survey = replace(after, events=tuple(self._events), overfull=overfull)
         self.has_surveyed.set()
         if on_survey is not None:

@@ -107,7 +107,7 @@ class _Schedule:
         self.earlier: dict[UpstreamNode, _MasterReport] = {}
         self._pause = self._elapsed = 0  # both in sampling windows since the last attempt
 
-    def is_due(self, has_groups: bool) -> bool:
+    def end_window(self, has_groups: bool) -> bool:
         """Count one elapsed sampling window, and return whether to query the masters now.
 
         ``has_groups`` says whether any slots that are used together are on different shards.
@@ -169,7 +169,7 @@ class Colocation:
                 groups = self._find_split_groups()
                 if is_idle:
                     return
-                if schedule.is_due(bool(groups)):
+                if schedule.end_window(bool(groups)):
                     await self._attempt(groups, schedule)
         finally:
             self._is_running = False

@@ -212,6 +212,9 @@ class ClosingConnection:
         if isinstance(client, Client) and client.withdraw is not None:
             client.withdraw()
         if self.closure is None:
+            if not connection.ignores_input:
+                # Without the pending input, a delay in this process would look like a pause.
+                self._loop.read_now(connection)
             self.closure = self._find_closure(progress)
         if connection.closed:
             return
@@ -226,8 +229,6 @@ class ClosingConnection:
         connection, session = self.connection, self._session
         if connection.ignores_input:  # the drain has cancelled the client's blocking command
             return Closure.IN_TRANSACTION if self._is_in_transaction else Closure.CLEAN
-        # Read pending input first, or a delay in this process would look like a client's pause.
-        self._loop.read_now(connection)
         if self._is_between_requests:
             now_ms = session.now
             if connection.has_held_output:

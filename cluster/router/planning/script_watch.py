@@ -37,17 +37,25 @@ class ScriptWatch:
         self._report_ns = self._began_ns + FIRST_REPORT_NS
         self._informed = 0  # the number of shards that got the last report
 
+    def _is_abandoned(self) -> bool:
+        """Return whether the script is still running although its client has left."""
+        requester = self._execution.requester
+        return self._runner.run is not None and requester is not None and requester.is_abandoned()
+
     def is_due(self) -> bool:
         """Return whether the script must be stopped or reported before it continues."""
-        requester = self._execution.requester
-        if self._runner.run is not None and requester is not None and requester.is_abandoned():
-            self._runner.end(refusals.SCRIPT_ABORTED)
-        if self._run.stop or self._runner.engine.ended_ns >= self._report_ns:
+        if (
+            self._run.stop
+            or self._is_abandoned()
+            or self._runner.engine.ended_ns >= self._report_ns
+        ):
             return True
         return self._may_stall and len(self._execution.list_shards()) > self._informed
 
     def check(self) -> Rounds:
         """Report the script. Raises StepRefused if it must end, or start again alone."""
+        if self._is_abandoned():
+            self._runner.end(refusals.SCRIPT_ABORTED)
         # A long script leaves its batch, whose other requests would otherwise have to wait for it.
         if self._run.stop or self._execution.is_shared:
             raise StepRefused(encode_error(self._run.stop or refusals.SCRIPT_ABORTED))

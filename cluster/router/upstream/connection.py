@@ -244,7 +244,7 @@ class PipelinedConnection:
         """Put an acknowledgement of the received replies before the queued requests, if it is due.
 
         The acknowledgement lets the node free its records of those replies. It also names the reads
-        whose replies the node must record (:meth:`_find_exposed_reads`).
+        whose replies the node must record (:meth:`_keep_exposed_reads`).
         """
         has_reads = has_pipelined_writes = False
         for request in self.queue:
@@ -259,7 +259,7 @@ class PipelinedConnection:
         if has_reads:
             self._reads_end = self._removed + len(self._sent) + len(self.queue) + 1
         if has_pipelined_writes and self._reads_end > self._removed + self._answered:
-            kept = self._find_exposed_reads()
+            kept = self._keep_exposed_reads()
             if kept:
                 self._prepend(self._make_acknowledgement(kept))
                 return
@@ -272,8 +272,8 @@ class PipelinedConnection:
     def _prepend(self, request: Request) -> None:
         self.queue.insert(0, request)
 
-    def _find_exposed_reads(self) -> list[int]:
-        """Return the reply indices of unanswered reads whose client has queued a later write.
+    def _keep_exposed_reads(self) -> list[int]:
+        """Mark the unanswered reads whose client has queued a later write. Return reply indices.
 
         Such a read could not be repeated after the queued write, so the node must record its reply.
         The indices assume that one more request, the acknowledgement, is inserted before the queue.

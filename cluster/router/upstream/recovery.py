@@ -241,7 +241,7 @@ class Recovery(RecordFetch):
         dispatcher = self._dispatcher
         replies: dict[Request, bytes] = {}
         for last, request in self._sent:
-            wire = self._find_reply(request, last, floor, records)
+            wire = self._recover_reply(request, last, floor, records)
             if wire is not None:
                 replies[request] = wire
         repeated = self._refused + [each for _, each in self._sent if each not in replies]
@@ -266,7 +266,7 @@ class Recovery(RecordFetch):
             hold.recoveries -= 1
             dispatcher.release(hold)
 
-    def _find_reply(
+    def _recover_reply(
         self, request: Request, last: int, floor: int | None, records: dict[int, bytes]
     ) -> bytes | None:
         """Return a request's reply, or None if it may be sent again."""

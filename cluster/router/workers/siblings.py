@@ -58,11 +58,11 @@ class Siblings(Component):
 
     def post(self, number: int, name: str, *arguments: object) -> bool:
         """Call a procedure without waiting. Return False if the process is too far behind."""
-        return self._find_link(number).post((name, arguments))
+        return self._ensure_link(number).post((name, arguments))
 
     async def call(self, number: int, name: str, *arguments: object) -> Any:
         """Return the result of a procedure, or None if the process has not answered in time."""
-        return await self._find_link(number).call((name, arguments))
+        return await self._ensure_link(number).call((name, arguments))
 
     async def call_all(self, name: str, *arguments: object) -> dict[int, Any]:
         """Return the result of :meth:`call` for each other process.
@@ -93,7 +93,7 @@ class Siblings(Component):
             async for task in self._tasks:
                 nursery.start_soon(*task)
 
-    def _find_link(self, number: int) -> SiblingLink:
+    def _ensure_link(self, number: int) -> SiblingLink:
         if number not in self._links:
             self._links[number] = SiblingLink()
             self._start.send_nowait((self._run_link, number))

@@ -187,7 +187,7 @@ class ReplyQueue(Confirmer):
         engine = self._engine
         self._behind_script.append(HeldReplies(session, 0, 0))
         engine.suspension.defer_if_active(self._end_script)
-        if engine.output_limits.is_exceeded(session):
+        if engine.output_limits.check_exceeded(session):
             session.killed = True
 
     def _end_script(self) -> None:

@@ -208,13 +208,13 @@ class Tracking(Component):
                 self.invalidations.router_prefixes.unfollow(text, tracker)
 
     def _track_for_router(self, link: Session) -> TrackingClient:
-        tracker = self._find_tracker(link)
+        tracker = self._ensure_tracker(link)
         if tracker.mode == TRACK_NOTHING:
             tracker.mode = TRACK_FOR_ROUTER
             self.invalidations.active[tracker] = None
         return tracker
 
-    def _find_tracker(self, session: Session) -> TrackingClient:
+    def _ensure_tracker(self, session: Session) -> TrackingClient:
         tracker = session.tracker
         if tracker is None:
             tracker = session.tracker = self.invalidations.keys.enter(session)
@@ -225,7 +225,7 @@ class Tracking(Component):
 
     def _start(self, session: Session, options: TrackingOptions) -> None:
         """Turn tracking on for a client, or change its tracking options."""
-        tracker = self._find_tracker(session)
+        tracker = self._ensure_tracker(session)
         mode = options.mode
         if mode != tracker.mode:
             session.set_gate(GATE_CACHING, False)

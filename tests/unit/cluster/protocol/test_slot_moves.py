@@ -62,8 +62,8 @@ class Connections(SlotMigrationDriver):
     def prepare(self, move: SlotMove) -> None:
         self.stage.machine.slot_moves.prepared(move, self.stage.now)
 
-    def is_empty(self, move: SlotMove) -> bool:
-        return not self.old & move.slots
+    def find_leftovers(self, move: SlotMove) -> int:
+        return self.old & move.slots
 
     def discard(self, move: SlotMove) -> None:
         self.actions.append("discard")
@@ -111,6 +111,25 @@ def test_export_and_import_send_the_expected_messages() -> None:
     stage.run(TICK)
     assert stage.owner(0) == "m"
     assert stage.machine.myself.config_epoch == 4
+
+
+def test_an_export_that_fails_on_its_last_changes_pauses_no_writes() -> None:
+    """For example, those changes may include a FLUSHALL."""
+
+    class Failing(Connections):
+        def flush(self, move: SlotMove) -> None:
+            moves.fail(move, "Data was flushed")
+
+    stage = Stage("abm")
+    moves = stage.machine.slot_moves
+    driver = moves.driver = Failing(stage)
+    move = moves.export([(LAST, LAST)], stage.node("b"), stage.now)
+    moves.accepted(move, stage.now)
+    moves.snapshot_begun(move)
+    moves.snapshot_sent(move, stage.now)
+    moves.receive(move, "REQUEST-PAUSE", stage.now)
+    assert move.state == FAILED
+    assert not {"pause 1", "PAUSED"} & {*driver.actions}
 
 
 def test_export_succeeds_when_the_target_claims_the_slot() -> None:
@@ -266,6 +285,7 @@ def test_an_import_waits_until_old_keys_are_deleted() -> None:
     moves = stage.machine.slot_moves
     with pytest.raises(TryAgain):
         moves.establish(NAME, [(0, 0)], full_name("a"), stage.now)
+    assert "delete 0" in stage.actions
     driver.old = 0
     moves.establish(NAME, [(0, 0)], full_name("a"), stage.now)
 
