@@ -19,10 +19,9 @@ import errno
 import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import lru_cache, partial
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
-from weakref import WeakKeyDictionary
 
 from sentrio.catalog.acceptor import CatalogAcceptor
 from sentrio.node.config.rewriting import Line, describe_directives, describe_statements, merge
@@ -67,10 +66,6 @@ DISCARDED: Final = (
     "The sentinel discards that state. Without its votes it has a new identity, and counts only "
     "after a majority of the other sentinels has admitted it."
 )
-
-# Each vote rewrites the config file but changes few lines, so formatted lines are cached. This
-# cache size is enough for 500 shards.
-MAX_CACHED_LINES: Final = 4096
 
 # The phases in which statements are applied.
 GLOBAL: Final = 0
@@ -480,91 +475,95 @@ def statement_subject(words: Sequence[bytes]) -> str:
     return ""
 
 
-_catalog_lines: WeakKeyDictionary[CatalogAcceptor, dict[str, Line]] = WeakKeyDictionary()
+Entry = tuple[bool, str, *tuple[str | Vote[Record], ...]]
+"""A statement before it is formatted: whether it must be written, its name, and its arguments."""
 
 
-def format_state(state: SentinelState) -> Iterator[Line]:
-    """Yield the statements for the whole state.
+class StateFormatter:
+    """Formats a sentinel's state as the statements of its config file.
 
-    An option that has its default value is written only if the file already has a line for it.
+    Each vote rewrites the file but changes few lines, so the lines of the previous call are reused.
+    Older lines are not kept, because a vote or an epoch never returns.
     """
-    yield _line(True, "myid", state.my_id)
+
+    def __init__(self) -> None:
+        self._lines: dict[Entry, Line] = {}
+
+    def format(self, state: SentinelState) -> list[Line]:
+        """Return the statements for the whole state.
+
+        An option that has its default value is written only if the file already has a line for it.
+        """
+        known = self._lines
+        lines = {entry: known.get(entry) or _format_entry(*entry) for entry in _list_entries(state)}
+        self._lines = lines
+        return list(lines.values())
+
+
+def _list_entries(state: SentinelState) -> Iterator[Entry]:
+    yield True, "myid", state.my_id
     deny = state.deny_scripts_reconfig
-    yield _line(not deny, "deny-scripts-reconfig", _format_bool(deny))
+    yield not deny, "deny-scripts-reconfig", _format_bool(deny)
     resolve = state.resolve_hostnames
-    yield _line(resolve, "resolve-hostnames", _format_bool(resolve))
+    yield resolve, "resolve-hostnames", _format_bool(resolve)
     announce = state.announce_hostnames
-    yield _line(announce, "announce-hostnames", _format_bool(announce))
+    yield announce, "announce-hostnames", _format_bool(announce)
     for cluster in state.clusters.values():
-        yield from _format_cluster(state, cluster)
+        yield from _list_cluster_entries(state, cluster)
     for master in state.masters.values():
-        yield from _format_master(state, master)
-    yield _line(True, "current-epoch", str(state.current_epoch))
+        yield from _list_master_entries(state, master)
+    yield True, "current-epoch", str(state.current_epoch)
     if state.acceptor.voter:
-        yield _line(True, "sync-voter", state.acceptor.voter)
+        yield True, "sync-voter", state.acceptor.voter
     for shard, vote in state.acceptor.votes.items():
-        yield _format_vote(shard, vote)
+        yield True, "sync-vote", shard, vote
     for name, acceptor in state.catalogs.items():
-        yield from _format_catalog(name, acceptor)
+        for text in acceptor.dump():
+            yield True, "sync-catalog", name, text
     if state.announce_ip:
-        yield _line(True, "announce-ip", state.announce_ip)
-    yield _line(state.announce_port != 0, "announce-port", str(state.announce_port))
+        yield True, "announce-ip", state.announce_ip
+    yield state.announce_port != 0, "announce-port", str(state.announce_port)
     for translation in state.translations:
-        yield _line(True, "announce-for", *translation.words)
+        yield True, "announce-for", *translation.words
     if state.sentinel_user:
-        yield _line(True, "sentinel-user", state.sentinel_user)
+        yield True, "sentinel-user", state.sentinel_user
     if state.sentinel_pass:
-        yield _line(True, "sentinel-pass", state.sentinel_pass)
+        yield True, "sentinel-pass", state.sentinel_pass
 
 
-def _format_catalog(name: str, acceptor: CatalogAcceptor) -> Iterable[Line]:
-    # Catalog lines may be long, so they bypass the LRU cache of `_line`. Instead, `_catalog_lines`
-    # keeps each cluster catalog's lines from the previous call for reuse.
-    known = _catalog_lines.get(acceptor, {})
-    lines = _catalog_lines[acceptor] = {
-        text: known.get(text) or _line.__wrapped__(True, "sync-catalog", name, text)
-        for text in acceptor.dump()
-    }
-    return lines.values()
-
-
-def _format_cluster(state: SentinelState, cluster: MonitoredCluster) -> Iterator[Line]:
+def _list_cluster_entries(state: SentinelState, cluster: MonitoredCluster) -> Iterator[Entry]:
     name = cluster.name
     entry = _format_address(state, cluster.address)
-    yield _line(True, "monitor-cluster", name, *entry, str(cluster.options.quorum))
-    yield from _format_options(name, cluster.options, None)
+    yield True, "monitor-cluster", name, *entry, str(cluster.options.quorum)
+    yield from _list_option_entries(name, cluster.options, None)
     if cluster.catalog:
-        yield _line(True, "known-catalog", name, cluster.catalog)
+        yield True, "known-catalog", name, cluster.catalog
 
 
-def _format_master(state: SentinelState, master: Master) -> Iterator[Line]:
+def _list_master_entries(state: SentinelState, master: Master) -> Iterator[Entry]:
     name = master.name
     current = master.current_address
     if master.cluster is None:
-        yield _line(
-            True, "monitor", name, *_format_address(state, current), str(master.options.quorum)
-        )
+        yield True, "monitor", name, *_format_address(state, current), str(master.options.quorum)
     common = master.cluster.options if master.cluster is not None else None
-    yield from _format_options(name, master.options, common)
+    yield from _list_option_entries(name, master.options, common)
     if master.cluster is None:
-        yield _line(True, "config-epoch", name, str(master.config_epoch))
-    yield _line(True, "leader-epoch", name, str(master.leader_epoch))
+        yield True, "config-epoch", name, str(master.config_epoch)
+    yield True, "leader-epoch", name, str(master.leader_epoch)
     for replica in master.replicas.values() if master.cluster is None else ():
         address = replica.address
         if address.is_same(current):
             # During a failover, the promoted replica is saved as the master, so save the old master
             # as a replica.
             address = master.address
-        yield _line(True, "known-replica", name, *_format_address(state, address))
+        yield True, "known-replica", name, *_format_address(state, address)
     for peer in master.peers.values():
-        yield _line(
-            True, "known-sentinel", name, *_format_address(state, peer.address), peer.run_id
-        )
+        yield True, "known-sentinel", name, *_format_address(state, peer.address), peer.run_id
 
 
-def _format_options(
+def _list_option_entries(
     name: str, options: MonitorOptions, common: MonitorOptions | None
-) -> Iterator[Line]:
+) -> Iterator[Entry]:
     """Yield the statements for the options of a master or cluster.
 
     For a shard, ``common`` holds its cluster's options, and only the shard's overrides are written.
@@ -577,9 +576,9 @@ def _format_options(
     ):
         number: int = getattr(options, attribute)
         if common is None:
-            yield _line(number != default, option, name, str(number))
+            yield number != default, option, name, str(number)
         elif number != getattr(common, attribute):
-            yield _line(True, option, name, str(number))
+            yield True, option, name, str(number)
     for option, attribute in (
         ("notification-script", "notification_script"),
         ("client-reconfig-script", "client_reconfig_script"),
@@ -588,10 +587,10 @@ def _format_options(
     ):
         text: str = getattr(options, attribute)
         if text and (common is None or text != getattr(common, attribute)):
-            yield _line(True, option, name, text)
+            yield True, option, name, text
     if common is None or options.renamed_commands != common.renamed_commands:
         for old, new in options.renamed_commands.items():
-            yield _line(True, "rename-command", name, old, new)
+            yield True, "rename-command", name, old, new
 
 
 def _format_address(state: SentinelState, address: InstanceAddress) -> tuple[str, str]:
@@ -599,13 +598,8 @@ def _format_address(state: SentinelState, address: InstanceAddress) -> tuple[str
     return host, str(address.port)
 
 
-@lru_cache(maxsize=MAX_CACHED_LINES)
-def _format_vote(shard: str, vote: Vote[Record]) -> Line:
-    return _line(True, "sync-vote", shard, decode(codec.encode(vote)))
-
-
-@lru_cache(maxsize=MAX_CACHED_LINES)
-def _line(force: bool, name: str, *words: str) -> Line:
+def _format_entry(force: bool, name: str, *arguments: str | Vote[Record]) -> Line:
+    words = [each if isinstance(each, str) else decode(codec.encode(each)) for each in arguments]
     subject = _subject(name, words[0]) if name in PER_MASTER else _subject(name)
     quoted = [quote_if_needed(encode(word)) for word in ("sentinel", name, *words)]
     return subject, b" ".join(quoted), force
@@ -639,6 +633,7 @@ class ConfigFile:
         self._lines: Sequence[Line] = ()  # the lines of the last save
         self._values: Mapping[str, object] = {}  # the values that `_directives` was built from
         self._directives: list[Line] = []
+        self._formatter = StateFormatter()
         self._warn = once_per_text(config.warn)
 
     def draft(self, state: SentinelState) -> list[Line]:
@@ -648,7 +643,7 @@ class ConfigFile:
         if self._values != config.snapshot:
             self._values = dict(config.snapshot)
             self._directives = [line for line in describe_directives(config) if line[0] != "save"]
-        return [*self._directives, *describe_statements(config), *format_state(state)]
+        return [*self._directives, *describe_statements(config), *self._formatter.format(state)]
 
     def save(self, lines: Sequence[Line], number: int) -> None:
         """Write these lines into the file, and flush it to disk. Raises OSError.

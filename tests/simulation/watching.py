@@ -11,7 +11,7 @@ from sentrio.node.config.settings import Statement
 from sentrio.node.protocol.resp import Error, Reply
 from sentrio.node.protocol.words import split_words
 from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS
-from sentrio.sentinel.config_file import ConfigReader, format_state
+from sentrio.sentinel.config_file import ConfigReader, StateFormatter
 from sentrio.sentinel.connections import STATELESS_COMMANDS
 from sentrio.sentinel.monitor.driver import ConnectionType, InstanceRequest
 from sentrio.sentinel.monitor.links import HELLO_CHANNEL
@@ -49,6 +49,7 @@ class Sentinel(Host):
         self.lateness = self.draw.choice([0.0005, 0.0005, 0.01, 0.05])
         self.machine: SentinelMachine
         self.disk: list[bytes] = []
+        self._formatter = StateFormatter()
         self.facts: dict[str, tuple[float, Facts]] = {}
         # When to crash: "before" or "after" the next save, "told" after the next vote, "" never.
         self.crash_at = ""
@@ -138,7 +139,7 @@ class Sentinel(Host):
     # The disk.
 
     def _lines(self) -> list[bytes]:
-        return [text for _, text, force in format_state(self.machine.state) if force]
+        return [text for _, text, force in self._formatter.format(self.machine.state) if force]
 
     def _save_now(self) -> None:
         self.machine.context.unsaved = False

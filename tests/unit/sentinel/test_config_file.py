@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import errno
 import random
+import tracemalloc
 from pathlib import Path
 
 import pytest
 
 from sentrio.node.config import ConfigFileError
+from sentrio.node.consensus.votes import Ballot, Vote
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.sentinel.checksums import remove_checksums
-from sentrio.sentinel.config_file import ConfigFile, format_state
+from sentrio.sentinel.config_file import ConfigFile, StateFormatter
 from sentrio.sentinel.monitor.state import (
     FAILOVER_IN_PROGRESS,
     RECONF_SLAVES,
@@ -122,7 +124,7 @@ def test_the_order_of_lines_does_not_matter(tmp_path: Path) -> None:
     lines = REAL.splitlines()
     random.Random(1).shuffle(lines)
     second, _ = parse(tmp_path / "b", "\n".join(lines))
-    assert list(format_state(first)) == list(format_state(second))
+    assert StateFormatter().format(first) == StateFormatter().format(second)
 
 
 def make_state(seed: int) -> SentinelState:
@@ -169,7 +171,7 @@ def test_written_state_is_read_back(tmp_path: Path, seed: int) -> None:
     file = ConfigFile(config, SYSTEM_FILES)
     file.save(file.draft(state), 1)
     again, _ = parse(path, path.read_text())
-    assert list(format_state(again)) == list(format_state(state))
+    assert StateFormatter().format(again) == StateFormatter().format(state)
 
 
 def test_after_a_promotion_the_master_is_the_new_one(tmp_path: Path) -> None:
@@ -350,6 +352,24 @@ def test_a_save_is_on_disk_when_it_returns(tmp_path: Path) -> None:
     (tmp_path / "sentinel.conf").write_text("")
     file.save(file.draft(state), 3)
     assert len(files.log) == 9  # the copy that is set aside, and the file
+
+
+def test_outdated_votes_and_epochs_take_no_memory() -> None:
+    state, formatter = SentinelState(ID), StateFormatter()
+
+    def vote(epochs: range) -> int:
+        for epoch in epochs:
+            state.current_epoch = epoch
+            state.acceptor.votes["shop"] = Vote(promised=Ballot(epoch, PEER))
+            assert any(text.endswith(b"epoch %d" % epoch) for _, text, _ in formatter.format(state))
+        return tracemalloc.get_traced_memory()[0]
+
+    tracemalloc.start()
+    try:
+        before, after = vote(range(1, 100)), vote(range(100, 1000))
+    finally:
+        tracemalloc.stop()
+    assert after - before < 100_000
 
 
 def test_the_example_is_a_valid_file(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from sentrio.node.config import ConfigFileError, make_config
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.replication.sync.protocol.messages import VoteRequest, VoteResponse
 from sentrio.sentinel.checksums import MARKER, find_damage, remove_checksums
-from sentrio.sentinel.config_file import ConfigReader, format_state, read_config
+from sentrio.sentinel.config_file import ConfigReader, StateFormatter, read_config
 from sentrio.sentinel.monitor.state import SentinelState
 from tests.support.clients.wire import OK
 from tests.unit.node.replication.sync.protocol.records import BASE, REPORT
@@ -86,8 +86,8 @@ def check_state(state: SentinelState, original: SentinelState) -> None:
     master, voted = state.masters["shop"], original.masters["shop"].leader_epoch
     if master.leader_epoch == original.current_epoch:  # in place of a vote that was lost
         master.leader_epoch = voted
-    lines, known = set(format_state(state)), set(format_state(original))
-    assert lines <= known | set(format_state(blank))
+    lines, known = set(StateFormatter().format(state)), set(StateFormatter().format(original))
+    assert lines <= known | set(StateFormatter().format(blank))
     if state.acceptor.voter:
         assert {line for line in known if b" sync-" in line[1]} <= lines
 

@@ -12,7 +12,7 @@ from sentrio.node.config.settings import Statement
 from sentrio.node.protocol.resp import Reply
 from sentrio.node.protocol.slots import parse_slots
 from sentrio.node.protocol.words import split_words
-from sentrio.sentinel.config_file import ConfigReader, format_state
+from sentrio.sentinel.config_file import ConfigReader, StateFormatter
 from sentrio.sentinel.monitor.driver import InstanceRequest
 from sentrio.sentinel.monitor.machine import SentinelMachine
 from sentrio.sentinel.monitor.state import InstanceLink, Master, MonitoredCluster, SentinelState
@@ -54,7 +54,8 @@ class ClusterStage(Stage):
 
     def read_file(self) -> list[str]:
         """Return the lines that the sentinel would save."""
-        return [text.decode() for _, text, force in format_state(self.machine.state) if force]
+        lines = StateFormatter().format(self.machine.state)
+        return [text.decode() for _, text, force in lines if force]
 
     @property
     def cluster(self) -> MonitoredCluster:
