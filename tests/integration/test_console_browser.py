@@ -134,7 +134,12 @@ def test_a_failover_is_watched_live(page: Page, deployment: Deployment) -> None:
 
     master = find_master(page)
     confirm(page, f"Pause {master}")
+    resume = page.get_by_role("button", name=f"Resume {master}", exact=True)
+    resume.focus()
     expect(last).to_have_text(re.compile(rf"{master} →.*Unplanned.*stopped responding", re.DOTALL))
+    # The failover moves the old master's row, and the keyboard's focus must follow.
+    expect(page.locator(".process .address").first).not_to_have_text(master)
+    expect(resume).to_be_focused()
     press(page, f"Resume {master}")
     expect(page.locator("#health")).to_have_text("Healthy")
     master = find_master(page)

@@ -34,6 +34,20 @@ function morph(old, fresh) {
   for (const child of before.slice(after.length)) child.remove();
 }
 
+/** Update the live regions. If that replaces the focused control, focus the one with its label. */
+function update(page) {
+  const focused = document.activeElement;
+  for (const region of document.querySelectorAll("[data-live]")) {
+    const fresh = page.getElementById(region.id);
+    if (fresh) morph(region, fresh);
+  }
+  // A failover reorders the rows of a shard. The label names both the action and its server.
+  const label = focused?.getAttribute("aria-label");
+  if (label && !focused.isConnected) {
+    document.querySelector(`[aria-label="${CSS.escape(label)}"]`)?.focus({ preventScroll: true });
+  }
+}
+
 let isRefreshing = false;
 let isOutdated = false;
 
@@ -46,11 +60,7 @@ async function refresh() {
     let isOffline = true;
     try {
       const response = await request(document.body.dataset.source);
-      const page = await parse(response);
-      for (const region of document.querySelectorAll("[data-live]")) {
-        const fresh = page.getElementById(region.id);
-        if (fresh) morph(region, fresh);
-      }
+      update(await parse(response));
       isOffline = !response.ok;
     } catch (error) {
       if (error.name !== "TypeError" && !(error instanceof DOMException)) throw error;
