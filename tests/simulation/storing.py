@@ -176,7 +176,10 @@ class StoringPeer(Peer, SlotMigrationDriver):
         assert isinstance(word, str)
         logged: Entry = (word, *rest)
         self._execute(logged)
-        self._log(logged)
+        # A demoted master may still be cleaning up an import. As on any replica, its own changes do
+        # not advance its offset, or it would skip entries of its master.
+        if self.machine.myself.is_master:
+            self._log(logged)
 
     def _log(self, entry: Entry) -> None:
         self.entries.append(entry)

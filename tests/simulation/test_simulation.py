@@ -156,9 +156,9 @@ def _pause_nothing(moves: SlotMoves) -> None:
     """Let clients write to slots that are changing their owner."""
 
 
-def _mix_old_keys(peer: StoringPeer, move: SlotMove) -> bool:
+def _mix_old_keys(peer: StoringPeer, move: SlotMove) -> int:
     """Import slots although their old keys are still being deleted."""
-    return True
+    return 0
 
 
 def run_until_broken(world: str) -> None:
@@ -179,7 +179,7 @@ def run_until_broken(world: str) -> None:
         long("sentinel", LeaderElection, "vote", _vote_for_all),
         long("sentinel", selection, "_rank", _rank_by_id),
         ("moves", SlotMoves, "apply_pauses", _pause_nothing),
-        long("moves", StoringPeer, "is_empty", _mix_old_keys),
+        long("moves", StoringPeer, "find_leftovers", _mix_old_keys),
     ],
 )
 def test_simulation_detects_an_injected_bug(
