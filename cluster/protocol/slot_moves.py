@@ -709,6 +709,7 @@ class SlotMoves(ABC):
             self._state.stale_slots |= lost
             machine.save()
             machine.driver.delete_keys(lost)
+        self.driver.report_end(move)
 
 
 def parse_ranges(bounds: list[int]) -> list[tuple[int, int]]:

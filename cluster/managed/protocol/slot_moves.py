@@ -211,8 +211,6 @@ class ManagedMoves(SlotMoves):
     def _resolve_inherited_import(self, move: SlotMove) -> None:
         if self._shard.is_registered or not self._shard.is_active:
             super()._resolve_inherited_import(move)
-            if move.state == SUCCESS:
-                self.driver.report_end(move)
 
     def _check_transition(self, move: SlotMove, state: str) -> None:
         super()._check_transition(move, state)

@@ -43,6 +43,7 @@ class Connections(SlotMigrationDriver):
         self.stage = stage
         self.actions: list[str] = []
         self.old = 0
+        self.reported: list[str] = []  # the states in which imports have ended
 
     def connect(self, move: SlotMove, target: ClusterNode) -> None:
         self.actions.append(f"connect {target.name[0]}")
@@ -64,6 +65,9 @@ class Connections(SlotMigrationDriver):
 
     def find_leftovers(self, move: SlotMove) -> int:
         return self.old & move.slots
+
+    def report_end(self, move: SlotMove) -> None:
+        self.reported.append(move.state)
 
     def discard(self, move: SlotMove) -> None:
         self.actions.append("discard")
@@ -263,7 +267,7 @@ def test_a_failover_waits_for_a_target_that_may_take_slots() -> None:
 def test_a_promoted_replica_keeps_slots_that_its_master_had_imported() -> None:
     """It has not heard yet how the import has ended. One of the slots has moved on since."""
     stage = Stage("ab", m="a")
-    begin(stage)
+    driver = begin(stage)
     moves = stage.machine.slot_moves
     moves.observe(NAME, [(0, 1)], full_name("b"), stage.now)
     stage.fakes["b"].slots |= 1
@@ -276,6 +280,7 @@ def test_a_promoted_replica_keeps_slots_that_its_master_had_imported() -> None:
     assert moves.all[0].state == SUCCESS
     assert [action for action in stage.actions if action.startswith("delete")] == ["delete 0"]
     assert stage.machine.state.stale_slots == 1
+    assert driver.reported == [SUCCESS]  # or the other replicas would go on hiding the keys
 
 
 def test_an_import_waits_until_old_keys_are_deleted() -> None:
