@@ -206,6 +206,7 @@ class StoringPeer(Peer, SlotMigrationDriver):
                 self.keys.pop(slot, None)
             case ("FLUSHALL",):
                 self.keys = {}
+                self.imports = {}  # a flush ends them, even if no FINISH follows
                 self.flushes += 1
             case "ESTABLISH", str(name), *_:
                 self.imports[name] = entry
