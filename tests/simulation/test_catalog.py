@@ -434,7 +434,7 @@ def test_a_new_address_is_adopted_although_the_old_link_seems_open() -> None:
         moved.start()
         await await_address(cluster, viewer, moved, name)
 
-    # The viewer neither gives up the link, nor regards the node's last packet as old.
+    # With this long timeout, the viewer keeps its link to the old address open.
     run_scenario(scenario, "cluster-node-timeout 60000")
 
 

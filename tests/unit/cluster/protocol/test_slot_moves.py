@@ -118,7 +118,7 @@ def test_export_and_import_send_the_expected_messages() -> None:
 
 
 def test_an_export_that_fails_on_its_last_changes_pauses_no_writes() -> None:
-    """For example, those changes may include a FLUSHALL."""
+    """Sending the changes can fail a move, for example if one of them is a FLUSHALL."""
 
     class Failing(Connections):
         def flush(self, move: SlotMove) -> None:
