@@ -32,6 +32,7 @@ from tests.simulation.moves import MovesWorld
 from tests.simulation.progress import run_progress
 from tests.simulation.replication import run_replication
 from tests.simulation.sentinel import SentinelWorld
+from tests.simulation.ten_shards import run_ten_shards
 from tests.simulation.trace import Trace
 
 World = Callable[[int, TextIO | None], tuple[Trace, dict[str, int]]]
@@ -57,4 +58,5 @@ WORLDS: Final[dict[str, World]] = {
     "sentinel": SentinelWorld.run_seed,
     "shop": run_shop,
     "sync": SyncWorld.run_seed,
+    "ten-shards": run_ten_shards,
 }

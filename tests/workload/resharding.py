@@ -8,7 +8,7 @@ from contextlib import closing
 
 from rich.console import Console
 
-from sentrio.cluster.operator.admin.membership import del_node
+from sentrio.cluster.operator.admin.membership import create, del_node
 from sentrio.cluster.operator.admin.recovery import recover
 from sentrio.cluster.operator.cli.display import PLAIN_WIDTH, Display
 from sentrio.cluster.operator.model.errors import EXPECTED_ERRORS, find_failure
@@ -72,6 +72,16 @@ async def _try(command: Awaitable[object], display: Display) -> str:
         display.bad(str(error))
         return str(error)
     return ""
+
+
+async def create_cluster(cluster: Cluster, replicas: int) -> None:
+    """Run `sentrio cluster create` once, with all nodes. Raises Broken if it fails."""
+    platform = cluster.platform
+    display = _make_display(platform)
+    addresses = [Address(node.host, platform.port) for node in cluster.nodes]
+    with closing(NodePool(platform.connector, addresses[0], cluster.credentials, 10)) as pool:
+        if problem := await _try(create(pool, addresses, replicas, display), display):
+            raise Broken(f"the cluster has not formed: {problem}")
 
 
 async def move_slot(cluster: Cluster, slot: int, target: Shard, *, key_by_key: bool) -> None:

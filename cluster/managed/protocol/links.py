@@ -3,8 +3,8 @@
 A node admits only managed nodes with the same catalog. A node without a catalog takes that of the
 first member that it meets. Pings carry no gossip, and their claims to slots decide nothing. They
 announce the sender's promotion and its epoch of the catalog. A node regularly pings only its own
-shard and the nodes to which it has sent a message, so its idle traffic does not grow with the
-cluster.
+shard, the nodes to which it has sent a message, and those whose pings contradict the catalog. So
+its idle traffic does not grow with the cluster.
 
 Redis links every node with every other. With 100 nodes, setting up those 9,900 links takes longer
 than the rest of the startup, and the catalog makes most of them unnecessary. So in a cluster of
@@ -52,6 +52,8 @@ MAX_DIALS: Final = 12
 HANDSHAKE_TIMEOUT_MS: Final = 15_000
 # Pings to random nodes serve only to detect silently broken links.
 RANDOM_PING_INTERVAL_MS: Final = 15_000
+# How often a node is pinged while its last ping contradicts the catalog.
+DISPUTED_PING_INTERVAL_MS: Final = 500
 
 
 class ManagedPeers(BusPeers):
@@ -191,8 +193,9 @@ class ManagedPeers(BusPeers):
     # Sending pings.
 
     def list_watched(self) -> list[ClusterNode]:
-        shard = self._state.myself.shard
-        return [n for n in self._state.others() if n.shard == shard or n.flags & HANDSHAKE]
+        shard, disputed = self._state.myself.shard, self._view.disputed
+        others = self._state.others()
+        return [n for n in others if n.shard == shard or n.flags & HANDSHAKE or n in disputed]
 
     def ping_random_node(self) -> None:
         if self._machine.now - self._sampled_at >= RANDOM_PING_INTERVAL_MS:
@@ -205,6 +208,10 @@ class ManagedPeers(BusPeers):
     def find_ping_time(self, node: ClusterNode) -> int:
         due = super().find_ping_time(node)
         view = self._view
+        if node in view.disputed:
+            # The pongs must be frequent enough to keep the node in contact.
+            interval = min(DISPUTED_PING_INTERVAL_MS, self._settings.node_timeout // 4)
+            return node.pong_received + interval
         # While the sentinels are silent, only pings can show whether this node is cut off. A large
         # cluster does without, since its sentinels may be silent due to overload.
         if node.used_at > node.pong_received or not (view.is_current or view.is_sparse):

@@ -94,6 +94,7 @@ class ManagedMachine(Machine):
             return
         self._scan_due = now + min(len(self.state.nodes) * SCAN_MS_PER_NODE, MAX_SCAN_INTERVAL_MS)
         self.catalog.advance()
+        self.catalog.view.reconcile()
         self.peers.announce_changes()
         if self.announcer.has_subscribers:
             self.peers.link_to_all(now)

@@ -1,4 +1,11 @@
-"""Makes a node's view of the other nodes and their slots follow the catalog."""
+"""Makes a node's view of the other nodes and their slots follow the catalog.
+
+A node's role and names arrive on two paths: in its own pings, and in its entry of the catalog.
+Either can be the later one, and pings can be lost or overtake each other. Most pairs of nodes also
+exchange no regular pings, which would correct a mistake. So the view is compared with the catalog
+in every scan, and **no difference is left standing:** a node that is in contact is pinged until the
+two agree, and for any other node the catalog wins.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +44,7 @@ class CatalogView:
     """The catalog's topology, and the code that applies it to the cluster state.
 
     announcements   the last announcement of each node, by node ID
+    disputed        the nodes in contact whose pings and catalog entries differ
     epoch           the epoch of this node's copy of the catalog, or 0 if it has none yet
     is_current      this node has a copy, and a majority of the sentinels answers its polls
     """
@@ -44,6 +52,7 @@ class CatalogView:
     def __init__(self, machine: MachineCore, driver: ShardDriver) -> None:
         self.topology = CatalogTopology()
         self.announcements: dict[str, Announcement] = {}
+        self.disputed: set[ClusterNode] = set()
         self.epoch = 0
         self.is_current = False
         self._driver = driver
@@ -93,11 +102,13 @@ class CatalogView:
         """Forget the catalog, because this node leaves the cluster."""
         self.topology = CatalogTopology()
         self.epoch, self.is_current = 0, False
+        self.disputed.clear()
         self._promotions.clear()
 
     def forget(self, node: ClusterNode) -> None:
         """Forget what a node's last ping said about its catalog and its promotion."""
         self.announcements.pop(node.name, None)
+        self.disputed.discard(node)
 
     def announce(self, node: ClusterNode, announcement: Announcement) -> None:
         """Record a node's announcement. A promotion applies even before the catalog lists it.
@@ -129,20 +140,58 @@ class CatalogView:
                 self._update_node(name, topology.nodes[name], before.get(name))
             elif name in topology.removed:
                 self._remove_node(name)
-        shards = {name for _, name in changed if name in topology.shards}
-        for name, entry in topology.nodes.items():
-            node = self._state.find(name) if name in others or entry.shard in shards else None
-            if node is not None and node is not self._state.myself:
-                if not self._is_in_contact(node):
-                    self._adopt_role(node, entry)
         for shard, (promoted, _) in list(self._promotions.items()):
             if shard not in topology.shards or promoted <= topology.shards[shard].master_epoch:
                 del self._promotions[shard]
-        for _, name in changed:
-            if name in topology.shards:
-                self._adopt_master(name, topology.shards[name])
+        self._compare_nodes()
         self._is_stale = True
         return names
+
+    def reconcile(self) -> None:
+        """Compare all nodes with their entries, unless this copy of the catalog may be outdated."""
+        if self.is_current:
+            self._compare_nodes()
+        else:
+            self.disputed.clear()
+
+    def _compare_nodes(self) -> None:
+        self.disputed.clear()
+        topology = self.topology
+        for node in self._state.others():
+            entry = topology.nodes.get(node.name)
+            if entry is None:
+                # A removed node is kept while it is this node's master, or while it rejoins.
+                if node.name in topology.removed and not self._is_in_contact(node):
+                    self._remove_node(node.name)
+            elif self._differs(node, entry):
+                if self._is_in_contact(node):
+                    self.disputed.add(node)
+                else:
+                    self._adopt_entry(node, entry)
+
+    def _differs(self, node: ClusterNode, entry: NodeEntry) -> bool:
+        master = self._find_master(node, entry)
+        return (
+            node.is_master != (not master)
+            or (node.master.name if node.master else "") != master
+            or node.shard != entry.shard
+            or (node.hostname, node.human_name) != (entry.hostname, entry.human_name)
+            or node.client_addresses.text != entry.client_addresses
+            or (entry.offset != 0 and node.offset == 0)
+        )
+
+    def _find_master(self, node: ClusterNode, entry: NodeEntry) -> str:
+        """Return the ID of the master that a node follows, or "" if the node is a master.
+
+        An entry never undoes a failover. The promoted node stays a master until the catalog has
+        that promotion, and its predecessor stays its replica even if it has died before saying so.
+        """
+        head = self.find_head(entry.shard) if entry.shard in self.topology.shards else None
+        if head is not None and node.master is head:
+            return head.name
+        if head is node and entry.shard in self._promotions:
+            return ""
+        return self.topology.find_master(node.name, entry)
 
     def _is_in_contact(self, node: ClusterNode) -> bool:
         """Return whether a node has sent packets recently.
@@ -172,11 +221,6 @@ class CatalogView:
             has_answered = node.link is not None and node.pong_received > node.link.created
             if has_moved or not has_answered:
                 self._adopt_address(node, entry)
-        if not self._is_in_contact(node):
-            node.hostname, node.human_name = entry.hostname, entry.human_name
-            node.offset = node.offset or entry.offset
-            machine.learn_client_addresses(node, entry.client_addresses)
-            machine.save()
 
     def _adopt_address(self, node: ClusterNode, entry: NodeEntry) -> None:
         if entry.ip and node.address != entry.address:
@@ -191,19 +235,24 @@ class CatalogView:
             machine.log("notice", f"Node {name} has been removed from the cluster")
             machine.forget(node, machine.now)
 
-    def _adopt_role(self, node: ClusterNode, entry: NodeEntry) -> None:
+    def _adopt_entry(self, node: ClusterNode, entry: NodeEntry) -> None:
+        machine = self._machine
         state = self._state
-        master = state.find(self.topology.find_master(node.name, entry))
-        before = (node.flags, node.master, node.shard)
-        if not entry.master:
+        name = self._find_master(node, entry)
+        if not name:
             state.make_master(node)
-        elif master is not None and master is not node:
+        elif (master := state.find(name)) is not None and master is not node:
             state.unassign_all(node)
             state.set_master(node, master)
         node.shard = entry.shard
-        if before != (node.flags, node.master, node.shard):
-            self._machine.save()
-            self._machine.recheck_state()
+        node.hostname, node.human_name = entry.hostname, entry.human_name
+        node.offset = node.offset or entry.offset
+        machine.learn_client_addresses(node, entry.client_addresses)
+        # If the node's master is still unknown here, each scan tries again, and must cost no write.
+        if not self._differs(node, entry):
+            machine.save()
+        machine.recheck_state()
+        self._is_stale = True
 
     def _adopt_master(self, shard: str, entry: ShardEntry) -> None:
         node = self._state.find(entry.master)
@@ -218,7 +267,7 @@ class CatalogView:
     # Applying the catalog to the cluster state.
 
     def refresh(self) -> None:
-        """Apply the catalog's failure flags and slot owners, if the state may be stale."""
+        """Apply the catalog's failures, config epochs and slots, if the state may be stale."""
         if not self._is_stale:
             return
         self._is_stale = False
@@ -227,13 +276,12 @@ class CatalogView:
             entry = topology.nodes.get(node.name)
             if entry is not None:
                 self._adopt_health(node, entry)
-                if node.is_replica and node.master is None:
-                    self._adopt_role(node, entry)
         # If the sentinels have recorded this node as a master, only `ShardSlots` may change the
         # slots that it owns.
         own = self._driver.shard_id() if self._driver.membership() is Membership.MASTER else ""
         kept = slot_bits(self._state.myself.slots) if own else 0
         for name, shard in topology.shards.items():
+            self._adopt_master(name, shard)
             head = self.find_head(name)
             if head is not None and name != own:
                 self._place_slots(head, shard, kept)
