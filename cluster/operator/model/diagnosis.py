@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
 from sentrio.cluster.operator.model.guarantees import find_sync_problems
 from sentrio.cluster.operator.model.ranges import format_ranges
 from sentrio.cluster.operator.model.topology import Member, Topology
+from sentrio.node.client.topology import NodeLine
 from sentrio.node.protocol.slots import SLOTS
 
 UNCOVERED: Final = "uncovered"
@@ -17,6 +18,7 @@ OPEN: Final = "open"
 DISAGREEMENT: Final = "disagreement"
 CLAIMED_TWICE: Final = "claimed-twice"
 STRAYS: Final = "strays"
+ROLES: Final = "roles"
 EPOCHS: Final = "epochs"
 UNREACHABLE: Final = "unreachable"
 STATE: Final = "state"
@@ -25,6 +27,7 @@ LINK_DOWN: Final = "link-down"
 
 MAX_RANGES_SHOWN: Final = 12
 """The maximum number of slot ranges that one finding lists."""
+MAX_NODES_SHOWN: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +65,19 @@ def diagnose(topology: Topology, strays: Strays | None = None) -> list[Finding]:
         *_find_open_slots(topology),
         *_find_strays(topology, strays or {}),
         *_find_absent(topology),
+        *_find_wrong_roles(topology),
         *_find_epochs(topology),
+        *_find_states(topology),
+    ]
+
+
+def diagnose_views(topology: Topology) -> list[Finding]:
+    """Return the findings that explain why the nodes' views have not converged."""
+    return [
+        *_find_wrong_roles(topology),
+        *_find_disagreement(topology),
+        *_find_absent(topology),
+        *_find_gaps(topology),
         *_find_states(topology),
     ]
 
@@ -166,14 +181,44 @@ def _find_disagreement(topology: Topology) -> list[Finding]:
         return []
     slots = sorted(disputes)
     said = "; ".join(
-        f"{topology.name(owner)} according to "
-        f"{', '.join(topology.name(node_id) for node_id in reporters[:3])}"
-        f"{f' and {len(reporters) - 3} more' if len(reporters) > 3 else ''}"
+        f"{topology.name(owner)} according to {_name_some(topology, reporters)}"
         for owner, reporters in disputes[slots[0]].items()
     )
     ranges = format_ranges(slots, MAX_RANGES_SHOWN)
     text = f"Nodes disagree about the owners of {len(slots)} slots ({ranges})"
     return [Finding(DISAGREEMENT, f"{text}. Slot {slots[0]}: {said}", tuple(slots))]
+
+
+def _find_wrong_roles(topology: Topology) -> list[Finding]:
+    """Return a finding for each node that others lack, or list in another role than its own."""
+    found = []
+    members = list(topology.in_order())
+    for member in members:
+        own = _describe_role(topology, member.me)
+        viewers: dict[str, list[str]] = defaultdict(list)
+        for other in members:
+            seen = _describe_role(topology, other.view.lines.get(member.id))
+            if seen != own:
+                viewers[seen].append(other.id)
+        if viewers:
+            said = "; ".join(
+                f"{seen} according to {_name_some(topology, ids)}" for seen, ids in viewers.items()
+            )
+            text = f"{member.name} is {own}, but {said}"
+            found.append(Finding(ROLES, text, (), (member.id,), warning=True))
+    return found
+
+
+def _describe_role(topology: Topology, line: NodeLine | None) -> str:
+    if line is None:
+        return "unknown"
+    return "a master" if line.is_master else f"a replica of {topology.name(line.master)}"
+
+
+def _name_some(topology: Topology, ids: Sequence[str]) -> str:
+    names = ", ".join(map(topology.name, ids[:MAX_NODES_SHOWN]))
+    rest = len(ids) - MAX_NODES_SHOWN
+    return f"{names} and {rest} more" if rest > 0 else names
 
 
 def _find_open_slots(topology: Topology) -> list[Finding]:
@@ -254,10 +299,8 @@ def _find_epochs(topology: Topology) -> list[Finding]:
 
 
 def _find_states(topology: Topology) -> list[Finding]:
-    bad = [member for member in topology.members.values() if member.state != "ok"]
+    bad = [member.id for member in topology.members.values() if member.state != "ok"]
     if not bad or topology.uncovered():
         return []
-    names = ", ".join(member.name for member in bad[:3])
-    more = f" and {len(bad) - 3} more" if len(bad) > 3 else ""
-    text = f"cluster_state is not ok on {names}{more}"
-    return [Finding(STATE, text, (), tuple(m.id for m in bad), warning=True)]
+    text = f"cluster_state is not ok on {_name_some(topology, bad)}"
+    return [Finding(STATE, text, (), tuple(bad), warning=True)]

@@ -7,6 +7,7 @@ from sentrio.cluster.operator.model.diagnosis import (
     DISAGREEMENT,
     EPOCHS,
     OPEN,
+    ROLES,
     STATE,
     STRAYS,
     UNCOVERED,
@@ -55,6 +56,18 @@ def test_uncovered_slots_and_unreachable_nodes() -> None:
     assert found[1].as_json()["severity"] == "warning"
     assert blocking(found) == found[:1]
     assert [line.id for line in cluster.absent_masters()] == [two.id]
+
+
+def test_nodes_that_have_missed_a_change_of_role_are_named() -> None:
+    one, two, replica = Node(1, FIRST, epoch=1), Node(2, SECOND, epoch=2), Node(3, master=1)
+    views = {one.id: [one, two, Node(3)], two.id: [one, two], replica.id: [one, two, replica]}
+    cluster = Topology({node.id: member(node, views[node.id]) for node in (one, two, replica)})
+    (finding,) = diagnose(cluster)
+    assert (finding.kind, finding.nodes, finding.warning) == (ROLES, (replica.id,), True)
+    assert finding.text.replace(" (00000000)", "") == (
+        "127.0.0.1:7003 is a replica of 127.0.0.1:7001, but a master according to 127.0.0.1:7001; "
+        "unknown according to 127.0.0.1:7002"
+    )
 
 
 def test_two_owners() -> None:
