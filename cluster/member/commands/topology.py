@@ -106,16 +106,12 @@ class TopologyEncoder:
         before = replies.each_shard
         replies.each_shard = {}
         shards: list[bytes] = []
-        state = self._state
-        for node in state.nodes.values():
-            if not node.flags & HANDSHAKE and (not node.flags & REPLICA or node.master is None):
-                cache = replies.each_shard[node.name] = before.get(node.name) or CachedReply(
-                    _encode_shard
-                )
-                members = [
-                    self._describe(member, endpoint, audience) for member in state.shard_of(node)
-                ]
-                shards.append(cache.get((node.slot_ranges, members), protocol).wire)
+        for nodes in _group_by_shard(self._state):
+            head = nodes[0]
+            cache = before.get(head.name) or CachedReply(_encode_shard)
+            replies.each_shard[head.name] = cache
+            members = [self._describe(node, endpoint, audience) for node in nodes]
+            shards.append(cache.get((head.slot_ranges, members), protocol).wire)
         return replies.shards.get(shards, protocol)
 
     def _offset_of(self, node: ClusterNode) -> int:
@@ -138,6 +134,34 @@ class TopologyEncoder:
         tls_port = resolved.tls_port if node.tls_port else 0
         address = (node.name, resolved.kind, resolved.ip, node.hostname, port)
         return (address, tls_port, node.flags & MASTER != 0, offset, health)
+
+
+def _group_by_shard(state: State) -> list[list[ClusterNode]]:
+    """Return the nodes of each shard: its master, the master's replicas, and then the others.
+
+    The others have the shard's ID, but neither slots nor that master. The usual one is a master
+    that has failed and been replaced. A node with slots always heads a shard, since the shard IDs
+    of Redis 7.0 nodes are only guesses.
+    """
+    members = [node for node in state.nodes.values() if not node.flags & HANDSHAKE]
+    heads: dict[str, ClusterNode] = {}
+    for node in members:
+        if node.master is None and node.shard:
+            rival = heads.get(node.shard)
+            if rival is None or _rank_as_head(node) > _rank_as_head(rival):
+                heads[node.shard] = node
+    groups: dict[ClusterNode, list[ClusterNode]] = {}
+    for node in members:
+        if node.master is None and (node.slot_count or heads.get(node.shard, node) is node):
+            groups[node] = state.shard_of(node)
+    for node in members:
+        if node not in groups and node.master not in groups:
+            groups.setdefault(heads.get(node.shard, node), []).append(node)
+    return list(groups.values())
+
+
+def _rank_as_head(node: ClusterNode) -> tuple[bool, bool, bool, int]:
+    return node.slot_count > 0, node.is_master, not node.failed, node.config_epoch
 
 
 def _locate(node: ClusterNode, endpoint: int, tls: bool, audience: Subnet | None) -> NodeEndpoint:

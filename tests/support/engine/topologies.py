@@ -99,20 +99,39 @@ def list_slots(
     return found
 
 
+def group_nodes(state: State) -> list[list[ClusterNode]]:
+    """Return each shard's master and its replicas, and then the other nodes with the shard's ID."""
+    members = [node for node in state.nodes.values() if not node.in_handshake]
+    masters = [node for node in members if node.master is None]
+
+    def find_head(node: ClusterNode) -> ClusterNode:
+        return min(
+            (each for each in masters if node.shard and each.shard == node.shard),
+            key=lambda each: (not each.slot_count, each.is_replica, each.failed, -each.config_epoch),
+            default=node,
+        )
+
+    heads = [node for node in masters if node.slot_count or find_head(node) is node]
+    rest = [node for node in members if node not in heads and node.master not in heads]
+    groups = [
+        [head, *head.replicas, *(node for node in rest if find_head(node) is head)]
+        for head in heads
+    ]
+    return groups + [[node] for node in rest if find_head(node) is node]
+
+
 def list_shards(
     state: State, runs: list[tuple[int, int, ClusterNode]], endpoint: int, offset: int, client: str
 ) -> Reply:
-    """Return an entry for each master, and for each replica whose master is unknown."""
+    """Return an entry for each shard."""
     shards: list[Reply] = []
-    for head in state.nodes.values():
-        if head.in_handshake or head.master is not None:
-            continue
+    for head, *others in group_nodes(state):
         bounds: list[Reply] = []
         for first, last, owner in runs:
             if owner is head:
                 bounds += [first, last]
         nodes: list[Reply] = []
-        for node in (head, *head.replicas):
+        for node in (head, *others):
             known = offset if node is state.myself else node.offset
             health = b"fail" if node.failed else b"online"
             if node.is_replica and not node.failed and not known:

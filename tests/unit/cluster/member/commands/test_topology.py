@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
+import hiredis
 import pytest
 
 from sentrio.cluster.member.commands.topology import MAX_CACHED_AUDIENCES, TopologyEncoder
@@ -15,6 +16,7 @@ from sentrio.cluster.protocol.state import (
     MASTER,
     MYSELF,
     PFAIL,
+    REPLICA,
     ClusterNode,
     State,
     random_name,
@@ -125,6 +127,50 @@ def test_replies_reflect_every_topology_change(seed: int) -> None:
         world.state.check()
         client = world.draw.choice(CLIENTS)
         check_topology(world.topology, world.state, world.endpoint, world.offset, client)
+
+
+def list_shards(state: State) -> list[tuple[list[int], list[str]]]:
+    """Return the bounds of each shard's slots and the names of its nodes, from CLUSTER SHARDS."""
+    reader = hiredis.Reader(encoding="ascii")
+    reader.feed(TopologyEncoder(state, lambda: 1).shards_reply(ENDPOINT_IP, 2).wire)
+    return [(slots, [node[1] for node in nodes]) for _, slots, _, nodes in reader.gets()]
+
+
+def make_shard(*names: str) -> tuple[State, list[ClusterNode]]:
+    """Return a state with masters that have one shard ID, and no slots yet."""
+    nodes = [ClusterNode(name, MASTER, 0) for name in names]
+    nodes[-1].flags |= MYSELF
+    state = State(nodes[-1])
+    state.nodes = {node.name: node for node in nodes}
+    for node in nodes:
+        node.shard = "shard"
+    return state, nodes
+
+
+def test_a_replaced_master_and_its_replica_stay_in_their_shard() -> None:
+    state, (dead, late, heir, replica) = make_shard("dead", "late", "heir", "replica")
+    dead.flags |= FAIL
+    state.set_master(late, dead)
+    state.set_master(replica, heir)
+    assert list_shards(state) == [([], ["heir", "replica", "dead", "late"])]
+    state.move(0b11, heir)
+    assert list_shards(state) == [([0, 1], ["heir", "replica", "dead", "late"])]
+
+
+def test_a_replica_is_listed_in_its_shard_whichever_master_it_still_follows() -> None:
+    state, (orphan, chained, demoted, heir) = make_shard("orphan", "chained", "demoted", "heir")
+    state.move(0b11, heir)
+    orphan.flags = REPLICA
+    state.set_master(chained, demoted)
+    state.set_master(demoted, heir)
+    assert list_shards(state) == [([0, 1], ["heir", "demoted", "orphan", "chained"])]
+
+
+def test_masters_with_slots_are_never_merged() -> None:
+    state, (one, other) = make_shard("one", "other")
+    state.move(0b01, one)
+    state.move(0b10, other)
+    assert list_shards(state) == [([0, 0], ["one"]), ([1, 1], ["other"])]
 
 
 def test_gossip_does_not_invalidate_the_cached_reply() -> None:
