@@ -78,7 +78,6 @@ class MasterSwitch:
         for each in replicas:
             added = self._discovery.add_replica(master, each.host, each.port)
             if added is not None and each is old:
-                added.is_deposed = master.cluster is not None
                 added.is_outdated = master.cluster is None
         master.check()
         context.save()

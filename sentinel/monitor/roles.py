@@ -7,7 +7,8 @@
 - A replica that follows the wrong master is pointed to the right master after ``failover-timeout``.
 - A master that reports the replica role is considered down after a while (:mod:`.failure`).
 
-With an in-sync set there is no need to wait, and :mod:`.records` corrects the roles.
+With an in-sync set there is no need to wait, and :mod:`.records` corrects the roles. The nodes of a
+cluster correct their roles themselves, and keep their clients, which they redirect with MOVED.
 
 (``sentinelRefreshInstanceInfo``.)
 """
@@ -130,26 +131,13 @@ class Roles:
             context.emit_event("verbose", event, instance, f" new reported role is {role}")
         if isinstance(instance, Master) or context.is_tilted(instance.master):
             return
-        if instance.master.cluster is not None:
-            self._disconnect_if_deposed(instance)
-        elif self._records.decides_roles(instance.master):
+        if instance.master.cluster is not None or self._records.decides_roles(instance.master):
             return
-        elif role == "master":
+        if role == "master":
             self._handle_promotion(instance)
         else:
             self._repair(instance)
             self._follow_reconfiguration(instance)
-
-    def _disconnect_if_deposed(self, node: ReplicaInstance) -> None:
-        """Disconnect the clients of a shard's former master, once it owes them no replies.
-
-        Clients that use sentinels do not follow MOVED, but ask again when they reconnect.
-        """
-        owes_replies = node.sync is not None and node.sync.is_holding_replies
-        if node.is_deposed and node.role_reported == "slave" and not owes_replies:
-            node.is_deposed = False
-            argv = [self._context.command(node, "CLIENT"), b"KILL", b"TYPE", b"normal"]
-            self._context.request(node, argv)
 
     def _note_run_id(self, instance: Master | ReplicaInstance, run_id: str) -> None:
         if not run_id or run_id == instance.run_id:

@@ -275,9 +275,6 @@ class ReplicaInstance(Instance):
         self.master_link_up = False
         self.master_link_down_time = 0  # milliseconds; negative if the link has never been up
         self.master_lacks_history = False  # its master restarted and lacks the replica's data
-        # Whether this is the former master of a cluster shard, whose clients have yet to be
-        # disconnected so that they ask the sentinels for the new master.
-        self.is_deposed = False
         # Whether this is a former master that has not yet synchronized with the new master.
         self.is_outdated = False
         self.has_keys = False

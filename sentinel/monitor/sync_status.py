@@ -32,7 +32,6 @@ class SyncStatus:
     master_epoch: int
     has_set: bool
     is_member: bool
-    is_holding_replies: bool
     is_building: bool
 
     @property
@@ -52,6 +51,5 @@ def parse_sync_status(fields: Mapping[str, str]) -> SyncStatus | None:
         parse_integer(fields.get("sync_master_epoch", "")) or 0,
         has_set=fields.get("sync_guarantee", "none") != "none",
         is_member=fields.get("sync_member") == "1",
-        is_holding_replies=fields.get("sync_waiting_replies", "0") != "0",
         is_building=fields.get("module_build_in_progress") == "1",
     )

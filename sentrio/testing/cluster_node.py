@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 from pathlib import Path
-from typing import Final
 
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import NodeLine, View, parse_view
 from sentrio.testing.process import ServerProcess
 from sentrio.testing.programs import NODE, Command
-
-MAX_DISCONNECTIONS: Final = 3  # after a failover, each sentinel may disconnect a node's clients
 
 
 class ClusterNode(ServerProcess):
@@ -61,9 +57,6 @@ class ClusterNode(ServerProcess):
 
             ports = [line.port for line in node.view().lines.values()]
         """
-        for _ in range(MAX_DISCONNECTIONS):
-            with contextlib.suppress(ConnectionResetError):
-                return parse_view(self.call("CLUSTER", "NODES"))
         return parse_view(self.call("CLUSTER", "NODES"))
 
     def myself(self) -> NodeLine:

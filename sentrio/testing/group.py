@@ -470,8 +470,8 @@ class ServerGroup(FaultTarget, Generic[N]):
         for _ in range(MAX_DISCONNECTIONS):
             if self._find_problem():
                 self.wait_until_healthy()
-            # Retry if a connection is closed: after a failover, each sentinel disconnects the
-            # clients of the former master.
+            # Retry if a connection is closed: outside a cluster, the sentinels disconnect the
+            # clients of a former master.
             with suppress(NotHealthy, ConnectionError):
                 return self._reset()
         return self._reset()

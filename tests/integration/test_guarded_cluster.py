@@ -65,8 +65,6 @@ def fail_over(cluster: Cluster, victims: list[ClusterNode]) -> None:
     for victim in victims:
         victim.wait_until_ready()
         heir = heirs[victim.name].id
-        # Each sentinel disconnects the old master's clients once it is a replica, so a request
-        # outside of a wait could be cut off.
         cluster.wait_until(partial(has_returned, victim, heir), "the old master, with its ID")
 
     def is_watched() -> bool:

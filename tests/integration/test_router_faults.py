@@ -100,22 +100,15 @@ def test_requests_for_all_masters_follow_a_failover(
         assert [client.read(), client.read(), client("KEYS", "*")] == [OK, OK, [b"a"]]
 
 
-def test_replicas_have_the_writes_after_wait() -> None:
-    """The cluster is new, because the sentinels disconnect the clients of a former master."""
-    with make_managed_cluster(4, down_after_ms=60_000) as cluster:
-        cluster.form(2, {2: 0, 3: 1})
-        replica = find_replica(cluster, cluster.owner_of(key_slot(b"a")))
-        with (
-            RouterProcess(cluster.nodes) as router,
-            Client(router) as client,
-            Client(replica) as reader,
-        ):
-            assert reader("READONLY") == OK
-            for value in (b"1", b"2", b"3"):
-                assert client("MSET", "a", value, "b", value, "c", value) == OK
-                assert client("WAIT", 1, 0) == 1
-                assert reader("GET", "a") == value
-            assert client("WAIT", 2, 50) == 1
+def test_replicas_have_the_writes_after_wait(cluster: Cluster, router: RouterProcess) -> None:
+    replica = find_replica(cluster, cluster.owner_of(key_slot(b"a")))
+    with Client(router) as client, Client(replica) as reader:
+        assert reader("READONLY") == OK
+        for value in (b"1", b"2", b"3"):
+            assert client("MSET", "a", value, "b", value, "c", value) == OK
+            assert client("WAIT", 1, 0) == 1
+            assert reader("GET", "a") == value
+        assert client("WAIT", 2, 50) == 1
 
 
 @pytest.mark.long

@@ -190,7 +190,7 @@ def test_clients_leave_a_master_that_does_not_answer(sentrio_sentinels: Sentinel
 def test_emptying_survives_a_disconnection(
     sentrio_server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Sentinels disconnect the clients of a former master, perhaps after the test has ended."""
+    """Outside a cluster, sentinels disconnect a former master's clients, even after a test."""
     client = sentrio_server.client()
     client.set("order:1", "new")
 

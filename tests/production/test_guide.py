@@ -431,13 +431,7 @@ def renew_the_certificates(site: Site, writer: Writer) -> None:
     serials, runs, errors = read_serials(), read_run_ids(site), len(writer.errors)
     site.follow("Renew the certificates")
 
-    def are_renewed() -> bool:
-        # The installation spreads the masters, and sentinels then disconnect the nodes' clients.
-        with suppress(redis.ConnectionError):
-            return serials.isdisjoint(read_serials())
-        return False
-
-    wait_until(are_renewed, "new certificates", LIMIT_SECONDS)
+    wait_until(lambda: serials.isdisjoint(read_serials()), "new certificates", LIMIT_SECONDS)
     assert read_run_ids(site) == runs
     assert writer.errors[errors:] == []
 

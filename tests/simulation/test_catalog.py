@@ -15,6 +15,7 @@ import trio
 from sentrio.catalog.messages import CatalogRequest, NodeReport
 from sentrio.catalog.topology import TopologyDraft, format_node
 from sentrio.cluster.managed.protocol.client import IDLE_POLL_MS
+from sentrio.cluster.protocol.message import PONG
 from sentrio.cluster.protocol.state import ClusterNode
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
@@ -23,6 +24,7 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import parse_view
 from sentrio.node.consensus.codec import encode
 from sentrio.node.protocol.slots import SLOTS
+from tests.simulation.everything import Simulation
 from tests.simulation.routed import Scene
 from tests.simulation.sparse_bus import OTHER_KEY, SPARSE, await_catalog, drop_links
 from tests.simulation.two_shards import (
@@ -411,6 +413,85 @@ def test_a_router_follows_a_move_that_its_first_node_cannot_learn_of() -> None:
 
 # Addresses. A node of a large cluster need not connect to the viewer after it has moved, so these
 # tests keep it from doing so, and leave only the catalog.
+
+
+@pytest.mark.parametrize("is_linked", [True, False])
+def test_a_late_ping_does_not_undo_a_change_of_role_for_good(is_linked: bool) -> None:
+    """The ping is from before the sender became a replica, and no other follows by itself."""
+
+    async def scenario(cluster: TwoShards) -> None:
+        viewer, replica = cluster.first[0], cluster.second[1]
+        await await_catalog(cluster)
+        await trio.sleep(IDLE_POLL_MS / 1000)
+        machine, seen = get_machine(viewer), find(viewer, replica)
+        assert seen is not None
+        assert seen.inbound is not None
+        late = get_machine(replica).packet(PONG)
+        get_machine(replica).peers._extend_ping(late, None)
+        late.master, late.offset, late.hostname, late.shard = "", 0, "old.example", "0" * 40
+        machine.receive(seen.inbound, late, machine.now)
+        assert (seen.is_master, seen.hostname) == (True, "old.example")
+        if not is_linked:
+            await drop_links(cluster)
+        # Neither a random ping nor the loss of contact comes so soon.
+        with trio.fail_after(3):
+            await cluster.wait_until(lambda: seen.master is find(viewer, cluster.second[0]))
+        assert (seen.hostname, seen.shard) == ("", get_machine(replica).myself.shard)
+        assert seen.offset
+
+    run_scenario(scenario, SPARSE, "cluster-node-timeout 60000")
+
+
+def test_the_catalog_does_not_undo_a_failover_whose_old_master_died_before_reporting() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        (old, heir), viewer = cluster.first, cluster.second[0]
+        await await_catalog(cluster)
+        name, seen = await cluster.identify(old), find(heir, old)
+        assert seen is not None
+        assert isinstance(cluster.platform, Simulation)
+        cluster.platform.tap(lambda end, data: end.host != old.host or b"SYNC-CATALOG" not in data)
+        await cluster.call(heir, "CLUSTER", "FAILOVER")
+        await cluster.wait_until(lambda: seen.is_replica)
+        old.crash(power=False)
+        await cluster.wait_until(lambda: get_machine(viewer).state.nodes[name].failed)
+        await cluster.wait_until(lambda: seen.failed)
+        assert not get_machine(heir).catalog.view.topology.nodes[name].master
+        assert seen.master is get_machine(heir).myself
+
+    run_scenario(scenario)
+
+
+def test_a_planned_failover_redirects_the_clients_of_a_node() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        old, heir = cluster.first
+        address = Address(old.host, cluster.platform.port)
+        with closing(AsyncConnection(cluster.platform.connector, address, Credentials(), 5)) as one:
+            client_id = await one.call("CLIENT", "ID")
+            assert await one.call("GET", STILL_KEYS[0]) == STILL_KEYS[0]
+            await cluster.call(heir, "CLUSTER", "FAILOVER")
+            await cluster.wait_until(partial(is_recorded, heir))
+            await cluster.settle()
+            await trio.sleep(IDLE_POLL_MS / 1000)  # the sentinel has asked both nodes for INFO
+            with pytest.raises(ErrorReply, match=f"MOVED {SLOT} {heir.host}"):
+                await one.call("SET", STILL_KEYS[0], 1)
+            assert await one.call("CLIENT", "ID") == client_id
+
+    run_scenario(scenario)
+
+
+def test_a_killed_master_stays_in_its_shard() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        (old, heir), viewer = cluster.first, cluster.second[0]
+        names = [(await cluster.identify(node)).encode() for node in (heir, old)]
+        seen = find(viewer, old)
+        assert seen is not None
+        old.crash(power=False)
+        await cluster.wait_until(lambda: seen.failed and not seen.slot_count)
+        shards = await cluster.call(viewer, "CLUSTER", "SHARDS")
+        members = {slots[0]: [node[1] for node in nodes] for _, slots, _, nodes in shards}
+        assert (len(shards), members[0]) == (2, names)
+
+    run_scenario(scenario)
 
 
 async def await_address(cluster: TwoShards, viewer: Process, node: Process, name: str) -> None:

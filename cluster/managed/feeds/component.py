@@ -83,7 +83,7 @@ class MessageFeeds(RoutedSubscribers):
         """Return a connection's feed, which is created by the first call."""
         if session not in self._feeds:
             self._feeds[session] = MessageFeed(session, feed_id, self._state.catalog)
-            # Sentinels disconnect the normal clients of a master that has handed its role over.
+            # A feed has a subscriber's output limits, and survives CLIENT KILL TYPE normal.
             session.client_class = CLASS_PUBSUB
             self.report_status()
         return self._feeds[session]

@@ -33,7 +33,7 @@ from sentrio.cluster.operator.admin.placement import (
 )
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.model.deadline import ProgressDeadline
-from sentrio.cluster.operator.model.errors import Failed, Refused, find_failure
+from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.cluster.operator.model.names import resolve_host
 from sentrio.cluster.operator.model.node_pool import PROGRESS_TIMEOUT_SECONDS, NodePool
 from sentrio.cluster.operator.model.topology import Member, Topology
@@ -41,7 +41,7 @@ from sentrio.cluster.operator.resharding.journal import ReshardJournal
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.reshaping import RebalanceRequest, rebalance
 from sentrio.node.client.address import Address
-from sentrio.node.client.errors import Disconnected, ErrorReply, Unreachable, WrongPassword
+from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import NodeLine
 from sentrio.node.protocol.numerals import human_size
@@ -49,8 +49,6 @@ from sentrio.node.protocol.slots import SLOTS
 
 POLL_INTERVAL_SECONDS: Final = 0.25
 FAILOVER_TIMEOUT_SECONDS: Final = 30.0
-MAX_RESTARTS: Final = 10
-"""How many times a run may start over because a node has closed a connection."""
 LOCK_NAME: Final = "sentrio-form"
 """The client name of the connections that act as a lock between concurrent runs."""
 
@@ -87,24 +85,6 @@ async def form(
             f"A master with {request.replicas} replicas takes {request.replicas + 1} nodes, but "
             f"only {len(request.nodes)} are given."
         )
-    for _ in range(MAX_RESTARTS):
-        try:
-            return await _reconcile(pool, request, options, display)
-        except (Disconnected, ExceptionGroup) as raised:
-            # Sentinels disconnect the clients of a healthy node when they change its role.
-            error = find_failure(raised)
-            if not isinstance(error, Disconnected):
-                raise
-            display.say(f"{error}. Continuing with new connections")
-        pool.close()
-        await trio.sleep(POLL_INTERVAL_SECONDS)
-    return await _reconcile(pool, request, options, display)
-
-
-async def _reconcile(
-    pool: NodePool, request: FormRequest, options: MoveOptions, display: Display
-) -> tuple[dict[str, Any], bool]:
-    """Query the nodes, and carry out the steps that are still needed. See :func:`form`."""
     roll = await _await_nodes(pool, request, display)
     async with _take_turns(pool, next(iter(roll.answering)), display):
         roll = await _call_roll(pool, request.nodes)

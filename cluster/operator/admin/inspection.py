@@ -243,9 +243,6 @@ async def call_all(
         for member in chosen:
             display.say(f"{member.name}: {' '.join(words)}")
         return {"nodes": [member.id for member in chosen]}, True
-    # Use new connections, because the command is not safe to retry. After a failover, the sentinels
-    # may have killed the pooled connections.
-    pool.close()
     answers = await pool.broadcast(chosen, [list(words)])
     replies = []
     ok = True

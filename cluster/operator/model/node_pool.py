@@ -11,6 +11,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.model.deadline import ProgressDeadline
+from sentrio.cluster.operator.model.diagnosis import diagnose_views
 from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.cluster.operator.model.guarantees import read_sync_report
 from sentrio.cluster.operator.model.renewal import RenewingConnection, renew_credentials
@@ -41,15 +42,12 @@ FAILED_NODE_TIMEOUT_SECONDS: Final = 2.0
 """Seconds to wait for a node that other nodes report as failed."""
 PROGRESS_TIMEOUT_SECONDS: Final = 120.0
 """Seconds that a node may start, load or copy its data without any sign of progress."""
+MAX_REASONS: Final = 4
+"""How many disagreements the error of a wait names."""
 MAX_DISCONNECTIONS: Final = 3
-"""How many times an idempotent request is retried after a disconnection. After a failover, each of
-the usual three sentinels may disconnect a node's clients once.
+"""How many times an idempotent request is retried after a disconnection. Outside a cluster, each of
+the usual three sentinels may disconnect the clients of a server whose role it corrects.
 """
-STATUS_QUERIES: Final = (
-    *(("INFO",), ("PING",), ("DBSIZE",), ("COMMAND",), ("PUBSUB",), ("CONFIG", "GET")),
-    *(("ACL", "LIST"), ("CLUSTER", "INFO"), ("CLUSTER", "NODES"), ("CLUSTER", "SLOT-STATS")),
-)
-"""The first words of read-only requests, which are always retried after a disconnection."""
 
 
 async def pause_polling(began: float, interval: float = POLL_INTERVAL_SECONDS) -> None:
@@ -59,10 +57,6 @@ async def pause_polling(began: float, interval: float = POLL_INTERVAL_SECONDS) -
     converge. It is capped at MAX_POLL_INTERVAL_SECONDS, but is never shorter than ``interval``.
     """
     await trio.sleep(max(interval, min(trio.current_time() - began, MAX_POLL_INTERVAL_SECONDS)))
-
-
-def _is_status_query(request: Request) -> bool:
-    return any(tuple(request[:length]) in STATUS_QUERIES for length in (1, 2))
 
 
 class NodePool:
@@ -152,20 +146,20 @@ class NodePool:
     ) -> list[Reply]:
         """Like :meth:`pipeline`, but retry at once if the node closes the connection.
 
-        The requests must be safe to repeat. The retry is needed because sentinels disconnect the
-        clients of a demoted master, even though the node is healthy.
+        The requests must be safe to repeat. A pooled connection may have been closed by a restart,
+        by the server's `timeout`, or by the sentinels of a master that is not in a cluster.
         """
         key = (address, get_node_id(address), database)
         deadline = trio.current_time() + self.timeout
         for _ in range(MAX_DISCONNECTIONS):
             try:
-                return await self._send_once(address, requests, database)
+                return await self.pipeline(address, requests, database)
             except Disconnected:
                 if trio.current_time() >= deadline:
                     raise
             for connection in self._idle.pop(key, ()):
                 connection.close()
-        return await self._send_once(address, requests, database)
+        return await self.pipeline(address, requests, database)
 
     async def call_when_loaded(self, address: Address, *words: Word) -> Reply:
         """Like :meth:`call`, but retry while the node is loading its data.
@@ -205,13 +199,6 @@ class NodePool:
 
         Error replies are returned as values. Raises Unreachable.
         """
-        batch = list(requests)
-        send = self.send_repeatable if all(map(_is_status_query, batch)) else self._send_once
-        return await send(address, batch, database)
-
-    async def _send_once(
-        self, address: Address, requests: Sequence[Request], database: int
-    ) -> list[Reply]:
         async with self.connected(address, database) as connection:
             return await connection.pipeline(requests)
 
@@ -372,8 +359,9 @@ class NodePool:
     ) -> Topology:
         """Survey the cluster until the condition holds, and return the topology.
 
-        ``what`` is the beginning of the error's text. Raises Failed after ``limit`` seconds without
-        progress, and Unreachable if no node answers.
+        ``what`` is the beginning of the error's text, which goes on to say what the nodes disagree
+        about. Raises Failed after ``limit`` seconds without progress, and Unreachable if no node
+        answers.
         """
         deadline = ProgressDeadline(limit, self)
         interval = MIN_POLL_INTERVAL_SECONDS
@@ -383,7 +371,8 @@ class NodePool:
             if condition(topology):
                 return topology
             if await deadline.has_passed():
-                raise Failed(f"{what} after {limit:g} s without progress")
+                reasons = [each.text for each in diagnose_views(topology)[:MAX_REASONS]]
+                raise Failed(". ".join([f"{what} after {limit:g} s without progress", *reasons]))
             await pause_polling(began, interval)
             interval = min(2 * interval, POLL_INTERVAL_SECONDS)
 

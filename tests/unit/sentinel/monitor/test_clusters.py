@@ -96,17 +96,12 @@ def test_failover_aborts_if_its_replica_leaves_the_cluster(stage: ClusterStage) 
     assert stage.list_ports()[0] == [7000, 7002]
 
 
-def test_clients_of_a_deposed_node_are_disconnected_only_after_their_replies(
-    stage: ClusterStage,
-) -> None:
-    demoted = replica_info(7000, 7001, down=0) + sync_info("replica", 3, 3, shard=FIRST)
-    stage.infos[7000] = demoted + "sync_waiting_replies:1\r\n"
+def test_the_clients_of_a_deposed_node_stay_connected(stage: ClusterStage) -> None:
+    stage.infos[7000] = replica_info(7000, 7001, down=0) + sync_info("replica", 3, 3, shard=FIRST)
     stage.promote(7001, 7002)
-    stage.run(2000)
+    stage.run(5000)
+    assert "+switch-master" in stage.names_of_events()
     assert not stage.list_receivers("CLIENT KILL TYPE normal")
-    stage.infos[7000] = demoted
-    stage.run(3000)
-    assert stage.list_receivers("CLIENT KILL TYPE normal") == [7000]
 
 
 def test_a_coordinated_failover_is_aborted_rather_than_forced(stage: ClusterStage) -> None:

@@ -13,7 +13,6 @@ from sentrio.cluster.operator.admin.membership import del_node
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.model.routers import find_entry
-from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import Unreachable
@@ -33,7 +32,6 @@ class Network(SystemNetwork):
         self.loaded_at = -math.inf  # until then B answers with the refusal
         self.refusal = b"-LOADING the dataset\r\n"
         self.disconnections = 0  # how many of the next requests end their connection
-        self.kills: list[bytes] = []  # arguments that end their request's connection, once each
         self._nursery = nursery
 
     async def connect(
@@ -48,18 +46,12 @@ class Network(SystemNetwork):
         async for data in stream:
             reader.feed(bytes(data))
             while argv := reader.gets():
-                if argv[-1] in self.kills:
-                    self.kills.remove(argv[-1])
-                    self.disconnections += 1
                 if self.disconnections:
                     self.disconnections -= 1
                     await stream.aclose()
                     return
                 if node == B and trio.current_time() < self.loaded_at:
                     await stream.send_all(self.refusal)
-                    continue
-                if argv[0] == b"PUBSUB":
-                    await stream.send_all(b"*2\r\n+channel\r\n:0\r\n")
                     continue
                 reply = self._answer(node, argv).encode()
                 await stream.send_all(b"$%d\r\n%b\r\n" % (len(reply), reply))
@@ -103,15 +95,6 @@ async def test_survey_retries_after_a_disconnect_but_a_write_does_not(network: N
     with pytest.raises(Unreachable):
         await pool.call(pool.entry, "INCR", "counter")
     assert network.writes == []
-
-
-@pytest.mark.parametrize("argument", [b"server", b"__sentinel__:hello", b"NODES"])
-async def test_an_observer_enters_while_sentinels_disconnect_clients(
-    network: Network, argument: bytes
-) -> None:
-    network.kills = [argument] * 3
-    await DeploymentObserver(network, [Address("h", 2)], Credentials(), 5).enter()
-    assert not network.kills
 
 
 async def test_a_foreign_cluster_at_the_entry_is_not_adopted(network: Network) -> None:
