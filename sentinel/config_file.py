@@ -629,6 +629,7 @@ class ConfigFile:
         self._lock = threading.Lock()
         self._saved = 0
         self._written = b""
+        self._body = b""  # `_written` without the checksums
         self._set_aside: bytes | None = None  # the content last copied to the .damaged file
         self._lines: Sequence[Line] = ()  # the lines of the last save
         self._values: Mapping[str, object] = {}  # the values that `_directives` was built from
@@ -660,12 +661,14 @@ class ConfigFile:
                 if error.errno != errno.ENOENT and not (error.errno == errno.EIO and self._written):
                     raise
                 content = b""
-            base = remove_checksums(content if content == self._written else self._repair(content))
-            text = add_checksums(merge(self._config, base, lines, statement_subject, self._lines))
+            is_own = content == self._written
+            base = self._body if is_own else remove_checksums(self._repair(content))
+            body = merge(self._config, base, lines, statement_subject, self._lines)
+            text = add_checksums(body)
             self._lines = lines
             if text != self._written or text != content:
                 replace_file(self.path, text, 0o644, self._files, self._warn)
-                self._written, self._set_aside = text, None
+                self._written, self._body, self._set_aside = text, body, None
             self._saved = number
 
     def _repair(self, content: bytes) -> bytes:

@@ -63,8 +63,8 @@ class CatalogChanges(Component):
         self.first_slot_at = 0
         self._server = server
         self._cluster = cluster
-        # For each postponed command, a callback that returns why it cannot run yet, or b"".
-        self._obstacles: list[Callable[[], bytes]] = []
+        # For each postponed command, a callback that returns a true value while it cannot run.
+        self._obstacles: list[Callable[[], object]] = []
         self._postponed_at = 0
         self._refusing_until = 0
         self._refused_client = -1  # the ID of the last client that got NO_CLUSTER
@@ -101,12 +101,15 @@ class CatalogChanges(Component):
             # router gets a final error instead.
             is_final = session.is_proxy and obstacle == NO_QUORUM
             raise ReplyError(refusals.CATALOG_HAS_NO_QUORUM if is_final else obstacle)
-        self._obstacles.append(find_obstacle)
-        self._postponed_at = self._postponed_at or now
         machine.catalog.expedite()
-        cluster.settle()
-        self._server.end_idling()
+        self._postpone(find_obstacle)
         return False
+
+    def _postpone(self, find_obstacle: Callable[[], object]) -> None:
+        self._obstacles.append(find_obstacle)
+        self._postponed_at = self._postponed_at or self._cluster.machine.now
+        self._cluster.settle()
+        self._server.end_idling()
 
     def _find_obstacle(self, gains_slots: bool, cannot_wait: bool) -> bytes:
         """Return the error for a change that cannot begin yet, or b"" if it can begin."""
@@ -137,12 +140,15 @@ class CatalogChanges(Component):
             self._refused_client = -1
             raise ReplyError(NO_CLUSTER)
 
-    def confirm_change(self, session: Session) -> None:
+    def confirm_change(self, session: Session) -> bool:
         """Log a command's change of the slots, and hold its reply until that is committed."""
+        machine = self._cluster.machine
         self._cluster.announce_shard()
-        if self._cluster.machine.shard.is_serving:
-            self._cluster.machine.slots.record()
-            session.marks.next |= ACCESS_WRITE
+        if not machine.shard.is_serving:
+            return False
+        machine.slots.record()
+        session.marks.next |= ACCESS_WRITE
+        return machine.shard.driver.has_aof()
 
     def confirm_keys(self, session: Session, slot: int) -> None:
         """Hold a reply about a migrating slot's keys until the log is committed, as for a read.
@@ -178,6 +184,13 @@ class CatalogChanges(Component):
             return None
         if not self.prepare(session, gains_slots=is_gain):
             return postpone(session, argv)
+        machine = self._cluster.machine
+        may_wait = not session.deny_blocking and machine.now >= self._refusing_until
+        if may_wait and not is_gain and machine.catalog.is_behind:
+            # Tools assign a slot at its target first. If the epoch that is being fetched has that
+            # change, this shard needs no fsync in order to give up the slot.
+            self._postpone(lambda: machine.catalog.is_behind)
+            return postpone(session, argv)
         return self._assign(session, argv, 1 << slot, owner)
 
     def _assign(
@@ -187,7 +200,12 @@ class CatalogChanges(Component):
         if not machine.shard.is_registered:
             raise ReplyError(NOT_RECORDED)
         assignment = machine.slots.assign(slots, owner)
-        return self.await_change(session, argv, lambda: assignment.is_done)
+
+        def is_done() -> bool:
+            # As in Redis, the other nodes have been sent the change by the time of the reply.
+            return assignment.is_done and not machine.catalog.is_unannounced
+
+        return self.await_change(session, argv, is_done)
 
     def forget(self, session: Session, argv: list[bytes], node: ClusterNode) -> Reply:
         catalog = self._cluster.machine.catalog
@@ -240,7 +258,8 @@ class CatalogChanges(Component):
         if now - self._postponed_at > DECISION_TIMEOUT_MS:
             self._refusing_until = now + REFUSAL_MS
         elif any(find_obstacle() for find_obstacle in self._obstacles):
-            machine.catalog.expedite()
+            if not machine.catalog.is_behind:  # a fetch repeats its requests by itself
+                machine.catalog.expedite()
             return
         self._obstacles.clear()
         self._postponed_at = 0

@@ -80,6 +80,13 @@ class Proposer(Generic[D, R]):
                 self._defeats += 1
         return None
 
+    def prepare_early(self) -> None:
+        """Ask for promises before there is a value, so that proposing one takes only phase 2.
+
+        The ballot is below all regular ones, so these promises never delay another proposer.
+        """
+        self.ballot = Ballot(0, self._run)
+
     def advance(self, wanted: D | None, prepare: Callable[[D], bool], now: int) -> bool:
         """Take the next Paxos step for ``wanted``. Return whether there is a new request to send.
 
@@ -87,7 +94,8 @@ class Proposer(Generic[D, R]):
         returning False.
         """
         if wanted is None and self.own is None and self.proposal is None:
-            self.ballot = None
+            if self.ballot is not None and self.ballot.round:  # an early ballot is kept
+                self.ballot = None
             return False
         if self.ballot is None:
             if now < self.retry_at:

@@ -39,6 +39,8 @@ from sentrio.sentinel.monitor.timing import PROMOTION_MS
 # This value times the number of nodes is the minimum interval between notifications to the nodes
 # that the cluster's catalog has changed.
 ANNOUNCEMENT_MS_PER_NODE: Final = 3
+# The minimum interval while a node announces the changes on the bus, as it does during a reshard.
+BROADCAST_ANNOUNCEMENT_MS: Final = 1_000
 # In a large cluster, how long after a master's SDOWN the notification of a catalog change may be
 # delayed to wait for that master's failover.
 MAX_ANNOUNCEMENT_DELAY_MS: Final = PROMOTION_MS
@@ -149,6 +151,7 @@ class ClusterMonitor:
             return ()
         if has_changed:
             for cluster in users:
+                cluster.is_epoch_broadcast = request.is_broadcast
                 self._shards.follow(cluster)
                 self._announce_epoch(cluster)
         since = context.now - REPORT_DELAY_MS
@@ -168,6 +171,8 @@ class ClusterMonitor:
         if acceptor is None or acceptor.catalog.epoch == cluster.announced_epoch:
             return
         due = cluster.announced_at + len(acceptor.topology.nodes) * ANNOUNCEMENT_MS_PER_NODE
+        if cluster.is_epoch_broadcast:
+            due = max(due, cluster.announced_at + BROADCAST_ANNOUNCEMENT_MS)
         if len(acceptor.topology.nodes) > MAX_MESHED_NODES:
             # In a large cluster, wait for the other failovers in progress. Otherwise all nodes
             # would fetch the catalog after each promotion, while the sentinels are busy with the

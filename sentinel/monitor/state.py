@@ -468,6 +468,7 @@ class MonitoredCluster:
         self.shards: dict[str, Master] = {}  # by shard ID, in the order of their slots
         self.announced_epoch = 0  # the last catalog epoch that was announced to the nodes
         self.announced_at = 0
+        self.is_epoch_broadcast = False  # a node has announced the catalog's epoch on the bus
         self.hellos_sent = 0  # when the cluster's hello was last published
         # The routers that clients get when they ask for a master with the cluster's name.
         self.routers = RouterChoices()

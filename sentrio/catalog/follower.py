@@ -39,7 +39,11 @@ class CatalogFollower:
 
         report            The entry that this node wants for itself. It is sent with each request.
         contenders        How many nodes may be proposing at the same time.
+        is_importing      Whether slots are arriving one by one, each with a change of its own. The
+                          node then has links to all others, on which it announces these changes.
         unanswered_since  The time of the first poll that no majority has answered yet, or 0.
+        is_unannounced    Whether this node was the first to see the current epoch decided, and too
+                          few sentinels have learned the decision yet.
         must_announce     Set when the sentinels have learned a new epoch from this node. The
                           caller then notifies the other nodes, and clears the flag.
     """
@@ -52,8 +56,10 @@ class CatalogFollower:
         self.sentinels: tuple[str, ...] = ()
         self.report: NodeReport | None = None
         self.contenders = 1
+        self.is_importing = False
         self.deadline = 0
         self.unanswered_since = 0
+        self.is_unannounced = False
         self.must_announce = False
         self._node = node
         self._send = send
@@ -64,9 +70,6 @@ class CatalogFollower:
         self._responses: dict[str, tuple[CatalogResponse, int]] = {}
         # The epochs of the sentinels that are behind this copy, by address.
         self._lagging: dict[str, int] = {}
-        # True if this node was the first to see the current epoch decided, and too few sentinels
-        # have learned the decision yet.
-        self._is_unannounced = False
         self._polled_at = 0
         self._fetched_at = 0
         # An epoch that another node or a sentinel has announced. This node tries to fetch it until
@@ -92,8 +95,8 @@ class CatalogFollower:
             self._request(sentinel)
         if self.has_quorum(self.unanswered_since):
             self.unanswered_since = 0
-        if self._is_unannounced and 2 * len(self._lagging) < len(self.sentinels):
-            self._is_unannounced = False
+        if self.is_unannounced and 2 * len(self._lagging) < len(self.sentinels):
+            self.is_unannounced = False
             self.must_announce = True
         return changes
 
@@ -105,7 +108,9 @@ class CatalogFollower:
         self._proposer = self._make_proposer()
         if all(each.vote.epoch <= epoch for each, _ in self._responses.values()):
             # A majority has accepted the batch, but no sentinel knows of the decision. Tell them.
-            self._is_unannounced = True
+            self.is_unannounced = True
+            if self.is_importing:
+                self._proposer.prepare_early()
             for sentinel in self.sentinels:
                 self._lagging.setdefault(sentinel, epoch)
                 self._request(sentinel)
@@ -139,9 +144,10 @@ class CatalogFollower:
         proposer.backoff = MAX_BACKOFF_MS + self.contenders * BACKOFF_MS_PER_NODE
         retry = FAST_POLL_MS + self.contenders * BACKOFF_MS_PER_NODE
         is_new = proposer.advance(wanted, lambda _: True, now)
-        is_behind = self.catalog.epoch < self._announced_epoch and now < self._announced_until
+        is_behind = self.is_behind(now)
         due = self._polled_at + interval
-        is_proposing = proposer.ballot is not None or self._is_unannounced
+        has_value = not (wanted is None and proposer.own is None and proposer.proposal is None)
+        is_proposing = (has_value and proposer.ballot is not None) or self.is_unannounced
         is_verifying = bool(proposer.claims.unverified)
         if is_proposing:
             due = min(due, self._polled_at + retry)
@@ -189,6 +195,7 @@ class CatalogFollower:
             self.report,
             proposer.claims.unverified,
             proposer.claims.refuted,
+            self.is_importing and self.is_unannounced,
         )
         self._send(sentinel, request)
 
@@ -200,10 +207,19 @@ class CatalogFollower:
     # Conclusions from the sentinels' responses.
 
     @property
+    def own_proposal(self) -> Batch | None:
+        """The batch that this node has proposed for the next epoch, and can no longer change."""
+        return self._proposer.own
+
+    @property
     def is_open(self) -> bool:
         """Whether any sentinel accepts catalog requests without a password."""
         responses = self._responses
         return any(responses[name][0].is_open for name in self.sentinels if name in responses)
+
+    def is_behind(self, now: int) -> bool:
+        """Return whether this node is fetching an epoch that has been announced."""
+        return self.catalog.epoch < self._announced_epoch and now < self._announced_until
 
     def has_quorum(self, since: int) -> bool:
         """Return whether a majority of the voting sentinels has answered since time ``since``."""

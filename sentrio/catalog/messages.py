@@ -44,7 +44,8 @@ class CatalogRequest:
     unverified  an epoch that only one sentinel has reported and that the node is verifying,
                 or 0 (:mod:`sentrio.node.consensus.corroboration`)
 
-    ``refuted`` is the ID of a sentinel that has reported a false epoch, or "".
+    ``refuted`` is the ID of a sentinel that has reported a false epoch, or "". ``is_broadcast``
+    means that the node itself tells all other nodes of the epoch in ``known``.
     """
 
     catalog: str
@@ -55,6 +56,7 @@ class CatalogRequest:
     report: NodeReport | None = None
     unverified: int = 0
     refuted: str = ""
+    is_broadcast: bool = False
 
     def validate(self) -> None:
         """Raise ValueError if the proposal does not follow ``known``, or a shard is impossible."""

@@ -66,6 +66,16 @@ class CatalogClient:
         return self.follower is not None and self.follower.has_quorum(since)
 
     @property
+    def is_behind(self) -> bool:
+        """Whether this node is fetching an epoch that has been announced."""
+        return self.follower is not None and self.follower.is_behind(self._machine.now)
+
+    @property
+    def is_unannounced(self) -> bool:
+        """Whether this node has yet to tell the other nodes of a change that it has proposed."""
+        return self.follower is not None and self.follower.is_unannounced
+
+    @property
     def is_open(self) -> bool:
         """Whether any sentinel allows reading and changing the catalog without a password."""
         return self.follower is not None and self.follower.is_open
@@ -187,6 +197,7 @@ class CatalogClient:
         follower.sentinels = self._driver.list_sentinels()
         is_urgent |= machine.now < self._urgent_until or self.layout is not None
         follower.contenders = len(self._state.nodes)
+        follower.is_importing = bool(self._state.importing)
         wanted = self._plan(follower, is_urgent or bool(self.planner.removals))
         follower.advance(wanted, FAST_POLL_MS if is_urgent else self._poll_interval, machine.now)
         self.deadline = follower.deadline
@@ -206,6 +217,8 @@ class CatalogClient:
             self.layout = None
         if not catalog.epoch or (self.view.is_removed and not planner.is_invited):
             return None
+        if follower.own_proposal is not None:
+            return follower.own_proposal
         myself = machine.myself
         inputs = (myself.slots, myself.config_epoch, myself.master, myself.ip)
         if (*inputs, self.definitions.generation) != self._planned or is_urgent:

@@ -14,7 +14,8 @@ more than `cluster-mesh-limit` nodes, a node opens a link only
 - to a node that has opened a link to it;
 - to random nodes until one has linked back, because a node learns its own address from an inbound
   link;
-- to all nodes, while its clients are subscribed to anything. Such a node is *fully linked*.
+- to all nodes, while its clients are subscribed to anything, or while it imports slots key by key.
+  Such a node is *fully linked*.
 
 A node thus has a link to every node that may want its published messages.
 """
@@ -85,12 +86,16 @@ class ManagedPeers(BusPeers):
         if packet.is_ping and (reason := self._explain_refusal(packet)):
             self._refuse(link, packet, reason)
             return None
-        if (publication := packet.publication) is not None:
-            if packet.type == message.MEET or (link.node is not None and link.node.in_handshake):
-                self._state.catalog = self._state.catalog or publication.catalog
-                self._catalog.note_meeting()
+        publication = packet.publication
+        if publication is None:
+            return super().process(link, packet)
+        if packet.type == message.MEET or (link.node is not None and link.node.in_handshake):
+            self._state.catalog = self._state.catalog or publication.catalog
+            self._catalog.note_meeting()
+        sender = super().process(link, packet)
+        if publication.epoch > self._view.gains_epoch:
             self._catalog.note_epoch(publication.catalog, publication.epoch)
-        return super().process(link, packet)
+        return sender
 
     def _explain_refusal(self, packet: Packet) -> str:
         """Return why the sender of a ping cannot be in one cluster with this node, or ""."""
@@ -269,3 +274,4 @@ class ManagedPeers(BusPeers):
         if packet.publication is not None and packet.shard is not None:
             announcement = Announcement(packet.publication, packet.shard, packet.master)
             self._view.announce(sender, announcement)
+            self._view.note_gains(sender, packet.publication, packet.slots)

@@ -131,6 +131,8 @@ class ManagedMachine(Machine):
         self.slot_moves.review()
         self.slots.review()
         self.roles.review()
+        if self.state.importing:
+            self.peers.link_to_all(self.now)
         self.catalog.review(self.slots.is_waiting)
 
     # Changes of this node's role.

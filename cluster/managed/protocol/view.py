@@ -5,6 +5,12 @@ Either can be the later one, and pings can be lost or overtake each other. Most 
 exchange no regular pings, which would correct a mistake. So the view is compared with the catalog
 in every scan, and **no difference is left standing:** a node that is in contact is pinged until the
 two agree, and for any other node the catalog wins.
+
+`redis-cli --cluster reshard` takes one epoch of the catalog for each slot. If every node fetched
+each of them, those requests would be most of the cost. So when a master's ping shows the slots that
+it has gained in the next epoch, the view takes them from the ping, and the catalog is fetched when
+the sentinels announce it. That affects only redirects: which slots a master serves is decided by
+its own copy of the catalog.
 """
 
 from __future__ import annotations
@@ -46,6 +52,7 @@ class CatalogView:
     announcements   the last announcement of each node, by node ID
     disputed        the nodes in contact whose pings and catalog entries differ
     epoch           the epoch of this node's copy of the catalog, or 0 if it has none yet
+    gains_epoch     the last epoch whose moved slots this node knows from a ping, or 0
     is_current      this node has a copy, and a majority of the sentinels answers its polls
     """
 
@@ -54,12 +61,15 @@ class CatalogView:
         self.announcements: dict[str, Announcement] = {}
         self.disputed: set[ClusterNode] = set()
         self.epoch = 0
+        self.gains_epoch = 0
         self.is_current = False
         self._driver = driver
         self._machine = machine
         self._state = machine.state
         # By shard, the latest promotion announced on the bus: its epoch and the promoted node's ID.
         self._promotions: dict[str, tuple[int, str]] = {}
+        # By shard, the slots, as bits, that it has gained after `epoch` and up to `gains_epoch`.
+        self._gains: dict[str, int] = {}
         self._is_stale = False
 
     # Queries.
@@ -101,9 +111,10 @@ class CatalogView:
     def clear(self) -> None:
         """Forget the catalog, because this node leaves the cluster."""
         self.topology = CatalogTopology()
-        self.epoch, self.is_current = 0, False
+        self.epoch, self.gains_epoch, self.is_current = 0, 0, False
         self.disputed.clear()
         self._promotions.clear()
+        self._gains.clear()
 
     def forget(self, node: ClusterNode) -> None:
         """Forget what a node's last ping said about its catalog and its promotion."""
@@ -126,11 +137,39 @@ class CatalogView:
             self._promotions[announcement.shard] = (epoch, node.name)
             self._is_stale = True
 
+    def note_gains(self, node: ClusterNode, publication: Publication, claims: bytes) -> None:
+        """Show the slots that a master has gained in the epoch after the last one known here.
+
+        ``claims`` is the bitmap of all its slots. Nothing changes if this node has missed an epoch,
+        or is the master that loses the slots. It then has to fetch the catalog.
+        """
+        entry = self.topology.shards.get(node.shard)
+        if entry is None or publication.epoch != max(self.epoch, self.gains_epoch) + 1:
+            return
+        if (entry.master, entry.master_epoch) != (node.name, publication.master_epoch):
+            return
+        gained = slot_bits(claims) & ~self._find_slots(node.shard, entry)
+        if not gained or gained & (slot_bits(self._state.myself.slots) | ~self.topology.slots):
+            return
+        self._gains = {shard: slots & ~gained for shard, slots in self._gains.items()}
+        self._gains[node.shard] = self._gains.get(node.shard, 0) | gained
+        self.gains_epoch = publication.epoch
+        self._is_stale = True
+
+    def _find_slots(self, shard: str, entry: ShardEntry) -> int:
+        """Return a shard's slots, as bits, including the gains that the catalog lacks so far."""
+        slots = entry.slots
+        for name, gained in self._gains.items():
+            slots = slots | gained if name == shard else slots & ~gained
+        return slots
+
     def apply(self, changes: Changes, epoch: int) -> list[str]:
         """Apply changes of the catalog. Return the IDs of the nodes whose entries have changed."""
         topology = self.topology
         assert epoch > self.epoch, fatal("the catalog's epoch goes back")
         self.epoch = epoch
+        if epoch >= self.gains_epoch:
+            self._gains.clear()
         before = topology.nodes.copy()
         changed = topology.apply(changes)
         names = [name for kind, name in changed if kind in (NODE, REMOVED)]
@@ -284,7 +323,7 @@ class CatalogView:
             self._adopt_master(name, shard)
             head = self.find_head(name)
             if head is not None and name != own:
-                self._place_slots(head, shard, kept)
+                self._place_slots(head, self._find_slots(name, shard), kept)
 
     def _adopt_health(self, node: ClusterNode, entry: NodeEntry) -> None:
         machine = self._machine
@@ -301,13 +340,13 @@ class CatalogView:
             machine.save()
             machine.recheck_state()
 
-    def _place_slots(self, head: ClusterNode, entry: ShardEntry, kept: int) -> None:
+    def _place_slots(self, head: ClusterNode, slots: int, kept: int) -> None:
         machine = self._machine
         state = self._state
         had = slot_bits(head.slots)
-        if had == entry.slots:
+        if had == slots:
             return
-        gained = entry.slots & ~had & ~kept
+        gained = slots & ~had & ~kept
         # Unassign only the slots that no shard in the catalog owns. A slot that has moved to
         # another shard stays with `head` until this method is called for that shard.
         lost = had & ~self.topology.slots

@@ -321,8 +321,10 @@ class SyncMachine(SyncMachineState):
             self._driver.drop_master()
         if settings.syncs_always and not old.syncs_always:
             self._driver.sync_aof()  # the earlier writes must be on disk too
-        self._save()
-        self._polled_at = now - REPLICA_POLL_MS
+        # An import begins and ends for each slot of a reshard, and concerns only the commit point.
+        if settings != replace(old, is_importing=not old.is_importing):
+            self._save()
+            self._polled_at = now - REPLICA_POLL_MS
         self._advance()
 
     def request_poll(self) -> None:

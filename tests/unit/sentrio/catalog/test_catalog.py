@@ -140,13 +140,45 @@ class Quorum:
                 self.acceptors[sentinel].load(line)
 
 
+@pytest.mark.parametrize("is_importing", [False, True])
 @pytest.mark.parametrize("seed", range(5))
-def test_concurrent_changes_each_take_effect_once(seed: int) -> None:
+def test_concurrent_changes_each_take_effect_once(seed: int, is_importing: bool) -> None:
     quorum = Quorum(seed, 6)
+    for follower in quorum.followers.values():
+        follower.is_importing = is_importing
     while any(follower.catalog.epoch < 6 for follower in quorum.followers.values()):
         quorum.step()
         assert quorum.now < 120_000
     assert quorum.history[6] == {"counter": "6"} | dict.fromkeys(quorum.followers, "")
+
+
+def change_catalog(quorum: Quorum, name: str, key: str) -> int:
+    """Let a follower add a key over a perfect network. Return its rounds of requests."""
+    follower, rounds = quorum.followers[name], 0
+    while True:
+        catalog = follower.catalog
+        wanted = None if key in catalog.entries else catalog.draft({key: name}, VOTERS)
+        follower.advance(wanted, 1000, quorum.now)
+        if not quorum.messages:
+            assert wanted is None, "the follower has lost a ballot, and backs off"
+            return rounds
+        requests, quorum.messages = quorum.messages, []
+        rounds += 1
+        for _, voter, request in requests:
+            assert isinstance(request, CatalogRequest)
+            vote = quorum.acceptors[voter].handle(request)
+            follower.receive(voter, CatalogResponse("id", voter, vote), quorum.now)
+
+
+@pytest.mark.parametrize(("importer", "other"), [("0", "1"), ("1", "0")])
+def test_an_importer_saves_a_round_and_delays_no_other_proposer(importer: str, other: str) -> None:
+    quorum = Quorum(1, 2)
+    change_catalog(quorum, other, "first")
+    quorum.followers[importer].is_importing = True
+    change_catalog(quorum, importer, "slot 1")
+    assert change_catalog(quorum, importer, "slot 2") == 2  # phase 2, and the decision
+    change_catalog(quorum, other, "promotion")
+    assert quorum.acceptors["s1"].catalog.entries.keys() >= {"slot 2", "promotion"}
 
 
 @pytest.mark.parametrize(
