@@ -31,7 +31,7 @@ jobs:
           persist-credentials: false
       # Debian's packages would start Redis on the ports that docker-compose.yml publishes.
       - run: sudo systemctl mask redis-server redis-sentinel
-      - run: .ci/run --packages-only
+      - run: .ci/run packages
       - if: matrix.part == 'exclusive'
         run: sudo apt-get install -y --no-install-recommends openssh-server nutcracker
       - if: matrix.part == 'coverage'
@@ -61,7 +61,7 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - run: .ci/run --packages-only
+      - run: .ci/run packages
       - run: |
           docker build -f deploy/Dockerfile -t sentrio .
           tar c constraints.txt tests | docker build -f tests/kubernetes/Dockerfile -t sentrio:test -

@@ -171,9 +171,10 @@ def pytest_terminal_summary(
             "    tests/long all",
         ]
     if seed := config.getoption("long_sample"):
-        lines.append(
-            f"This run took {LONG_SAMPLE_SHARE:.0%} of the long tests: --long-sample={seed}"
-        )
+        lines += [
+            f"This run took {LONG_SAMPLE_SHARE:.0%} of the long tests. To run only those:",
+            f"    LONG_SAMPLE_SEED={seed} .ci/run sample",
+        ]
     if lines:
         terminalreporter.section("not run")
         terminalreporter.line("\n".join(lines))
