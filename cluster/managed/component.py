@@ -68,6 +68,10 @@ class ManagedCluster(ClusterMode):
     def describe(self) -> list[tuple[str, object]]:
         catalog = self.machine.catalog
         self.sharing.review()  # a router asks right after a change, which must count as pending
+        if catalog.view.gains_epoch > catalog.epoch:
+            # The router then waits for all nodes to reach the latest epoch, so fetch that now.
+            catalog.note_epoch(self.state.catalog, catalog.view.gains_epoch)
+            self.settle()
         return [
             ("cluster_kind", "managed"),
             ("cluster_catalog_id", self.state.catalog),

@@ -401,7 +401,8 @@ def test_a_router_follows_a_move_that_its_first_node_cannot_learn_of() -> None:
         router = cluster.create("r", "router", [f"cluster {stale.host}:{cluster.platform.port}"])
         router.start()
         await cluster.order(router, "DBSIZE")
-        cluster.platform.isolate(stale.host, [cluster.sentinel.host], from_clients=False)
+        informed = [cluster.sentinel.host, cluster.second[0].host]
+        cluster.platform.isolate(stale.host, informed, from_clients=False)
         words = ("SLOTSRANGE", SLOT, SLOT, "NODE", await cluster.identify(cluster.second[0]))
         await cluster.call(source, "CLUSTER", "MIGRATESLOTS", *words)
         await cluster.wait_until(lambda: not get_machine(source).slot_moves.any_in_progress)

@@ -20,6 +20,7 @@ from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
 from tests.plugins.suites import long
+from tests.simulation.everything import Node
 from tests.simulation.routed import Scene, play
 from tests.simulation.two_shards import get_machine
 from tests.workload.deployment import NotYet
@@ -168,6 +169,9 @@ def test_nothing_moves_while_an_operator_has_a_slot_open() -> None:
 
 def test_new_partner_slot_joins_the_existing_group() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        for node in scene.cluster.nodes:
+            assert isinstance(node, Node)
+            node.fork_failure_rate = 0  # a failed move is repeated only much later
         await increment(client, 5, "{a}", "{b}")
         partner = "{c}" if count_owners(scene, "{a}", "{c}") == 2 else "{d}"
         for key in ("{a}", "{b}"):

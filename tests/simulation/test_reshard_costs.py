@@ -80,6 +80,20 @@ def test_only_the_source_and_the_target_ask_the_sentinel_about_each_slot(line: s
     run_scenario(scenario, line)
 
 
+def test_a_router_that_waits_for_an_epoch_makes_a_node_fetch_it() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        await await_catalog(cluster)
+        for slot in range(3):
+            await move_empty_slot(cluster, slot)
+        ours, latest = (get_machine(node).catalog for node in (cluster.first[1], cluster.second[0]))
+        assert ours.epoch < latest.epoch
+        await cluster.call(cluster.first[1], "CLUSTER", "INFO")
+        with trio.fail_after(0.1):
+            await cluster.wait_until(lambda: ours.epoch == latest.epoch)
+
+    run_scenario(scenario)
+
+
 def send_claim(sender: Process, viewer: Process, slot: int, epochs_ahead: int = 1) -> None:
     """Hand a node a pong in which the sender claims one more slot, in a later epoch."""
     theirs, ours = get_machine(sender), get_machine(viewer)

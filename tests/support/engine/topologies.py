@@ -107,7 +107,12 @@ def group_nodes(state: State) -> list[list[ClusterNode]]:
     def find_head(node: ClusterNode) -> ClusterNode:
         return min(
             (each for each in masters if node.shard and each.shard == node.shard),
-            key=lambda each: (not each.slot_count, each.is_replica, each.failed, -each.config_epoch),
+            key=lambda each: (
+                not each.slot_count,
+                each.is_replica,
+                each.failed,
+                -each.config_epoch,
+            ),
             default=node,
         )
 
