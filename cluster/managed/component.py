@@ -9,6 +9,7 @@ from sentrio.cluster.managed.protocol.machine import ManagedMachine
 from sentrio.cluster.managed.shard_log import ShardLog
 from sentrio.cluster.managed.sharing.component import Sharing
 from sentrio.cluster.member.component import ClusterMode
+from sentrio.cluster.protocol.colocation import SUSPENSION_FIELD
 from sentrio.cluster.protocol.driver import Settings
 from sentrio.cluster.protocol.machine import TICKS_PER_SECOND
 from sentrio.cluster.protocol.state import State
@@ -66,7 +67,7 @@ class ManagedCluster(ClusterMode):
             self.messages.publish(channel, text, is_sharded)
 
     def describe(self) -> list[tuple[str, object]]:
-        catalog = self.machine.catalog
+        catalog, suspension = self.machine.catalog, self.machine.slot_moves.suspension
         self.sharing.review()  # a router asks right after a change, which must count as pending
         if catalog.view.gains_epoch > catalog.epoch:
             # The router then waits for all nodes to reach the latest epoch, so fetch that now.
@@ -81,6 +82,7 @@ class ManagedCluster(ClusterMode):
             ("cluster_catalog_definition_bytes", catalog.definitions.size),
             ("cluster_catalog_sharing", self.sharing.scope),
             ("cluster_catalog_pending", int(self.sharing.is_pending)),
+            (SUSPENSION_FIELD, ",".join(suspension.list_reasons(self.now()))),
             *self.transactions.describe_in_doubt(),
         ]
 

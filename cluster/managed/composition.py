@@ -18,6 +18,7 @@ from sentrio.cluster.managed.commands.transactions import TransactionCommands
 from sentrio.cluster.managed.commands.waiters import WaiterRegistry
 from sentrio.cluster.managed.completion_log import CompletionLog
 from sentrio.cluster.managed.component import ManagedCluster
+from sentrio.cluster.managed.direct_clients import DirectClients
 from sentrio.cluster.managed.modules.component import ClusterShards
 from sentrio.cluster.managed.modules.releases import MixedReleases
 from sentrio.cluster.managed.open_slots import OpenSlots
@@ -61,6 +62,7 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         SentKeys(engine, cluster, node.key_transfers, cluster.departing, node.pubsub.routed),
         open_slots,
         SlotReturns(server, cluster),
+        DirectClients(cluster, node.pubsub),
         CompletionCommands(engine, cluster, completions),
         SessionCommands(engine, node.tracking, cluster.transactions.workspace),
         CoverageCommand(engine, cluster),

@@ -21,6 +21,7 @@ from sentrio.cluster.placement.colocation import (
     plan_returns,
 )
 from sentrio.cluster.placement.memory import MAX_SIZE_SAMPLES, ShardMemory
+from sentrio.cluster.protocol.slot_moves import RETURN
 from sentrio.cluster.protocol.state import ClusterNode
 from sentrio.node.client.codec import encode_requests
 from sentrio.node.client.errors import ErrorReply
@@ -141,6 +142,6 @@ class SlotReturns(TaskComponent):
                     f"because this node uses {own.usage:.0%} of its memory"
                 )
                 ranges = list(find_ranges(slots))
-                cluster.machine.slot_moves.export(ranges, node, cluster.now(), is_automatic=True)
+                cluster.machine.slot_moves.export(ranges, node, cluster.now(), cause=RETURN)
         cluster.settle()
         self._server.end_idling()

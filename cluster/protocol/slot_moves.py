@@ -25,6 +25,7 @@ from abc import ABC, abstractmethod
 from itertools import pairwise
 from typing import Final
 
+from sentrio.cluster.protocol.colocation import ColocationSuspension
 from sentrio.cluster.protocol.core import MachineCore
 from sentrio.cluster.protocol.health import ClusterHealth
 from sentrio.cluster.protocol.manual_failover import ManualFailover
@@ -70,6 +71,11 @@ ACK_INTERVAL_MS: Final = 1_000
 IN_SYNC: Final = "in-sync"
 HOMES: Final = "homes"
 
+# Why slots move.
+BY_OPERATOR: Final = "operator"
+COLOCATION: Final = "colocation"
+RETURN: Final = "return"  # a shard that fills up gives colocated slots back
+
 
 class SlotMove:
     """One slot migration, as its source or its target sees it.
@@ -100,7 +106,7 @@ class SlotMove:
         self.paused_at = 0  # when the source began to postpone writes; 0: it has not
         self.final_state = FAILED  # what follows CLEANING: FAILED or CANCELLED
         # The remaining fields are used only in a managed cluster.
-        self.is_automatic = False  # colocation has begun this export, not an operator
+        self.cause = BY_OPERATOR  # an import does not know of RETURN
         self.homes: dict[str, str] = {}  # an automatic import's part of `SlotTable.homes`
         self.source_shard = ""
         self.grant_epoch = 0  # the source's catalog epoch when it sent FAILOVER-GRANTED
@@ -232,6 +238,7 @@ class SlotMoves(ABC):
         self.prevents_pause = False
         self.prevents_failover = False
         self.all: list[SlotMove] = []
+        self.suspension = ColocationSuspension(machine)
         self._machine = machine
         self._state = machine.state
         self._health = health
@@ -323,13 +330,13 @@ class SlotMoves(ABC):
         target: ClusterNode,
         now: int,
         *,
-        is_automatic: bool = False,
+        cause: str = BY_OPERATOR,
     ) -> SlotMove:
         """Begin to export slots to ``target``. The caller has validated the ranges."""
         self._machine.now = now
         name = random_name(self._machine.random)
         move = SlotMove(name, True, ranges, self._machine.myself.name, target.name)
-        move.is_automatic = is_automatic
+        move.cause = cause
         self._add(move)
         self.driver.connect(move, target)
         return move
@@ -392,6 +399,12 @@ class SlotMoves(ABC):
         self._add(move)
         move.state = OBSERVED
         self.driver.hide_keys(move)
+
+    def observe_colocation(self, name: str) -> None:
+        """Note that colocation has begun the import with this name."""
+        for move in self.active():
+            if move.name == name:
+                move.cause = COLOCATION
 
     def observe_end(self, name: str, state: str, message: str, now: int) -> None:
         """Note how an import tracked by :meth:`observe` has ended.

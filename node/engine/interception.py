@@ -27,6 +27,8 @@ class Interception(Enum):
     COVERAGE_CHECK = "coverage_check"  # it is refused if a slot has moved since CLUSTER COVERAGE
     ROUTED_KEY_SCAN = "routed_key_scan"  # a router's clients get cursors that any node accepts
     ROUTED_ELEMENT_SCAN = "routed_element_scan"  # likewise, within one collection
+    DIRECT_KEY_SCAN = "direct_key_scan"  # from a client that uses no router, it suspends colocation
+    DIRECT_ELEMENT_SCAN = "direct_element_scan"  # likewise, if the collection takes several pages
     MIGRATION_FENCE = "migration_fence"  # it is refused if a later MIGRATE has replaced its sender
     SHARED_SETTINGS = "shared_settings"  # the directives or users that it sets go to the catalog
     SHARED_LIBRARIES = "shared_libraries"  # likewise for function libraries

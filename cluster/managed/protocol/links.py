@@ -228,7 +228,7 @@ class ManagedPeers(BusPeers):
         return sys.maxsize if self._is_remote(node) else due
 
     def _extend_ping(self, packet: Packet, receiver: ClusterNode | None) -> None:
-        packet.mflags |= message.MFLAG_MANAGED
+        packet.mflags |= message.MFLAG_MANAGED | self._moves.suspension.flags
         master_epoch = self._shard.driver.master_epoch()
         packet.publication = Publication(self._state.catalog, self._view.epoch, master_epoch)
         self._add_extensions(packet, ADDRESSES)
@@ -271,6 +271,7 @@ class ManagedPeers(BusPeers):
         if (sender.master or sender).slots != packet.slots:
             self._view.invalidate()
         self._learn_extensions(sender, packet)
+        self._moves.suspension.learn(sender, packet.mflags)
         if packet.publication is not None and packet.shard is not None:
             announcement = Announcement(packet.publication, packet.shard, packet.master)
             self._view.announce(sender, announcement)

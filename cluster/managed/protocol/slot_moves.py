@@ -7,6 +7,8 @@ grant's epoch. A source that has waited too long, or its successor, sets such a 
 reads the outcome from the catalog. `tests/models/catalog.pml` is a model of these rules.
 
 An automatic move begins with ``CAPA homes <shard> ...``, which names the home shard of each slot.
+Colocation adds ``CAPA colocation <name>``. Either side cancels such a move if it suspends colocation
+before the grant.
 """
 
 from __future__ import annotations
@@ -22,7 +24,10 @@ from sentrio.cluster.protocol.core import MachineCore
 from sentrio.cluster.protocol.health import ClusterHealth
 from sentrio.cluster.protocol.manual_failover import ManualFailover
 from sentrio.cluster.protocol.slot_moves import (
+    BY_OPERATOR,
+    CANCELLED,
     CLEANING,
+    COLOCATION,
     CONNECTING,
     FAILED,
     FAILING_OVER,
@@ -81,6 +86,21 @@ class ManagedMoves(SlotMoves):
     def any_observed(self) -> bool:
         """Whether an import that this node knows only from its master or a file is unfinished."""
         return any(move.state == OBSERVED for move in self.all)
+
+    def may_gain_colocated_slots(self, now: int) -> bool:
+        """Return whether colocation is bringing slots here, and this node cannot cancel that.
+
+        A replica may see an import succeed before the catalog tells it of the slots' new owner.
+        """
+        myself = self._state.myself
+        for move in self.all:
+            if move.cause == COLOCATION and not move.is_export:
+                is_recent = move.state == SUCCESS and now - move.updated < DECISION_TIMEOUT_MS
+                if move.state in (GRANTED, OBSERVED) or (
+                    is_recent and move.slots & ~slot_bits((myself.master or myself).slots)
+                ):
+                    return True
+        return False
 
     def list_overdue(self) -> list[SlotMove]:
         """Return the exports whose permission to take the slots must be revoked in the catalog.
@@ -156,11 +176,23 @@ class ManagedMoves(SlotMoves):
         self.driver.pause((self.withheld | self._find_exported(PAUSED)) & ~refused)
 
     def accepted(self, move: SlotMove, now: int) -> None:
-        if move.is_automatic and move.state == CONNECTING:
+        if move.cause != BY_OPERATOR and move.state == CONNECTING:
             own = self._state.myself.shard
             homes = [self._shard.homes.get(str(slot), own) for slot in iterate_slots(move.slots)]
             self.driver.send_message(move, "CAPA", HOMES, *homes)
+            if move.cause == COLOCATION:
+                self.driver.send_message(move, "CAPA", COLOCATION, move.name)
         super().accepted(move, now)
+
+    def receive(self, move: SlotMove, word: str, now: int) -> None:
+        self._machine.now = now
+        self._cancel_if_suspended(move)
+        super().receive(move, word, now)
+
+    def _cancel_if_suspended(self, move: SlotMove) -> None:
+        if move.cause == COLOCATION and move.state != OBSERVED:
+            if explanation := self.suspension.explain(self._machine.now):
+                self.fail(move, explanation, CANCELLED)
 
     def fail(self, move: SlotMove, message: str, final_state: str = FAILED) -> None:
         if move.state != GRANTED:
@@ -203,6 +235,9 @@ class ManagedMoves(SlotMoves):
             self.apply_pauses()
 
     def _review(self, move: SlotMove) -> None:
+        self._cancel_if_suspended(move)
+        if move.has_ended or move.state == CLEANING:
+            return
         if move.state != GRANTED:
             super()._review(move)
         elif move.is_export and self._state.myself.is_replica:

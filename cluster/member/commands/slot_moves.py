@@ -11,6 +11,8 @@ from typing import Final
 from sentrio.cluster.member.authority import postpone
 from sentrio.cluster.member.commands.family import ClusterFamily
 from sentrio.cluster.protocol.slot_moves import (
+    BY_OPERATOR,
+    COLOCATION,
     HOMES,
     IN_SYNC,
     SUCCESS,
@@ -34,7 +36,6 @@ GROUP: Final = Group("cluster")
 ADMIN: Final = "admin stale no_async_loading"
 NAME_LENGTH: Final = 40
 MAX_SUSPENSION_MS: Final = 3_600_000
-SUSPENDED: Final = b"TRYAGAIN Automatic moves are suspended by CLUSTER SUSPEND_COLOCATION"
 FINISH_LENGTH: Final = 9  # argument count of SYNCSLOTS FINISH, sent to replicas
 # Control messages between source and target. An out-of-order message fails the migration.
 MESSAGES: Final = (
@@ -45,8 +46,6 @@ MESSAGES: Final = (
 
 class SlotMoveCommands(ClusterFamily):
     """MIGRATESLOTS, GETSLOTMIGRATIONS, CANCELSLOTMIGRATIONS, SYNCSLOTS and SUSPEND_COLOCATION."""
-
-    _suspended_until_ms = 0
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -75,8 +74,9 @@ class SlotMoveCommands(ClusterFamily):
         wanted: list[tuple[list[tuple[int, int]], ClusterNode]] = []
         taken = 0
         is_automatic = argv[-1].upper() == b"AUTOMATIC"
-        if is_automatic and cluster.now() < self._suspended_until_ms:
-            raise ReplyError(SUSPENDED)
+        moves = cluster.machine.slot_moves
+        if is_automatic and (explanation := moves.suspension.explain(cluster.now())):
+            raise ReplyError(b"TRYAGAIN " + explanation.encode())
         args = ArgumentCursor(argv[:-1] if is_automatic else argv, 2)
         while args.remaining():
             ranges = _take_ranges(args)
@@ -91,10 +91,9 @@ class SlotMoveCommands(ClusterFamily):
             wanted.append((ranges, node))
         if not cluster.changes.prepare(ctx):
             return postpone(ctx, argv)
+        cause = COLOCATION if is_automatic else BY_OPERATOR
         for ranges, node in wanted:
-            cluster.machine.slot_moves.export(
-                ranges, node, cluster.now(), is_automatic=is_automatic
-            )
+            moves.export(ranges, node, cluster.now(), cause=cause)
         cluster.settle()
         return OK
 
@@ -137,13 +136,13 @@ class SlotMoveCommands(ClusterFamily):
         "admin noscript loading stale",
         since="8.8.0",
         complexity="O(1)",
-        summary="Keeps routers from moving this node's slots. Only Sentrio has this command.",
+        summary="Keeps routers from moving slots to or from this node. Only Sentrio has this command.",
         syntax="milliseconds:integer",
     )
     def suspend_colocation(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Return OK. Moves that have begun continue, and a longer suspension stays in force."""
+        """Return OK. A longer suspension stays in force."""
         until_ms = self._mode.now() + bounded_integer(argv[2], 1, MAX_SUSPENSION_MS)
-        self._suspended_until_ms = max(self._suspended_until_ms, until_ms)
+        self._mode.machine.slot_moves.suspension.request(until_ms)
         return OK
 
     @GROUP.command(
@@ -219,6 +218,9 @@ class SlotMoveCommands(ClusterFamily):
                 move.grant_epoch = parse_integer(argv[5]) or 0
             elif move is not None and not move.is_export and words[:1] == [HOMES]:
                 move.homes = dict(zip(map(str, iterate_slots(move.slots)), words[1:], strict=False))
+            elif move is not None and not move.is_export and words == [COLOCATION, move.name]:
+                move.cause = COLOCATION
+                ctx.propagate(argv)
             return NO_REPLY
         if word == b"FINISH" and len(argv) == FINISH_LENGTH:
             raise ReplyError(b"ERR No such slot migration job")
@@ -269,6 +271,9 @@ class SlotMoveCommands(ClusterFamily):
         if word == b"ESTABLISH":
             name, source, ranges = _read_request(argv)
             moves.observe(name, ranges, source, cluster.now())
+            ctx.propagate(argv)
+        elif word == b"CAPA" and argv[3:-1] == [COLOCATION.encode()]:
+            moves.observe_colocation(argv[-1].decode("latin-1"))
             ctx.propagate(argv)
         elif word == b"FINISH" and len(argv) == FINISH_LENGTH:
             words = [argument.decode("latin-1") for argument in argv]

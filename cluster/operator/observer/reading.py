@@ -27,6 +27,7 @@ from sentrio.cluster.operator.observer.survey import (
     ServerRole,
     Severity,
 )
+from sentrio.cluster.protocol.colocation import EXPLANATIONS, SUSPENSION_FIELD
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import count_keys
 from sentrio.node.client.topology import NodeLine
@@ -131,12 +132,34 @@ def list_notes(
     probes: Mapping[Address, NodeProbe],
     problems: Iterable[SyncProblem],
 ) -> list[str]:
-    """Return what follows from deliberate settings, and so does not count against health."""
+    """Return what follows from deliberate settings and usage, which is not a fault."""
     notes = [problem.text for problem in problems if problem.kind == NO_SPARE]
     reports = [read_sync_report(probes[node.address].info) for node in nodes if node.guarantee]
     if reports and all(report.is_cache for report in reports):
         notes.insert(0, "This is a cache: a shard may lose its data if all its nodes stop.")
-    return notes
+    return notes + _explain_suspended_colocation(nodes, probes)
+
+
+def _explain_suspended_colocation(
+    nodes: Sequence[NodeStatus], probes: Mapping[Address, NodeProbe]
+) -> list[str]:
+    """Return a note on the shards that suspend colocation, or none. One shard has no use for it."""
+    masters = [node for node in nodes if node.role is ServerRole.MASTER and node.slots]
+    clauses = []
+    for reason, explanation in EXPLANATIONS.items():
+        names = [
+            str(master.address)
+            for master in masters
+            if master.is_reachable
+            if reason in probes[master.address].cluster.get(SUSPENSION_FIELD, "").split(",")
+        ]
+        if len(names) == 1:
+            clauses.append(f"on the shard of {names[0]} by {explanation}")
+        elif names:
+            clauses.append(f"on {len(names)} of {len(masters)} shards by {explanation}")
+    if not clauses or len(masters) == 1:
+        return []
+    return [f"Colocation is suspended {', and '.join(clauses)}."]
 
 
 def list_clock_problems(

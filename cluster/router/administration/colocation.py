@@ -6,7 +6,8 @@ operator, and it does not depend on the router once it has begun. A master that 
 slots back (`cluster/managed/slot_returns.py`).
 
 An operator's changes take priority. Slots move only if two surveys in a row have found the same
-layout, no other migration, and all shards serving.
+layout, no other migration, and all shards serving. A shard can also suspend colocation for its own
+slots (`cluster/protocol/colocation.py`).
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from sentrio.cluster.placement.colocation import (
     choose_target,
 )
 from sentrio.cluster.placement.memory import ShardMemory
+from sentrio.cluster.protocol.colocation import SUSPENSION_FIELD
 from sentrio.cluster.protocol.slot_moves import FINAL, SUCCESS, combine_ranges
 from sentrio.cluster.router.execution.affinity import (
     MAX_GROUP_SLOTS,
@@ -49,11 +51,15 @@ MAX_CANDIDATES: Final = 8  # the number of slot groups that one attempt consider
 
 @dataclass(frozen=True, slots=True)
 class _MasterReport:
-    """A master's own line of CLUSTER NODES, its INFO, and its CLUSTER GETSLOTMIGRATIONS."""
+    """A master's own line of CLUSTER NODES, its INFO, and its CLUSTER GETSLOTMIGRATIONS.
+
+    ``is_suspended`` is whether its shard suspends colocation.
+    """
 
     line: NodeLine
     info: dict[str, str]
     moves: list[dict[str, Reply]]
+    is_suspended: bool
 
     def is_settled(self, earlier: _MasterReport | None) -> bool:
         """Return whether the master is serving, and its slots are stable.
@@ -211,10 +217,10 @@ class Colocation:
         """Return a report from each master. Raises Unreachable and ErrorReply."""
         reports: dict[UpstreamNode, _MasterReport] = {}
         for _, node in self._dispatcher.slots.masters():
-            view, _, _ = await self._discovery.find_probe(node).refresh()
+            view, _, about = await self._discovery.find_probe(node).refresh()
             info = await self._call(node, "INFO", "server", "memory", "cpu", "replication")
             moves = await self._call(node, "CLUSTER", "GETSLOTMIGRATIONS")
-            reports[node] = _MasterReport(view.own, parse_info(info), [*map(parse_pairs, moves)])
+            reports[node] = _MasterReport(view.own, parse_info(info), [*map(parse_pairs, moves)], bool(about.get(SUSPENSION_FIELD)))
         return reports
 
     async def _move_any(
@@ -236,6 +242,8 @@ class Colocation:
                 for node, master in masters.items()
                 if (slots := [slot for slot in sorted(group) if master.slots >> slot & 1])
             }
+            if any(reports[node].is_suspended for node in held):
+                continue
             sizes: dict[int, int] = {}
             for node, slots in held.items():
                 reply = await self._call(node, "CLUSTER", "SLOT_MEMORY", *map(str, slots))

@@ -499,7 +499,7 @@ def hstrlen(ctx: Session, argv: list[bytes]) -> Reply:
     -3,
     "readonly",
     keys=[key("RO access")],
-    intercepted_by="routed_element_scan",
+    intercepted_by="direct_element_scan routed_element_scan",
     since="2.8.0",
     complexity="O(1) for each call, O(N) for a whole iteration over N fields.",
     summary="Iterates over the fields of a hash and their values.",
