@@ -17,6 +17,7 @@ from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.key_table import PREFETCH_BATCH
 from sentrio.node.persistence.dump import BAD_DATA
 from sentrio.node.persistence.unsupported import UNSUPPORTED, describe_omission
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import Error, ReplyError
 from sentrio.node.rdb.array import ARRAY_NAME
 from sentrio.node.rdb.format import ARRAY
@@ -150,7 +151,7 @@ class AofReplay:
         except ReplyError as error:
             if self._omit(argv, error.text):
                 return
-            is_unsupported = error.text.startswith(UNSUPPORTED)
+            is_unsupported = error.text.startswith((UNSUPPORTED, refusals.HASH_TEMPLATE))
             if is_unsupported or error.text == BAD_DATA or command.flags & MODULE:
                 # A module is probably missing or has changed. Abort loading. If the command were
                 # skipped instead, the next rewrite would drop the module's data for good.

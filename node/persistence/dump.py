@@ -12,9 +12,10 @@ from sentrio.node.engine.offloading import LIST_NS, offload, offload_elements
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_GENERIC
 from sentrio.node.keyspace.key_table import CLOCK_MASK
+from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
-from sentrio.node.rdb.format import RdbError
+from sentrio.node.rdb.format import HashTemplateError, RdbError
 from sentrio.node.rdb.payload import DumpError, dump, is_portable, load, serialized_size
 from sentrio.node.structures.collection import Collection, Value
 from sentrio.node.structures.module_value import ModuleValue
@@ -144,6 +145,8 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
         )
     except DumpError:
         raise ReplyError(BAD_PAYLOAD) from None
+    except HashTemplateError:
+        raise ReplyError(refusals.HASH_TEMPLATE) from None
     except RdbError as error:
         ctx.engine.log.warning(f"RESTORE refused: {error}")
         raise ReplyError(BAD_DATA) from None

@@ -18,8 +18,12 @@ DEFAULT_VERSION: Final = 10
 """The version that Redis 7.0 reads and writes."""
 VERSION_WITH_DEADLINES: Final = 12
 """The version that is written if any hash field has an expiry. Redis 7.4 and later read it."""
-MAX_VERSION: Final = 14
-"""The version that Redis 8.8 writes. It is written if a stream has idempotent producers."""
+VERSION_WITH_PRODUCERS: Final = 14
+"""The version that is written if a stream has idempotent producers. Redis 8.8 and later read it."""
+VERSION_WITH_TEMPLATES: Final = 15
+"""The version that Redis 8.10 writes. It adds only hash templates, which Sentrio refuses."""
+MAX_VERSION: Final = VERSION_WITH_TEMPLATES
+"""The newest of Redis's versions that is read."""
 VALKEY_MAGIC: Final = b"VALKEY"
 VALKEY_VERSION: Final = 80
 """The version that Valkey 9 writes. Its value types up to STREAM_3 are the same as in Redis."""
@@ -30,6 +34,7 @@ damage instead of a disabled checksum.
 """
 
 # Opcodes.
+HASH_TEMPLATE: Final = 242  # Redis 8.10: field names that several hashes share
 SLOT_INFO: Final = 244
 FUNCTION: Final = 245
 FUNCTION_PRE_GA: Final = 246  # only in release candidates of Redis 7.0
@@ -79,6 +84,13 @@ HASH_DEADLINES: Final = 64
 """The reader's internal number for VALKEY_HASH. It never appears in a file."""
 
 STREAMS: Final = (STREAM, STREAM_2, STREAM_3, STREAM_4, STREAM_5)
+TEMPLATE_HASHES: Final = (29, 30, 31, 32)
+"""The types of Redis 8.10 for a hash whose field names are in a template."""
+TEMPLATE_REMEDY: Final = (
+    "On the Redis server, set hash-min-template-entries and hash-rdb-load-min-template-entries to "
+    "0 and stop using HIMPORT. Then recreate each hash whose OBJECT ENCODING begins with "
+    "'template', with HGETALL, DEL and HSET, and copy the data again"
+)
 
 # Types of quicklist nodes.
 NODE_PLAIN: Final = 1
@@ -106,6 +118,19 @@ class RdbError(Exception):
         super().__init__(f"{message} (at offset {offset})")
         self.message = message
         self.offset = offset
+
+
+class HashTemplateError(RdbError):
+    """A file or payload that is not damaged, but uses the hash templates of Redis 8.10."""
+
+    def __init__(self, offset: int) -> None:
+        message = f"The hash templates of Redis 8.10 are not supported. {TEMPLATE_REMEDY}"
+        super().__init__(message, offset)
+
+
+def is_template(version: int, code: int) -> bool:
+    """Return whether a type or an opcode belongs to hash templates, in data of this version."""
+    return version == VERSION_WITH_TEMPLATES and (code == HASH_TEMPLATE or code in TEMPLATE_HASHES)
 
 
 def translate_type(version: int, rdb_type: int) -> int:

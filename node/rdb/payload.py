@@ -22,7 +22,10 @@ from sentrio.node.rdb.format import (
     VALKEY_HASH,
     VALKEY_VERSION,
     VERSION_WITH_DEADLINES,
+    VERSION_WITH_PRODUCERS,
+    HashTemplateError,
     RdbError,
+    is_template,
     translate_type,
 )
 from sentrio.node.rdb.input import IncompleteInput, RdbInput
@@ -32,7 +35,7 @@ from sentrio.node.structures.collection import Collection, Limits, Value
 FOOTER_BYTES: Final = 10
 _VERSION: Final = DEFAULT_VERSION.to_bytes(2, "little")
 _VERSION_WITH_DEADLINES: Final = VERSION_WITH_DEADLINES.to_bytes(2, "little")
-_MAX_VERSION: Final = MAX_VERSION.to_bytes(2, "little")
+_VERSION_WITH_PRODUCERS: Final = VERSION_WITH_PRODUCERS.to_bytes(2, "little")
 _VALKEY_VERSION: Final = VALKEY_VERSION.to_bytes(2, "little")
 _STRING_TYPE: Final = bytes((STRING,))
 
@@ -87,7 +90,7 @@ def serialized_size(codecs: Codecs, value: Value, compress: bool) -> int:
 def _find_version(rdb_type: int) -> bytes:
     """Return the encoded RDB version to write for a value of type ``rdb_type``."""
     if rdb_type == STREAM_5:
-        return _MAX_VERSION
+        return _VERSION_WITH_PRODUCERS
     if rdb_type == HASH_METADATA:
         return _VERSION_WITH_DEADLINES
     return _VALKEY_VERSION if rdb_type == VALKEY_HASH else _VERSION
@@ -144,6 +147,9 @@ def load(codecs: Codecs, payload: bytes, limits: Limits, *, verify_checksum: boo
     Raises DumpError if the version is too new or, with ``verify_checksum``, the checksum is wrong.
     Raises RdbError if the payload contains no valid value of a supported type.
     """
+    # This comes first, because Redis logs HIMPORT SET as a RESTORE whose payload has no checksum.
+    if len(payload) > FOOTER_BYTES and is_template(_read_version(payload), payload[0]):
+        raise HashTemplateError(0)
     start = _check_footer(payload, verify_checksum)
     if start > 1 and payload[0] == STRING and payload[1] == start - 2 < 64:
         return payload[2:start]  # a short string, the most common case

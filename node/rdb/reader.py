@@ -17,6 +17,7 @@ Some contents are treated specially:
 - The auxiliary data of modules (MODULE_AUX) are kept in `module_records`, without interpretation.
 - An array of Redis 8.8 or a value of an unknown module type causes an error, unless the caller asks
   for a list of such keys.
+- A hash template of Redis 8.10 always causes an error.
 - Empty collections, which older versions could write, are skipped and counted.
 """
 
@@ -54,7 +55,9 @@ from sentrio.node.rdb.format import (
     STRING,
     VALKEY_MAGIC,
     VALKEY_VERSION,
+    HashTemplateError,
     RdbError,
+    is_template,
     module_name,
     translate_type,
 )
@@ -248,6 +251,8 @@ class RdbReader:
             if code == STRING:
                 key = source.read_string()
                 self._add(key, source.read_string())
+            elif is_template(self.version, code):
+                raise HashTemplateError(self.offset)
             elif code < FIRST_OPCODE:
                 # Unknown value types take this branch too, so that the error can name their key.
                 code = translate_type(self.version, code)

@@ -18,7 +18,7 @@ HEADER_BYTES: Final = 256
 
 
 class SnapshotCheck:
-    """The check of one snapshot. With ``may_skip``, unsupported data are no fault, so it is off."""
+    """The check of one snapshot. With ``may_skip``, data that can be left out are no fault."""
 
     def __init__(self, loader: Loading, may_skip: bool) -> None:
         self._loader = loader
@@ -28,7 +28,7 @@ class SnapshotCheck:
 
     @property
     def _is_needed(self) -> bool:
-        return not self._may_skip and CHECKSUM_FIELD not in self._reader.aux
+        return CHECKSUM_FIELD not in self._reader.aux
 
     def feed(self, data: bytes) -> None:
         """Check the next bytes of the snapshot. Raises RdbError."""
@@ -45,4 +45,6 @@ class SnapshotCheck:
     def finish(self) -> None:
         """Log what cannot be carried over. Raises RdbError and UnsupportedData."""
         if self._is_needed:
-            self._loader.admit_omissions(self._loader.end_reading(self._reader))
+            omissions = self._loader.end_reading(self._reader)
+            if not self._may_skip:  # otherwise they are logged when the snapshot is loaded
+                self._loader.admit_omissions(omissions)

@@ -11,12 +11,14 @@ import pytest
 from sentrio.node.protocol.resp import encode_request
 from sentrio.testing import Cluster, ServerProcess, scale_timeout, wait_until
 from tests.conftest import StartServer, require_newest
+from tests.differential.families.dumps import signed
 from tests.support.deployments.clusters import make_managed_cluster
 from tests.support.operator.backups import expect, restore
 from tests.support.operator.disguise import disguise
 from tests.support.operator.migrations import IN_SYNC, LIMIT, QUICK_SYNC, Migration, read_data
 from tests.support.samples.modules import LOAD_EXAMPLES
 from tests.support.samples.phonetics import needs_phonetics
+from tests.support.samples.redis_8_10 import FIELD_NAMES, REFUSAL, make_payload, make_snapshot
 from tests.support.samples.search_records import TEMPORARY, make_stack_snapshot, module_key
 
 SCHEMA = ("SCHEMA", "name", "TAG")
@@ -243,3 +245,52 @@ def test_a_replica_of_redis_skips_vector_sets_and_arrays_on_request(
         wait_until(lambda: replica.call("GET", "after"), "the write", LIMIT)
         assert sorted(replica.call("KEYS", "*")) == ["after", "before"]
         assert int(replica.info()["slave_failed_commands"]) == 0
+
+
+def test_restore_reads_a_file_of_redis_8_10_unless_it_has_templates(
+    target: Cluster, tmp_path: Path
+) -> None:
+    path = tmp_path / "dump.rdb"
+    path.write_bytes(make_snapshot(FIELD_NAMES))
+    result = restore(target.nodes[0], path, "--yes", "--skip-unsupported")
+    assert "damaged" not in expect(result, 4, REFUSAL).document["error"]
+    assert count_keys(target) == 0
+    path.write_bytes(make_snapshot())
+    expect(restore(target.nodes[0], path, "--yes"))
+    assert count_keys(target) == 2
+
+
+@pytest.mark.long
+def test_migrate_reads_a_snapshot_of_redis_8_10_unless_it_has_templates(
+    target: Cluster, start_node: StartServer, tmp_path: Path
+) -> None:
+    source, node = start_node(), target.nodes[0]
+    with disguise(source, make_snapshot(FIELD_NAMES)) as address:
+        with Migration(tmp_path, address, node.endpoint, "--skip-unsupported") as migration:
+            error = migration.finish(code=4)["error"]
+    assert (REFUSAL in error, "--scan" in error, count_keys(target)) == (True, False, 0)
+    with disguise(source, make_snapshot()) as address:
+        with Migration(tmp_path, address, node.endpoint) as migration:
+            migration.expect(IN_SYNC)
+            migration.finish("finish\n")
+    assert count_keys(target) == 2
+
+
+@pytest.mark.long
+def test_a_scan_of_redis_8_10_does_not_begin_if_the_source_has_templates(
+    target: Cluster, start_node: StartServer, tmp_path: Path
+) -> None:
+    source, node = start_node(), target.nodes[0]
+    source.call("SET", "key", "value")
+    options = "--scan", "--no-follow"
+    # A replacement must keep the length of the reply.
+    in_info = {b"rejected_connections:0": b"hash_template_keys:100"}
+    with disguise(source, replacements=in_info) as address:
+        with Migration(tmp_path, address, node.endpoint, *options) as migration:
+            assert REFUSAL in migration.finish(code=4)["error"]
+    assert count_keys(target) == 0
+    in_dump = {signed(b"\x00\x05value", 10): make_payload(b"\x00\x05value")}
+    with disguise(source, replacements=in_dump) as address:
+        with Migration(tmp_path, address, node.endpoint, *options) as migration:
+            migration.finish()
+    assert count_keys(target) == 1

@@ -46,7 +46,7 @@ from sentrio.node.protocol import pattern as patterns
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.protocol.slots import ALL_SLOTS
 from sentrio.node.protocol.words import quote
-from sentrio.node.rdb.format import RdbError
+from sentrio.node.rdb.format import HashTemplateError, RdbError
 from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.rdb.reader import RdbReader, RdbRecord
 from sentrio.node.replication.payload import MARK_LENGTH
@@ -291,6 +291,8 @@ def _reading(path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise Refused(f"Cannot read {path}: {error.strerror}") from None
+    except HashTemplateError as error:
+        raise Refused(f"Cannot read {path}: {error.message}.") from error
     except (RdbError, ReplyError, ValueError) as error:
         raise Refused(
             f"{path} is damaged, or has data that Sentrio does not support: {error}"

@@ -64,6 +64,7 @@ from sentrio.node.client.codec import Reply
 from sentrio.node.client.info import count_keys, parse_info
 from sentrio.node.module_api.metadata import Entries, apply_changes
 from sentrio.node.protocol.slots import key_slot
+from sentrio.node.rdb.format import HashTemplateError
 from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.rdb.reader import RdbRecord
 from sentrio.node.structures.module_value import ModuleValue
@@ -413,6 +414,8 @@ class Mirror:
                         file.inventory.add(records)
                         meter.add(keys=len(records))
         except Refused as error:
+            if isinstance(error.__cause__, HashTemplateError):
+                raise  # --scan would not help
             # If types of a newer server are the cause, `check_types` raises a better error that
             # names the keys and their types.
             await check_types(self.source, sources, pool, masters)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.value_index import ValueIndex
-from sentrio.node.rdb.format import MAX_VERSION
+from sentrio.node.rdb.format import VERSION_WITH_PRODUCERS
 from sentrio.node.structures.collection import Collection, Limits
 from sentrio.node.types.stream.value import Stream
 
@@ -19,7 +19,7 @@ class ProducerIndex(ValueIndex):
     __slots__ = ("keys",)
 
     def __init__(self, limits: Limits) -> None:
-        super().__init__(MAX_VERSION)
+        super().__init__(VERSION_WITH_PRODUCERS)
         self.keys: dict[bytes, None] = {}
 
     def __len__(self) -> int:

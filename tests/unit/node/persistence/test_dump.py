@@ -98,10 +98,10 @@ def test_streams_with_huge_counters_can_be_saved(node: LocalServer, count: int) 
 
 
 def test_versions() -> None:
-    for version in (1, 10, 12, 14, 80):
+    for version in (1, 10, 12, 14, 15, 80):
         assert load(CODECS, signed(b"\x00\x01v", version), LIMITS) == b"v"
     with pytest.raises(DumpError):
-        load(CODECS, signed(b"\x00\x01v", 15), LIMITS)
+        load(CODECS, signed(b"\x00\x01v", 16), LIMITS)
 
 
 def test_restored_data_are_logged_with_the_time_when_they_expire(node: LocalServer) -> None:
