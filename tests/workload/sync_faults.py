@@ -13,6 +13,7 @@ from typing import Final
 
 import trio
 
+from sentrio.cluster.protocol.colocation import SUSPENSION_FIELD
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import parse_view
 from sentrio.node.config.credentials import STAGES
@@ -191,6 +192,11 @@ async def kill_during_colocation(round: Round) -> None:
         async with trio.open_nursery() as nursery:
             for master in cluster.masters:
                 nursery.start_soon(watch, master)
+    for master in cluster.masters:
+        with contextlib.suppress(NotYet):
+            about = parse_info(await cluster.call(master, "CLUSTER", "INFO"))
+            if reasons := about[SUSPENSION_FIELD]:
+                raise Broken(f"the workload has suspended colocation on {master.name}: {reasons}")
     await kill_masters(round)
 
 

@@ -347,7 +347,9 @@ class KillWorkload(SyncWorkload):
         return [["kill during colocation" if self._colocates else "kill masters"]]
 
     def _make_client(self, name: str, is_routed: bool, timeouts: float) -> SyncClient:
-        return super()._make_client(name, is_routed or name.startswith("c"), MAX_DELAY_TIMEOUTS)
+        # A listener that subscribed at a node would suspend colocation.
+        is_routed |= name.startswith("c") or (self._colocates and name == "listener")
+        return super()._make_client(name, is_routed, MAX_DELAY_TIMEOUTS)
 
     async def _review(self, round: Round) -> None:
         self._ledger.check_no_errors(round.began_at)
