@@ -65,7 +65,7 @@ class MonitoredClusterCommands(Component):
         2,
         ADMIN,
         since="7.2.0",
-        complexity="O(N) where N is the number of nodes",
+        complexity="O(N) for N nodes",
         summary="Returns the state of all monitored clusters.",
     )
     def clusters(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -78,7 +78,7 @@ class MonitoredClusterCommands(Component):
         3,
         ADMIN,
         since="7.2.0",
-        complexity="O(N) where N is the number of nodes",
+        complexity="O(N) for N nodes",
         summary="Returns the state of a cluster, its shards, masters and replicas.",
         syntax="cluster-name",
     )

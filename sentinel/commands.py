@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 GROUP: Final = Group("sentinel")
 ADMIN: Final = "admin"
 GROUP.container(
-    "sentinel", flags=ADMIN, since="2.8.4", summary="A container for sentinel commands."
+    "sentinel", flags=ADMIN, since="2.8.4", summary="Groups the commands of a sentinel."
 )
 
 NO_SUCH_MASTER: Final = b"ERR No such master with that name"
@@ -258,7 +258,7 @@ class SentinelCommands(Component):
         2,
         ADMIN,
         since="2.8.4",
-        complexity="O(N) where N is the number of masters",
+        complexity="O(N) for N masters",
         summary="Returns the state of all monitored masters.",
     )
     def masters(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -291,7 +291,7 @@ class SentinelCommands(Component):
         3,
         ADMIN,
         since="5.0.0",
-        complexity="O(N) where N is the number of replicas",
+        complexity="O(N) for N replicas",
         summary="Returns the state of a master's replicas.",
         syntax="master-name",
     )
@@ -307,7 +307,7 @@ class SentinelCommands(Component):
         3,
         ADMIN,
         since="2.8.0",
-        complexity="O(N) where N is the number of replicas",
+        complexity="O(N) for N replicas",
         summary="Returns the state of a master's replicas.",
         syntax="master-name",
         deprecated_since="5.0.0",
@@ -323,7 +323,7 @@ class SentinelCommands(Component):
         3,
         ADMIN,
         since="2.8.4",
-        complexity="O(N) where N is the number of sentinels",
+        complexity="O(N) for N sentinels",
         summary="Returns the state of a master's other sentinels.",
         syntax="master-name",
     )
@@ -372,7 +372,7 @@ class SentinelCommands(Component):
         -3,
         ADMIN,
         since="3.2.0",
-        complexity="O(N) where N is the number of instances",
+        complexity="O(N) for N masters and replicas",
         summary="Returns the last INFO of masters and their replicas.",
         syntax="nodename [nodename ...]",
     )
@@ -468,7 +468,7 @@ class SentinelCommands(Component):
         2,
         ADMIN,
         since="8.0.0",
-        complexity="O(N) where N is the number of masters",
+        complexity="O(N) for N masters",
         summary="Valkey's name for `SENTINEL MASTERS`.",
     )
     def primaries(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -613,7 +613,7 @@ class SentinelCommands(Component):
         3,
         ADMIN,
         since="2.8.4",
-        complexity="O(N) where N is the number of masters",
+        complexity="O(N) for N masters",
         summary="Discards the replicas and sentinels of masters, and discovers them again.",
         syntax="<pattern>",
     )

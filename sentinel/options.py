@@ -202,7 +202,7 @@ class OptionCommands(Component):
         -4,
         ADMIN,
         since="6.2.0",
-        complexity="O(N) when N is the number of configuration parameters provided",
+        complexity="O(N) for N options or patterns",
         summary="Returns or sets global options.",
         syntax="<SET <parameter value> [<parameter value> ...] | GET parameter [parameter ...]>",
         history=[("7.2.0", "Takes several options in one call.")],
@@ -297,7 +297,7 @@ class OptionCommands(Component):
         -2,
         ADMIN,
         since="7.0.0",
-        complexity="O(N) where N is the number of configurable parameters",
+        complexity="O(N) for N periods that it lists or sets",
         summary="Returns or sets the periods and timeouts of the sentinel.",
         syntax="[data=<parameter value> [<parameter value> ...]]",
     )

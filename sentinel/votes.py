@@ -91,7 +91,7 @@ class VoteCommands(Component):
         -4,
         ADMIN,
         since="8.0.0",
-        complexity="O(N) where N is the number of masters",
+        complexity="O(N) for N masters",
         summary="Reports that a long request keeps a master from answering. Used by nodes.",
         syntax="runid <EXECUTING | RUNAWAY request=<stream:integer index:integer>>",
         doc_flags=("syscmd",),
@@ -123,7 +123,7 @@ class VoteCommands(Component):
         3,
         ADMIN,
         since="8.0.0",
-        complexity="O(N) where N is the number of changes that either side lacks",
+        complexity="O(N) for N changes that either side lacks",
         summary="Votes on the next change to a cluster's catalog. Used by nodes.",
         syntax="request",
         doc_flags=("syscmd",),
@@ -165,7 +165,7 @@ class VoteCommands(Component):
         2,
         ADMIN,
         since="8.0.0",
-        complexity="O(N) where N is the number of shards",
+        complexity="O(N) for N shards",
         summary="Returns the in-sync sets that the sentinel stores.",
     )
     def sets(self, ctx: Session, argv: list[bytes]) -> Reply:

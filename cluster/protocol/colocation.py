@@ -81,7 +81,9 @@ class ColocationSuspension:
     def flags(self) -> int:
         """The MFLAG_... bits for this node's pings."""
         flags = MFLAG_SCANNED if self._machine.now < self._reports_scan_until else 0
-        return flags | (MFLAG_SHARD_SUBSCRIBED if self._state.myself.name in self._subscribed else 0)
+        return flags | (
+            MFLAG_SHARD_SUBSCRIBED if self._state.myself.name in self._subscribed else 0
+        )
 
     def learn(self, sender: ClusterNode, flags: int) -> None:
         """Process the MFLAG_... bits of another node's ping."""

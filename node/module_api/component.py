@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("server")
-GROUP.container("module", since="4.0.0", summary="A container for module commands.")
+GROUP.container("module", since="4.0.0", summary="Groups the commands that manage modules.")
 
 LOADER_FLAGS: Final = "admin noscript no_async_loading protected"
 LOAD_FAILED: Final = b"ERR Error loading the extension. Please check the server logs."

@@ -221,7 +221,7 @@ class Module:
         if "|".join(words) in specs or (container is not None and container.function is not None):
             raise ValueError(f"The command {words[0]} is declared twice: rename one of them")
         if len(words) > 1 and container is None:
-            summary = f"A container for {words[0].upper()} commands."
+            summary = f"Groups the subcommands of {words[0].upper()}."
             # A rule for one of a container's categories applies to all its subcommands, so `+@slow`
             # would also grant the subcommands that are not in that category.
             group.container(

@@ -137,7 +137,7 @@ class Snapshots(Component):
         across_shards="masters",
         traits="syncs",
         since="1.0.0",
-        complexity="O(N), N being the number of keys in all databases",
+        complexity="O(N) for a dataset of size N",
         summary="Writes a snapshot of all data to disk, blocking all clients.",
     )
     def save_now(self, ctx: Session, argv: list[bytes]) -> Reply:

@@ -372,7 +372,7 @@ class Replication(Component):
         traits="single_node",
         since="5.0.0",
         complexity="O(1)",
-        summary="Makes the server a replica of another server, or promotes it to a master.",
+        summary="Starts to replicate another server, or with NO ONE becomes a master.",
         syntax="<host port | NO ONE>",
     )
     def replicaof(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -427,7 +427,7 @@ class Replication(Component):
         traits="single_node",
         since="1.0.0",
         complexity="O(1)",
-        summary="Makes the server a replica of another server, or promotes it to a master.",
+        summary="Starts to replicate another server, or with NO ONE becomes a master.",
         syntax="<host port | NO ONE>",
         deprecated_since="5.0.0",
         replaced_by="`REPLICAOF`",

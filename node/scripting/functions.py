@@ -31,7 +31,9 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("scripting")
-GROUP.container("function", since="7.0.0", summary="A container for function commands.")
+GROUP.container(
+    "function", since="7.0.0", summary="Groups the commands that manage libraries of functions."
+)
 
 NO_FUNCTION: Final = b"ERR Function not found"
 LOAD_FLAGS: Final = "noscript write denyoom"
@@ -39,7 +41,7 @@ ALL_SHARDS: Final = ("request_policy:all_shards", "response_policy:all_succeeded
 
 HELP: Final = (
     "DELETE <library>",
-    "    Delete a library and its functions.",
+    "    Remove one library, with all functions that it has registered.",
     "DUMP",
     "    Return all libraries as a payload for RESTORE.",
     "FLUSH [ASYNC|SYNC]",
@@ -183,7 +185,8 @@ class Functions(Component):
         traits="changes_libraries",
         intercepted_by="shared_libraries",
         since="7.0.0",
-        complexity="O(1) (considering compilation time is redundant)",
+        complexity="O(N+L) for N bytes of code and L loaded libraries, plus the time that the "
+        "code runs",
         summary="Creates a library.",
         syntax="[REPLACE] function-code",
         tips=ALL_SHARDS,
@@ -212,7 +215,7 @@ class Functions(Component):
         intercepted_by="shared_libraries",
         since="7.0.0",
         complexity="O(1)",
-        summary="Deletes a library and its functions.",
+        summary="Removes one library, with all functions that it has registered.",
         syntax="library-name",
         tips=ALL_SHARDS,
     )
@@ -233,8 +236,8 @@ class Functions(Component):
         traits="changes_libraries",
         intercepted_by="shared_libraries",
         since="7.0.0",
-        complexity="O(N) where N is the number of functions deleted",
-        summary="Deletes all libraries and functions.",
+        complexity="O(N) for N loaded functions",
+        summary="Removes every library.",
         syntax="[ASYNC | SYNC]",
         tips=ALL_SHARDS,
     )
@@ -253,8 +256,8 @@ class Functions(Component):
         -2,
         "noscript",
         since="7.0.0",
-        complexity="O(N) where N is the number of functions",
-        summary="Returns information about all libraries.",
+        complexity="O(N) for N loaded functions, plus the length of their code with WITHCODE",
+        summary="Describes the loaded libraries and their functions.",
         syntax="[LIBRARYNAME library-name-pattern] [WITHCODE]",
         tips=("nondeterministic_output_order",),
     )
@@ -284,8 +287,8 @@ class Functions(Component):
         2,
         "noscript",
         since="7.0.0",
-        complexity="O(N) where N is the number of functions",
-        summary="Dumps all libraries into a serialized binary payload.",
+        complexity="O(N) for N bytes of code in all libraries",
+        summary="Returns the code of every library, serialized for FUNCTION RESTORE.",
     )
     def dump_all(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return all libraries as a payload for FUNCTION RESTORE."""
@@ -299,8 +302,9 @@ class Functions(Component):
         traits="changes_libraries",
         intercepted_by="shared_libraries",
         since="7.0.0",
-        complexity="O(N) where N is the number of functions on the payload",
-        summary="Restores all libraries from a payload.",
+        complexity="O(N+L) for N bytes of code and L loaded libraries, plus the time that the "
+        "code runs",
+        summary="Loads the libraries that FUNCTION DUMP has serialized.",
         syntax="serialized-value [FLUSH | APPEND | REPLACE]",
         tips=ALL_SHARDS,
     )
@@ -345,7 +349,7 @@ class Functions(Component):
         traits="urgent",
         since="7.0.0",
         complexity="O(1)",
-        summary="Terminates a function during execution.",
+        summary="Stops the running function, unless it has written.",
         tips=("request_policy:all_shards", "response_policy:one_succeeded"),
     )
     def kill(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -360,7 +364,7 @@ class Functions(Component):
         traits="urgent",
         since="7.0.0",
         complexity="O(1)",
-        summary="Returns information about a function during execution.",
+        summary="Describes the running function, and counts the libraries and functions.",
         tips=("nondeterministic_output", "request_policy:all_shards", "response_policy:special"),
     )
     def stats(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -389,7 +393,7 @@ class Functions(Component):
         "loading stale",
         since="7.0.0",
         complexity="O(1)",
-        summary="Returns helpful text about the different subcommands.",
+        summary="Lists the subcommands of FUNCTION.",
     )
     def describe_commands(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the lines of HELP."""
@@ -411,7 +415,7 @@ class Functions(Component):
         keys=[CHANGED_KEYS],
         traits="runs_function",
         since="7.0.0",
-        complexity="Depends on the function that is executed.",
+        complexity="That of the function's code and of the commands that it calls",
         summary="Invokes a function.",
         syntax="function numkeys [key [key ...]] [arg [arg ...]]",
     )
@@ -426,8 +430,8 @@ class Functions(Component):
         keys=[READ_KEYS],
         traits="runs_function",
         since="7.0.0",
-        complexity="Depends on the function that is executed.",
-        summary="Invokes a read-only function.",
+        complexity="That of the function's code and of the commands that it calls",
+        summary="Calls a function that does not write.",
         syntax="function numkeys [key [key ...]] [arg [arg ...]]",
     )
     def fcall_ro(self, ctx: Session, argv: list[bytes]) -> Reply:

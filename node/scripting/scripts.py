@@ -37,7 +37,7 @@ GROUP.container(
     "script",
     traits="setting",
     since="2.6.0",
-    summary="A container for Lua scripts management commands.",
+    summary="Groups the commands that manage Lua scripts.",
 )
 
 MAX_EVAL_SCRIPTS: Final = 500
@@ -51,14 +51,14 @@ NO_SCRIPT: Final = b"NOSCRIPT No matching script. Please use EVAL."
 
 WRITE_FLAGS: Final = "noscript stale skip_monitor may_replicate no_mandatory_keys"
 READ_FLAGS: Final = "noscript stale skip_monitor readonly no_mandatory_keys"
-UNKNOWN_USE: Final = "We cannot tell how the keys will be used so we assume the worst, "
+UNKNOWN_USE: Final = "Only the script knows what it does with its keys, so they count as "
 CHANGED_KEYS: Final = KeySpec(
     "RW access update", index=2, keynum=0, first=1, notes=UNKNOWN_USE + "RW and UPDATE"
 )
 READ_KEYS: Final = KeySpec(
     "RO access", index=2, keynum=0, first=1, notes=UNKNOWN_USE + "RO and ACCESS"
 )
-COMPLEXITY: Final = "Depends on the script that is executed."
+COMPLEXITY: Final = "That of the script's code and of the commands that it calls"
 
 HELP: Final = (
     "DEBUG NO",
@@ -277,7 +277,7 @@ class Scripts(Component):
         traits="runs_text",
         since="2.6.0",
         complexity=COMPLEXITY,
-        summary="Executes a server-side Lua script.",
+        summary="Runs the Lua script that the request contains.",
         syntax="script numkeys [key [key ...]] [arg [arg ...]]",
     )
     def eval(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -292,7 +292,7 @@ class Scripts(Component):
         traits="runs_digest",
         since="2.6.0",
         complexity=COMPLEXITY,
-        summary="Executes a server-side Lua script by SHA1 digest.",
+        summary="Runs a cached Lua script, given its SHA-1 digest.",
         syntax="sha1 numkeys [key [key ...]] [arg [arg ...]]",
     )
     def evalsha(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -307,7 +307,7 @@ class Scripts(Component):
         traits="runs_text",
         since="7.0.0",
         complexity=COMPLEXITY,
-        summary="Executes a read-only server-side Lua script.",
+        summary="Like EVAL, but the script may not write.",
         syntax="script numkeys [key [key ...]] [arg [arg ...]]",
     )
     def eval_ro(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -322,7 +322,7 @@ class Scripts(Component):
         traits="runs_digest",
         since="7.0.0",
         complexity=COMPLEXITY,
-        summary="Executes a read-only server-side Lua script by SHA1 digest.",
+        summary="Like EVALSHA, but the script may not write.",
         syntax="sha1 numkeys [key [key ...]] [arg [arg ...]]",
     )
     def evalsha_ro(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -335,8 +335,8 @@ class Scripts(Component):
         "noscript stale",
         traits="loads_script harmless",
         since="2.6.0",
-        complexity="O(N) with N being the length in bytes of the script body.",
-        summary="Loads a server-side Lua script to the script cache.",
+        complexity="O(N) for N bytes of code",
+        summary="Compiles and caches a Lua script without running it, and returns its digest.",
         syntax="script",
         tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
     )
@@ -353,11 +353,8 @@ class Scripts(Component):
         across_shards="live_masters",
         merge="agg_max",  # one master suffices, since a router copies scripts to the others
         since="2.6.0",
-        complexity=(
-            "O(N) with N being the number of scripts to check "
-            "(so checking a single script is an O(1) operation)."
-        ),
-        summary="Determines whether server-side Lua scripts exist in the script cache.",
+        complexity="O(N) for N digests",
+        summary="Tells for each digest whether its script is cached.",
         syntax="sha1 [sha1 ...]",
         tips=("request_policy:all_shards", "response_policy:agg_logical_and"),
     )
@@ -371,10 +368,10 @@ class Scripts(Component):
         "noscript",
         traits="peer harmless",
         since="2.6.0",
-        complexity="O(N) with N being the number of scripts in cache",
-        summary="Removes all server-side Lua scripts from the script cache.",
+        complexity="O(N) for N cached scripts",
+        summary="Forgets every cached script.",
         syntax="[ASYNC | SYNC]@6.2.0",
-        history=[("6.2.0", "Added the `ASYNC` and `SYNC` flushing mode modifiers.")],
+        history=[("6.2.0", "New options `ASYNC` and `SYNC`.")],
         tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
     )
     def flush(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -392,7 +389,7 @@ class Scripts(Component):
         traits="urgent",
         since="2.6.0",
         complexity="O(1)",
-        summary="Terminates a server-side Lua script during execution.",
+        summary="Stops the running script, unless it has written.",
         tips=("request_policy:all_shards", "response_policy:one_succeeded"),
     )
     def kill(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -407,7 +404,7 @@ class Scripts(Component):
         merge="one_succeeded",
         since="8.0.0",
         complexity="O(1).",
-        summary="Shows a server-side Lua script in the script cache.",
+        summary="Returns the code of a cached script.",
         syntax="sha1",
     )
     def show(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -421,7 +418,7 @@ class Scripts(Component):
         traits="single_node",
         since="3.2.0",
         complexity="O(1)",
-        summary="Sets the debug mode of server-side Lua scripts.",
+        summary="Accepts only the mode NO, since Sentrio has no debugger for scripts.",
         syntax="<YES | SYNC | NO>",
     )
     def debug(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -439,7 +436,7 @@ class Scripts(Component):
         "loading stale",
         since="5.0.0",
         complexity="O(1)",
-        summary="Returns helpful text about the different subcommands.",
+        summary="Lists the subcommands of SCRIPT.",
     )
     def help(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the lines of HELP."""

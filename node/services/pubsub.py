@@ -54,7 +54,11 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("pubsub")
-GROUP.container("pubsub", since="2.8.0", summary="A container for Pub/Sub commands.")
+GROUP.container(
+    "pubsub",
+    since="2.8.0",
+    summary="Groups the commands that inspect channels and their subscribers.",
+)
 
 
 # Memory accounted for a subscription, in bytes, in addition to the length of its name.
@@ -442,7 +446,7 @@ class PubSub(Component):
         SUBSCRIBING,
         traits="subscribes allow_subscribed",
         since="2.0.0",
-        complexity="O(N) where N is the number of channels to subscribe to.",
+        complexity="O(N) for N channels",
         summary="Subscribes to channels.",
         syntax="channel [channel ...]",
     )
@@ -462,7 +466,7 @@ class PubSub(Component):
         SUBSCRIBING,
         traits="unsubscribes allow_subscribed",
         since="2.0.0",
-        complexity="O(N) where N is the number of clients already subscribed to a channel.",
+        complexity="O(N) for N channels that the client leaves",
         summary="Unsubscribes from channels, or from all.",
         syntax="[channel [channel ...]]",
     )
@@ -482,7 +486,7 @@ class PubSub(Component):
         SUBSCRIBING,
         traits="subscribes allow_subscribed",
         since="2.0.0",
-        complexity=("O(N) where N is the number of patterns the client is already subscribed to."),
+        complexity="O(N) for patterns of N bytes in all",
         summary="Subscribes to all channels that match patterns.",
         syntax="<pattern> [<pattern> ...]",
     )
@@ -502,10 +506,7 @@ class PubSub(Component):
         SUBSCRIBING,
         traits="unsubscribes allow_subscribed",
         since="2.0.0",
-        complexity=(
-            "O(N+M) where N is the number of patterns the client is already subscribed and M is "
-            "the number of total patterns subscribed in the system (by any client)."
-        ),
+        complexity="O(N) for N patterns that the client leaves",
         summary="Unsubscribes from patterns, or from all.",
         syntax="[pattern [pattern ...]]",
     )
@@ -526,7 +527,7 @@ class PubSub(Component):
         keys=[KeySpec("not_key", last=-1)],
         traits="subscribes allow_subscribed",
         since="7.0.0",
-        complexity="O(N) where N is the number of shard channels to subscribe to.",
+        complexity="O(N) for N shard channels",
         summary="Subscribes to shard channels.",
         syntax="shardchannel [shardchannel ...]",
     )
@@ -547,7 +548,7 @@ class PubSub(Component):
         keys=[KeySpec("not_key", last=-1)],
         traits="unsubscribes allow_subscribed",
         since="7.0.0",
-        complexity="O(N) where N is the number of clients already subscribed to a shard channel.",
+        complexity="O(N) for N shard channels that the client leaves",
         summary="Unsubscribes from shard channels, or from all.",
         syntax="[shardchannel [shardchannel ...]]",
     )
@@ -570,10 +571,7 @@ class PubSub(Component):
         traits="batchable publishes always_writes",
         intercepted_by="sentinel_hello",
         since="2.0.0",
-        complexity=(
-            "O(N+M) where N is the number of clients subscribed to the receiving channel and M is "
-            "the total number of subscribed patterns (by any client)."
-        ),
+        complexity="O(R+P) for R receivers and P distinct patterns that have subscribers",
         summary="Publishes a message to a channel.",
         syntax="channel message",
     )
@@ -595,9 +593,7 @@ class PubSub(Component):
         "pubsub loading stale fast may_replicate",
         keys=[KeySpec("not_key")],
         since="7.0.0",
-        complexity=(
-            "O(N) where N is the number of clients subscribed to the receiving shard channel."
-        ),
+        complexity="O(R) for R receivers",
         summary="Publishes a message to a shard channel.",
         syntax="shardchannel message",
     )
@@ -617,11 +613,8 @@ class PubSub(Component):
         across_shards="live_masters",
         merge="union",
         since="2.8.0",
-        complexity=(
-            "O(N) where N is the number of active channels, and assuming constant time pattern "
-            "matching (relatively short channels and patterns)"
-        ),
-        summary="Returns the active channels.",
+        complexity="O(N) for N channels that have subscribers, however few match",
+        summary="Lists the channels that have subscribers.",
         syntax="[pattern]",
     )
     def list_channels(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -635,7 +628,7 @@ class PubSub(Component):
         across_shards="live_masters",
         merge="subscribers",
         since="2.8.0",
-        complexity=("O(N) for the NUMSUB subcommand, where N is the number of requested channels"),
+        complexity="O(N) for N given channels",
         summary="Returns the number of subscribers of channels.",
         syntax="[channel [channel ...]]",
     )
@@ -670,11 +663,8 @@ class PubSub(Component):
         across_shards="live_masters",
         merge="union",
         since="7.0.0",
-        complexity=(
-            "O(N) where N is the number of active shard channels, and assuming constant time "
-            "pattern matching (relatively short shard channels)."
-        ),
-        summary="Returns the active shard channels.",
+        complexity="O(N) for N shard channels that have subscribers, however few match",
+        summary="Lists the shard channels that have subscribers.",
         syntax="[pattern]",
     )
     def list_shard_channels(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -688,9 +678,7 @@ class PubSub(Component):
         across_shards="live_masters",
         merge="subscribers",
         since="7.0.0",
-        complexity=(
-            "O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels"
-        ),
+        complexity="O(N) for N given shard channels",
         summary="Returns the number of subscribers of shard channels.",
         syntax="[shardchannel [shardchannel ...]]",
     )

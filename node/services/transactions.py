@@ -80,7 +80,7 @@ class Transactions(Component):
         "noscript loading stale fast allow_busy",
         traits="ends_transaction never_queued",
         since="2.0.0",
-        complexity="O(N), when N is the number of queued commands",
+        complexity="O(Q+W) for Q queued commands and W watched keys",
         summary="Discards a transaction and unwatches all keys.",
     )
     def discard(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -97,7 +97,7 @@ class Transactions(Component):
         keys=[key("RO", last=-1)],
         traits="never_queued watches",
         since="2.2.0",
-        complexity="O(1) for every key.",
+        complexity="O(N) for N keys",
         summary="Watches keys: if one changes before EXEC, the transaction is aborted.",
         syntax="key [key ...]",
     )
@@ -128,7 +128,7 @@ class Transactions(Component):
         "noscript loading stale skip_slowlog",
         traits="runs_queue ends_transaction never_queued",
         since="1.2.0",
-        complexity="Depends on commands in the transaction",
+        complexity="The sum of the queued commands' complexities",
         summary="Executes all commands of a transaction.",
     )
     def exec(self, ctx: Session, argv: list[bytes]) -> Reply:

@@ -265,14 +265,18 @@ def test_migrate_reads_a_snapshot_of_redis_8_10_unless_it_has_templates(
     target: Cluster, start_node: StartServer, tmp_path: Path
 ) -> None:
     source, node = start_node(), target.nodes[0]
-    with disguise(source, make_snapshot(FIELD_NAMES)) as address:
-        with Migration(tmp_path, address, node.endpoint, "--skip-unsupported") as migration:
-            error = migration.finish(code=4)["error"]
+    with (
+        disguise(source, make_snapshot(FIELD_NAMES)) as address,
+        Migration(tmp_path, address, node.endpoint, "--skip-unsupported") as migration,
+    ):
+        error = migration.finish(code=4)["error"]
     assert (REFUSAL in error, "--scan" in error, count_keys(target)) == (True, False, 0)
-    with disguise(source, make_snapshot()) as address:
-        with Migration(tmp_path, address, node.endpoint) as migration:
-            migration.expect(IN_SYNC)
-            migration.finish("finish\n")
+    with (
+        disguise(source, make_snapshot()) as address,
+        Migration(tmp_path, address, node.endpoint) as migration,
+    ):
+        migration.expect(IN_SYNC)
+        migration.finish("finish\n")
     assert count_keys(target) == 2
 
 
@@ -285,12 +289,16 @@ def test_a_scan_of_redis_8_10_does_not_begin_if_the_source_has_templates(
     options = "--scan", "--no-follow"
     # A replacement must keep the length of the reply.
     in_info = {b"rejected_connections:0": b"hash_template_keys:100"}
-    with disguise(source, replacements=in_info) as address:
-        with Migration(tmp_path, address, node.endpoint, *options) as migration:
-            assert REFUSAL in migration.finish(code=4)["error"]
+    with (
+        disguise(source, replacements=in_info) as address,
+        Migration(tmp_path, address, node.endpoint, *options) as migration,
+    ):
+        assert REFUSAL in migration.finish(code=4)["error"]
     assert count_keys(target) == 0
     in_dump = {signed(b"\x00\x05value", 10): make_payload(b"\x00\x05value")}
-    with disguise(source, replacements=in_dump) as address:
-        with Migration(tmp_path, address, node.endpoint, *options) as migration:
-            migration.finish()
+    with (
+        disguise(source, replacements=in_dump) as address,
+        Migration(tmp_path, address, node.endpoint, *options) as migration,
+    ):
+        migration.finish()
     assert count_keys(target) == 1

@@ -22,8 +22,8 @@ from sentrio.cluster.protocol.colocation import SCAN_REPORT_MS, SCAN_SUSPENSION_
 from sentrio.cluster.protocol.slot_moves import CANCELLED, GRANTED, SUCCESS, SlotMove
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Word
-from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
@@ -264,7 +264,9 @@ async def begin_move(scene: Scene, *words: str) -> SlotMove:
     """Have SLOT moved to the second shard, and return the export. A router adds AUTOMATIC."""
     target = await scene.cluster.identify(scene.cluster.second[0])
     with scene.connect(scene.master) as router:
-        await router.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target, *words)
+        await router.call(
+            "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target, *words
+        )
     return get_machine(scene.master).slot_moves.all[0]
 
 
@@ -426,10 +428,11 @@ def test_status_says_why_colocation_is_suspended_and_suspends_nothing() -> None:
         with scene.connect(scene.replica) as subscriber:
             await subscriber.call(*USES["ssubscribe"])
             await await_suspension(scene, scene.master, "scan,subscription")
-            assert await read_notes() == [
+            (note,) = await read_notes()
+            assert note == (
                 "Colocation is suspended on 2 of 2 shards by a cluster client's scan or KEYS in "
                 f"the last five minutes, and on the shard of {entry} by a cluster client's shard "
                 "subscription."
-            ]
+            )
 
     play(scenario)

@@ -39,7 +39,7 @@ class CatalogCommands(ManagedFamily):
         -5,
         "admin loading stale noscript no_multi",
         since="8.8.0",
-        complexity="O(N) where N is the size of the catalog",
+        complexity="O(N) for a catalog of size N",
         summary="Writes a new or lost catalog. Used by `sentrio cluster create` and `recover`.",
         syntax="<master-id:string shard-id:string slots:string> "
         "[<master-id:string shard-id:string slots:string> ...]",

@@ -41,7 +41,7 @@ class CompletionCommands(Component):
         "admin noscript loading stale skip_monitor skip_slowlog no_multi allow_busy",
         traits="keeps_asking",
         since="8.8.0",
-        complexity="O(N) where N is the number of replies that it concerns.",
+        complexity="O(N) for the N replies that it concerns",
         summary="Lets a router find out which of its requests were executed before a failure.",
         doc_flags=("syscmd",),
     )

@@ -54,7 +54,7 @@ class CoverageCommand(ManagedFamily):
         "noscript loading stale skip_monitor skip_slowlog no_multi allow_busy",
         traits="precedes_count",
         since="8.8.0",
-        complexity="O(N) where N is the number of nodes.",
+        complexity="O(N) for N nodes",
         summary="Tells a router which slots the next DBSIZE, KEYS, RANDOMKEY or INFO covers.",
         doc_flags=("syscmd",),
     )

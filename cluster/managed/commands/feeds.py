@@ -41,7 +41,7 @@ class FeedCommand(ManagedFamily):
         -3,
         "admin noscript loading stale skip_monitor skip_slowlog no_multi allow_busy",
         since="8.8.0",
-        complexity="O(N) where N is the number of subscriptions that have changed.",
+        complexity="O(N) for N changed subscriptions",
         summary="Tells a node what a router's clients are subscribed to.",
         doc_flags=("syscmd",),
     )

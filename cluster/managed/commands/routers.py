@@ -50,7 +50,7 @@ class RouterRegistry(ManagedFamily):
         -2,
         "admin noscript loading stale",
         since="7.4.0",
-        complexity="O(N) where N is the number of routers",
+        complexity="O(N) for N routers",
         summary="Lists or forgets the cluster's routers. Only Sentrio has this command.",
         syntax="[forget=<FORGET [address]>]",
     )
@@ -80,7 +80,7 @@ class RouterRegistry(ManagedFamily):
         -4,
         "admin noscript loading stale",
         since="7.4.0",
-        complexity="O(N) where N is the number of routers",
+        complexity="O(N) for N routers",
         summary="Adds a router, and lists all. Only Sentrio has this command.",
         syntax="host port:integer [clock-skew-ms:integer]",
         doc_flags=("syscmd",),

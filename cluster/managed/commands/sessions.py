@@ -144,7 +144,7 @@ class SessionCommands(Component):
         -4,
         "admin " + FLAGS,
         since="8.8.0",
-        complexity="O(N) where N is the number of arguments.",
+        complexity="O(N) for N arguments",
         summary="Ends the watches of a router's clients, or changes the prefixes that they track.",
         doc_flags=("syscmd",),
     )

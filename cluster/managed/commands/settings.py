@@ -33,7 +33,7 @@ class SettingsCommand(ManagedFamily):
         -2,
         "admin noscript loading stale",
         since="7.4.0",
-        complexity="O(N) where N is the number of shared settings",
+        complexity="O(N) for N shared settings",
         summary="Lists or forgets what was set through routers. Only Sentrio has this command.",
         syntax="[action=<FORGET | ROUTERS>]",
     )

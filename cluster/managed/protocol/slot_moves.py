@@ -7,8 +7,8 @@ grant's epoch. A source that has waited too long, or its successor, sets such a 
 reads the outcome from the catalog. `tests/models/catalog.pml` is a model of these rules.
 
 An automatic move begins with ``CAPA homes <shard> ...``, which names the home shard of each slot.
-Colocation adds ``CAPA colocation <name>``. Either side cancels such a move if it suspends colocation
-before the grant.
+Colocation adds ``CAPA colocation <name>``. Either side cancels such a move if it suspends
+colocation before the grant.
 """
 
 from __future__ import annotations

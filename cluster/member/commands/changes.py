@@ -26,7 +26,9 @@ from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.system.network import parse_ip
 
 GROUP: Final = Group("cluster")
-GROUP.container("cluster", since="3.0.0", summary="A container for cluster commands.")
+GROUP.container(
+    "cluster", since="3.0.0", summary="Groups the commands that inspect and change a cluster."
+)
 
 ADMIN: Final = "admin stale no_async_loading"
 
@@ -189,7 +191,7 @@ class ClusterCommands(ClusterFamily):
         -3,
         ADMIN,
         since="3.0.0",
-        complexity="O(N) where N is the total number of hash slot arguments",
+        complexity="O(N) for N slots",
         summary="Assigns slots to this node.",
         syntax="slot:integer [slot:integer ...]",
     )
@@ -202,7 +204,7 @@ class ClusterCommands(ClusterFamily):
         -3,
         ADMIN,
         since="3.0.0",
-        complexity="O(N) where N is the total number of hash slot arguments",
+        complexity="O(N) for N slots",
         summary="Unassigns slots in this node's view.",
         syntax="slot:integer [slot:integer ...]",
     )
@@ -215,10 +217,7 @@ class ClusterCommands(ClusterFamily):
         -4,
         ADMIN,
         since="7.0.0",
-        complexity=(
-            "O(N) where N is the total number of the slots between the start "
-            "slot and end slot arguments."
-        ),
+        complexity="O(N) for ranges that cover N slots",
         summary="Assigns ranges of slots to this node.",
         syntax="<start-slot:integer end-slot:integer> [<start-slot:integer end-slot:integer> ...]",
     )
@@ -231,10 +230,7 @@ class ClusterCommands(ClusterFamily):
         -4,
         ADMIN,
         since="7.0.0",
-        complexity=(
-            "O(N) where N is the total number of the slots between the start "
-            "slot and end slot arguments."
-        ),
+        complexity="O(N) for ranges that cover N slots",
         summary="Unassigns ranges of slots in this node's view.",
         syntax="<start-slot:integer end-slot:integer> [<start-slot:integer end-slot:integer> ...]",
     )
@@ -562,10 +558,7 @@ class ClusterCommands(ClusterFamily):
         -2,
         "admin stale noscript",
         since="3.0.0",
-        complexity=(
-            "O(N) where N is the number of known nodes. The command may execute "
-            "a FLUSHALL as a side effect."
-        ),
+        complexity="O(N) for N known nodes. A replica also deletes its data",
         summary="Makes this node leave the cluster and forget its nodes.",
         syntax="[HARD | SOFT]",
     )

@@ -53,10 +53,7 @@ class SlotImportCommands(ClusterFamily):
         -4,
         "admin stale no_async_loading",
         since="8.4.0",
-        complexity=(
-            "O(N) where N is the total number of the slots between the start slot and end slot "
-            "arguments."
-        ),
+        complexity="O(N) to import N slots, or to list or cancel among N remembered migrations",
         summary="Moves slots with all their keys to this node, and describes or cancels that.",
         syntax="subcommand=<IMPORT start-slot end-slot [start-slot end-slot ...] | "
         "CANCEL <ID task-id:string | ALL> | STATUS <ID task-id:string | ALL>>",

@@ -55,10 +55,7 @@ class SlotMoveCommands(ClusterFamily):
         -4,
         ADMIN,
         since="9.0.0",
-        complexity=(
-            "O(N) where N is the total number of the slots between all start slot and end slot "
-            "arguments."
-        ),
+        complexity="O(N) for ranges that cover N slots. Their keys are copied in the background",
         summary="Moves slots with all their keys from this node to others.",
         syntax="<SLOTSRANGE <start-slot:integer end-slot:integer> "
         "[<start-slot:integer end-slot:integer> ...] NODE node-id:string> "
@@ -136,7 +133,8 @@ class SlotMoveCommands(ClusterFamily):
         "admin noscript loading stale",
         since="8.8.0",
         complexity="O(1)",
-        summary="Keeps routers from moving slots to or from this node. Only Sentrio has this command.",
+        summary="Keeps routers from moving slots to or from this node. "
+        "Only Sentrio has this command.",
         syntax="milliseconds:integer",
     )
     def suspend_colocation(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -150,7 +148,8 @@ class SlotMoveCommands(ClusterFamily):
         2,
         ADMIN,
         since="9.0.0",
-        complexity="O(N), where N is the number of active slot import and export jobs.",
+        complexity="O(N) for N migrations, including those that have ended and are still "
+        "remembered",
         summary="Describes slot migrations that are under way or have ended recently.",
     )
     def list_moves(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -180,7 +179,8 @@ class SlotMoveCommands(ClusterFamily):
         2,
         ADMIN,
         since="9.0.0",
-        complexity="O(N), where N is the number of slot migration operations being cancelled.",
+        complexity="O(N) for N migrations, including those that have ended and are still "
+        "remembered",
         summary="Cancels all slot migrations of this node.",
     )
     def cancel(self, ctx: Session, argv: list[bytes]) -> Reply:

@@ -107,7 +107,7 @@ class SlotStatsCommand(ClusterFamily):
         "loading stale",
         traits="inspects",
         since="8.2.0",
-        complexity="O(N) where N is the number of slots. O(N*log(N)) with ORDERBY.",
+        complexity="O(N) for N slots, or O(N*log(N)) with ORDERBY",
         summary="Returns the keys and costs of this shard's slots.",
         syntax="filter=<SLOTSRANGE start-slot:integer end-slot:integer | "
         "ORDERBY orderby=<metric:string [LIMIT limit:integer] [ASC | DESC]>>",
@@ -141,7 +141,7 @@ class SlotStatsCommand(ClusterFamily):
         -3,
         "loading stale",
         since="7.4.0",
-        complexity="O(N) where N is the number of slots.",
+        complexity="O(N) for N slots, whose keys are sampled",
         summary="Estimates the memory of slots on this node. Only Sentrio has this command.",
         syntax="slot:integer [slot:integer ...]",
         doc_flags=("syscmd",),

@@ -86,7 +86,7 @@ class SlotCommands(ClusterFamily):
         STALE,
         traits="inspects",
         since="3.0.0",
-        complexity="O(N) where N is the number of requested keys",
+        complexity="O(N) for N returned keys",
         summary="Lists keys of a slot on this node.",
         syntax="slot:integer count:integer",
         tips=("nondeterministic_output",),
@@ -125,7 +125,7 @@ class SlotCommands(ClusterFamily):
         keys=[key("not_key")],
         categories="keyspace",
         since="9.1.0",
-        complexity="O(1) for each call, O(N) for a whole walk, N being the number of keys",
+        complexity="O(C) for a page of COUNT C, and O(N) for all pages over N keys",
         summary="Iterates over the keys of the cluster.",
         syntax="cursor:string [MATCH match-pattern:pattern] [COUNT count:integer] "
         "[TYPE type:string] [SLOT slot:integer]",
@@ -204,7 +204,7 @@ class SlotCommands(ClusterFamily):
         traits="changes_slot",
         categories="keyspace",
         since="9.0.0",
-        complexity="O(N), N being the number of keys in the slot",
+        complexity="O(N) for a slot with N keys",
         summary="Deletes all keys of a slot.",
         syntax="slot:integer [ASYNC | SYNC]",
     )
@@ -242,7 +242,7 @@ class SlotCommands(ClusterFamily):
         traits="single_node",
         categories="keyspace dangerous",
         since="8.4.0",
-        complexity="O(N), N being the number of keys in the slots",
+        complexity="O(S+N) for S slots with N keys",
         summary="Deletes the keys of slots that this node does not serve.",
         syntax="RANGES numranges:integer <startslot:integer endslot:integer> "
         "[<startslot:integer endslot:integer> ...]",

@@ -220,7 +220,12 @@ class Colocation:
             view, _, about = await self._discovery.find_probe(node).refresh()
             info = await self._call(node, "INFO", "server", "memory", "cpu", "replication")
             moves = await self._call(node, "CLUSTER", "GETSLOTMIGRATIONS")
-            reports[node] = _MasterReport(view.own, parse_info(info), [*map(parse_pairs, moves)], bool(about.get(SUSPENSION_FIELD)))
+            reports[node] = _MasterReport(
+                view.own,
+                parse_info(info),
+                [*map(parse_pairs, moves)],
+                bool(about.get(SUSPENSION_FIELD)),
+            )
         return reports
 
     async def _move_any(

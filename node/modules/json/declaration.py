@@ -11,7 +11,9 @@ from sentrio.node.modules.json.registration import DOCUMENT, module
 
 __all__ = ["module"]
 
-COMPLEXITY: Final = "O(N), where N is the size of the document or, if it is hot, of the values used"
+COMPLEXITY: Final = (
+    "O(N) for a document of size N. If the document is hot, only the values used count"
+)
 read: Final = partial(module.command, complexity=COMPLEXITY, categories="read")
 write: Final = partial(
     module.command, complexity=COMPLEXITY, categories="write", write=True, deterministic=True

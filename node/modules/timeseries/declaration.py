@@ -67,7 +67,7 @@ FILTER: Final = "[WITHLABELS] [SELECTED_LABELS label [label ...]] FILTER filter 
 GROUPING: Final = "grouping=[GROUPBY label REDUCE reducer]"
 
 ADDING: Final = "O(R) for R compaction rules. A late sample also rewrites its chunk and its buckets"
-SCANNING: Final = "O(N), where N is the number of samples in the range"
+SCANNING: Final = "O(N) for a range with N samples"
 SELECTING: Final = "O(S), where S is the number of series that have the rarest required label"
 
 

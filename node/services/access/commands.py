@@ -47,7 +47,10 @@ if TYPE_CHECKING:
 
 GROUP: Final = Group("server")
 GROUP.container(
-    "acl", traits="setting", since="6.0.0", summary="A container for access control commands."
+    "acl",
+    traits="setting",
+    since="6.0.0",
+    summary="Groups the commands that manage users and their rights.",
 )
 
 ADMIN: Final = "admin noscript loading stale"
@@ -267,7 +270,7 @@ class AccessControl(Component):
         -2,
         NON_ADMIN,
         since="6.0.0",
-        complexity="O(1) since the categories and commands are a fixed set.",
+        complexity="O(N) for N commands, including those of modules",
         summary="Returns the categories of commands, or the commands of one.",
         syntax="[category]",
     )
@@ -296,7 +299,7 @@ class AccessControl(Component):
         traits="deletes_users",
         intercepted_by="shared_settings",
         since="6.0.0",
-        complexity="O(1) amortized time considering the typical user.",
+        complexity="O(C) for each deleted user, with C connected clients",
         summary="Deletes users and disconnects their clients.",
         syntax="username [username ...]",
         tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
@@ -368,9 +371,7 @@ class AccessControl(Component):
         3,
         ADMIN,
         since="6.0.0",
-        complexity=(
-            "O(N). Where N is the number of password, command and pattern rules that the user has."
-        ),
+        complexity="O(N) for a user with N passwords and rules",
         summary="Returns a user's rules.",
         syntax="username",
         history=[
@@ -418,7 +419,7 @@ class AccessControl(Component):
         2,
         ADMIN,
         since="6.0.0",
-        complexity="O(N). Where N is the number of configured users.",
+        complexity="O(U*log(U)+R) for U users with R rules in all",
         summary="Returns the lines that define all users in a file.",
     )
     def list_users(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -432,7 +433,8 @@ class AccessControl(Component):
         across_shards="live_nodes",
         intercepted_by="shared_settings",
         since="6.0.0",
-        complexity="O(N). Where N is the number of configured users.",
+        complexity="O(R+U*C) for a file with R rules, U users before or after, and C connected "
+        "clients",
         summary="Reads all users from the ACL file.",
     )
     def load(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -453,7 +455,7 @@ class AccessControl(Component):
         across_shards="live_nodes",
         traits="harmless",
         since="6.0.0",
-        complexity="O(N) with N being the number of entries shown.",
+        complexity="O(N) for N returned entries",
         summary="Returns what was denied lately, or clears this log.",
         syntax="[operation=[count:integer | RESET]]",
         history=[("7.2.0", "Added the entry's ID and the times of its first and last event.")],
@@ -468,7 +470,7 @@ class AccessControl(Component):
         ADMIN,
         intercepted_by="shared_settings",
         since="6.0.0",
-        complexity="O(N). Where N is the number of configured users.",
+        complexity="O(U*log(U)+R) for U users with R rules in all",
         summary="Writes all users to the ACL file.",
         tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
     )
@@ -497,7 +499,7 @@ class AccessControl(Component):
         traits="sets_user",
         intercepted_by="shared_settings",
         since="6.0.0",
-        complexity="O(N). Where N is the number of rules provided.",
+        complexity="O(R+C) for R rules of the user and C connected clients",
         summary="Creates or changes a user.",
         syntax="username [rule [rule ...]]",
         history=[
@@ -532,7 +534,7 @@ class AccessControl(Component):
         2,
         ADMIN,
         since="6.0.0",
-        complexity="O(N). Where N is the number of configured users.",
+        complexity="O(U*log(U)) for U users",
         summary="Returns the names of all users.",
     )
     def list_names(self, ctx: Session, argv: list[bytes]) -> Reply:

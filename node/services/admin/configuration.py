@@ -24,7 +24,9 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("server")
-GROUP.container("config", since="2.0.0", summary="A container for server configuration commands.")
+GROUP.container(
+    "config", since="2.0.0", summary="Groups the commands that read and change directives."
+)
 
 # Limits of the cache for replies of CONFIG GET: the number of replies, and the bytes of a reply and
 # its request together.
@@ -79,7 +81,7 @@ class Configuration(Component):
         across_shards="live_masters",
         traits="harmless reads_directives",
         since="2.0.0",
-        complexity="O(N) when N is the number of configuration parameters provided",
+        complexity="O(N*D) for N patterns and D directives",
         summary="Returns the values of directives.",
         syntax="parameter [parameter ...]",
         history=[("7.0.0", "Accepts several patterns in one call.")],
@@ -118,7 +120,7 @@ class Configuration(Component):
         traits="peer sets_directives",
         intercepted_by="shared_settings",
         since="2.0.0",
-        complexity="O(N) when N is the number of configuration parameters provided",
+        complexity="O(N) for N directives, plus the work that their new values cause",
         summary="Sets directives while the server runs.",
         syntax="parameter value [parameter value ...]",
         history=[("7.0.0", "Accepts several directives in one call.")],
@@ -181,7 +183,7 @@ class Configuration(Component):
         across_shards="live_nodes",
         since="2.0.0",
         complexity="O(1)",
-        summary="Resets the server's statistics.",
+        summary="Sets the counters of INFO back to zero.",
     )
     def reset_stat(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Reset all counters."""

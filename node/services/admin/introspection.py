@@ -40,7 +40,7 @@ KEY_FLAGS: Final = (
 
 HELP: Final = (
     "(no subcommand)",
-    "    Return details about all commands.",
+    "    Describe every command.",
     "COUNT",
     "    Return the number of commands.",
     "LIST",
@@ -50,9 +50,9 @@ HELP: Final = (
     "DOCS [<command-name> ...]",
     "    Return the documentation of the named commands, or all.",
     "GETKEYS <full-command>",
-    "    Return the keys from a full command.",
+    "    Tell which arguments of a request are keys.",
     "GETKEYSANDFLAGS <full-command>",
-    "    Return the keys and their access flags from a full command.",
+    "    Tell which arguments of a request are keys, and how it uses each.",
 )
 
 
@@ -88,7 +88,7 @@ class Introspection(Component):
         categories="connection",
         since="2.8.13",
         complexity="O(N), N being the number of commands",
-        summary="Returns detailed information about all commands.",
+        summary="Describes every command: its arity, flags, keys and categories.",
         tips=["nondeterministic_output_order"],
     )
     def describe_all(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -208,7 +208,7 @@ class Introspection(Component):
         categories="connection",
         since="2.8.13",
         complexity="O(N), N being the number of arguments",
-        summary="Extracts the keys from a full command.",
+        summary="Tells which arguments of a request are keys.",
         syntax="command [arg [arg ...]]",
     )
     def get_keys(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -222,7 +222,7 @@ class Introspection(Component):
         categories="connection",
         since="7.0.0",
         complexity="O(N), N being the number of arguments",
-        summary="Extracts the keys and their access flags from a full command.",
+        summary="Tells which arguments of a request are keys, and how it uses each.",
         syntax="command [arg [arg ...]]",
     )
     def get_keys_and_flags(self, ctx: Session, argv: list[bytes]) -> Reply:

@@ -54,7 +54,7 @@ class ServerCommands(Component):
         "readonly fast",
         traits="local",
         since="5.0.0",
-        summary="Displays computer art and the server's version.",
+        summary="Draws a picture, and names the server's version.",
         syntax="[VERSION version]",
     )
     def lolwut(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -83,7 +83,7 @@ class ServerCommands(Component):
         "admin noscript loading stale no_multi allow_busy",
         traits="single_node",
         since="1.0.0",
-        complexity="O(N) when saving, where N is the number of all keys, otherwise O(1)",
+        complexity="O(N) if it saves a dataset of size N, and otherwise O(1)",
         summary="Shuts down the server.",
         syntax="[NOSAVE | SAVE] [NOW]@7.0.0 [FORCE]@7.0.0 [ABORT]@7.0.0 [SAFE]@9.0.0 "
         "[FAILOVER]@9.0.0",

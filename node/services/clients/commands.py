@@ -43,7 +43,7 @@ GROUP.container(
     "client",
     traits="local about_client",
     since="2.4.0",
-    summary="A container for client connection commands.",
+    summary="Groups the commands that inspect and control connections.",
 )
 
 FLAGS: Final = "noscript loading stale"
@@ -57,13 +57,13 @@ HELP: Final = (
     "    Announce what the client can handle. With REDIRECT, a replica names its master instead",
     "    of serving requests for data.",
     "GETNAME",
-    "    Return the name of the current connection.",
+    "    Return what SETNAME has named this connection.",
     "GETREDIR",
     "    Return the ID of the client that invalidations are redirected to.",
     "ID",
-    "    Return the ID of the current connection.",
+    "    Return this connection's ID.",
     "INFO",
-    "    Return information about the current connection.",
+    "    Describe this connection, as a line of LIST.",
     "KILL <ip:port>",
     "    Kill the connection made from <ip:port>.",
     "KILL <option> <value> [<option> <value> [...]]",
@@ -84,7 +84,7 @@ HELP: Final = (
     "      Kill connections that are at least this old.",
     "    * All other options of LIST.",
     "LIST [options ...]",
-    "    Return information about client connections. Options:",
+    "    Describe each connection in one line. Options:",
     "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",
     "      Return only connections of this type.",
     "    * ID <client-id> [<client-id> [...]]",
@@ -105,9 +105,9 @@ HELP: Final = (
     "PAUSE <timeout> [WRITE|ALL]",
     "    Suspend all commands, or only write commands, for <timeout> milliseconds.",
     "REPLY (ON|OFF|SKIP)",
-    "    Control the replies sent to the current connection.",
+    "    Turn this connection's replies on or off, or skip the next one.",
     "SETNAME <name>",
-    "    Assign <name> to the current connection.",
+    "    Give this connection a name.",
     "SETINFO <option> <value>",
     "    Set information about the client's library. Options are:",
     "    * LIB-NAME: its name.",
@@ -155,7 +155,7 @@ class Clients(Component):
         FLAGS,
         since="6.2.0",
         complexity="O(1)",
-        summary="Returns information about the connection.",
+        summary="Describes this connection, as a line of CLIENT LIST.",
         tips=("nondeterministic_output",),
     )
     def info(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -168,7 +168,7 @@ class Clients(Component):
         ADMIN_FLAGS,
         traits="peer",
         since="2.4.0",
-        complexity="O(N) where N is the number of client connections",
+        complexity="O(N) for N connected clients",
         summary="Lists the open connections.",
         syntax=LIST_SYNTAX,
         tips=("nondeterministic_output",),
@@ -210,7 +210,7 @@ class Clients(Component):
         FLAGS,
         since="2.6.9",
         complexity="O(1)",
-        summary="Returns the name of the connection.",
+        summary="Returns what CLIENT SETNAME has named this connection.",
     )
     def get_name(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the connection's name, or null if it has none."""
@@ -222,7 +222,7 @@ class Clients(Component):
         FLAGS,
         since="2.6.9",
         complexity="O(1)",
-        summary="Sets the name of the connection.",
+        summary="Names this connection, for CLIENT LIST.",
         syntax="connection-name",
     )
     def set_name(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -337,7 +337,7 @@ class Clients(Component):
         ADMIN_FLAGS,
         traits="peer",
         since="2.4.0",
-        complexity="O(N) where N is the number of client connections",
+        complexity="O(N) for N connected clients",
         summary="Closes client connections.",
         syntax=f"filter=<ip:port | new-format=<{KILL_SYNTAX}> [<{KILL_SYNTAX}> ...]>",
         history=[
@@ -384,7 +384,7 @@ class Clients(Component):
         ADMIN_FLAGS,
         traits="peer",
         since="5.0.0",
-        complexity="O(log N) where N is the number of client connections",
+        complexity="O(K) for a client that waits on K keys",
         summary="Unblocks a client that waits in a blocking command.",
         syntax="client-id [TIMEOUT | ERROR]",
     )

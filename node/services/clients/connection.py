@@ -280,7 +280,7 @@ class Connections(Component):
         "noscript loading stale fast no_auth allow_busy",
         traits="authenticates",
         since="1.0.0",
-        complexity="O(N) where N is the number of passwords defined for the user",
+        complexity="O(N) for a user with N passwords",
         summary="Authenticates the connection.",
         syntax="[username]@6.0.0 password",
         history=[("6.0.0", "Added the user name.")],

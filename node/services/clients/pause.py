@@ -203,7 +203,7 @@ class Pause(Component):
         ADMIN_FLAGS,
         traits="peer",
         since="6.2.0",
-        complexity="O(N) Where N is the number of paused clients",
+        complexity="O(N) for N postponed requests, which then run",
         summary="Resumes clients that were paused by CLIENT PAUSE.",
     )
     def unpause(self, ctx: Session, argv: list[bytes]) -> Reply:

@@ -257,7 +257,7 @@ class Debugging(Component):
         traits="fakes_errors inspects",
         since="1.0.0",
         complexity="Depends on subcommand.",
-        summary="A container for debugging commands.",
+        summary="Groups the commands for tests and for debugging the server.",
         doc_flags=["syscmd"],
     )
     def debug(self, ctx: Session, argv: list[bytes]) -> Reply:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("server")
-GROUP.container("hotkeys", since="8.6.0", summary="A container for commands that find hot keys.")
+GROUP.container("hotkeys", since="8.6.0", summary="Groups the commands that find hot keys.")
 
 METRICS: Final = (b"CPU", b"NET")
 MAX_KEYS: Final = 64

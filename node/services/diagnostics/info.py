@@ -113,7 +113,7 @@ class Information(Component):
         intercepted_by="coverage_check",
         since="1.0.0",
         complexity="O(1)",
-        summary="Returns information and statistics about the server.",
+        summary="Reports the server's state and counters, in sections.",
         syntax="[section [section ...]]",
         history=[("7.0.0", "Accepts several sections.")],
         tips=[

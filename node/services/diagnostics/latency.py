@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("server")
-GROUP.container("latency", since="2.8.13", summary="A container for latency diagnostics commands.")
+GROUP.container("latency", since="2.8.13", summary="Groups the commands that report delays.")
 
 MAX_SAMPLES: Final = 160
 ADMIN: Final = "admin noscript loading stale"

@@ -23,8 +23,14 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("server")
-GROUP.container("slowlog", since="2.2.12", summary="A container for slow log commands.")
-GROUP.container("commandlog", since="8.1.0", summary="A container for command log commands.")
+GROUP.container(
+    "slowlog", since="2.2.12", summary="Groups the commands for the log of slow requests."
+)
+GROUP.container(
+    "commandlog",
+    since="8.1.0",
+    summary="Groups the commands for the logs of slow or large requests, and large replies.",
+)
 
 DIRECTIVES: Final = (
     *("slowlog-log-slower-than", "slowlog-max-len"),
@@ -275,7 +281,7 @@ class SlowLog(Component):
         traits="harmless",
         since="2.2.12",
         complexity="O(1)",
-        summary="Returns the number of entries in the slow log.",
+        summary="Counts the requests that the slow log holds.",
         tips=["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
     )
     def length(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -335,7 +341,7 @@ class SlowLog(Component):
         traits="harmless",
         since="8.1.0",
         complexity="O(1)",
-        summary="Returns the number of entries in a command log.",
+        summary="Counts the requests that a command log holds.",
         syntax=TYPE,
         tips=["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
     )

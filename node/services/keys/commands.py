@@ -276,7 +276,7 @@ def move(ctx: Session, argv: list[bytes]) -> Reply:
     intercepted_by="cluster_limits",
     since="6.2.0",
     complexity="O(N), N being the number of elements of the value; O(1) for strings",
-    summary="Copies the value of a key to another key.",
+    summary="Duplicates a key under another name.",
     syntax="source destination [DB destination-db] [REPLACE]",
 )
 def copy(ctx: Session, argv: list[bytes]) -> Reply:
@@ -324,7 +324,7 @@ def copy(ctx: Session, argv: list[bytes]) -> Reply:
     traits="all_keys snapshot",
     intercepted_by="direct_key_scan coverage_check",
     since="1.0.0",
-    complexity="O(N), N being the number of keys in the database",
+    complexity="O(N) for a database with N keys, however few match",
     summary="Returns all keys that match a pattern.",
     syntax="pattern",
     categories="dangerous",
@@ -364,7 +364,7 @@ def _find_matches(
     traits="all_keys",
     intercepted_by="direct_key_scan routed_key_scan",
     since="2.8.0",
-    complexity="O(1) for each call, O(N) for a whole walk, N being the number of keys",
+    complexity="O(C) for a page of COUNT C, and O(N) for all pages over N keys",
     summary="Iterates over the keys of the database.",
     syntax="cursor [MATCH pattern] [COUNT count] [TYPE type@6.0.0]",
     history=[("6.0.0", "New option `TYPE`.")],
@@ -483,7 +483,7 @@ def swap(ctx: Session, argv: list[bytes]) -> Reply:
     intercepted_by="coverage_check",
     since="1.0.0",
     complexity="O(1)",
-    summary="Returns the number of keys in the database.",
+    summary="Counts the selected database's keys.",
     tips=["request_policy:all_shards", "response_policy:agg_sum"],
 )
 def count_keys(ctx: Session, argv: list[bytes]) -> Reply:
@@ -523,7 +523,7 @@ def _flush(ctx: Session, argv: list[bytes], databases: list[Database]) -> Reply:
     group="server",
     categories="keyspace dangerous",
     since="1.0.0",
-    complexity="O(1); with SYNC O(N), N being the number of keys in the database",
+    complexity="O(1), or with SYNC O(N) for a database with N keys",
     summary="Deletes all keys of the database.",
     syntax="[ASYNC@4.0.0 | SYNC@6.2.0]",
     history=[
@@ -545,7 +545,7 @@ def flush(ctx: Session, argv: list[bytes]) -> Reply:
     group="server",
     categories="keyspace dangerous",
     since="1.0.0",
-    complexity="O(1); with SYNC O(N), N being the number of keys in all databases",
+    complexity="O(1), or with SYNC O(N) for N keys in all databases",
     summary="Deletes all keys of all databases.",
     syntax="[ASYNC@4.0.0 | SYNC@6.2.0]",
     history=[

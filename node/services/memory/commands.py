@@ -32,7 +32,9 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("server")
-GROUP.container("memory", since="4.0.0", summary="A container for memory commands.")
+GROUP.container(
+    "memory", since="4.0.0", summary="Groups the commands that explain the use of memory."
+)
 
 TIPS: Final = (
     "nondeterministic_output",
@@ -94,7 +96,7 @@ class MemoryCommands(Component):
         keys=[key("RO", 2)],
         since="4.0.0",
         complexity="O(1)",
-        summary="Returns the memory usage of a key and its value.",
+        summary="Tells how many bytes a key takes, including its value.",
         syntax="key [SAMPLES count]",
     )
     def usage(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -119,7 +121,7 @@ class MemoryCommands(Component):
         2,
         since="4.0.0",
         complexity="O(1)",
-        summary="Returns details about memory usage.",
+        summary="Breaks the server's memory down by what it is used for.",
         tips=TIPS,
     )
     def stats(self, ctx: Session, argv: list[bytes]) -> Reply:

@@ -291,7 +291,8 @@ class Tracking(Component):
         -3,
         FLAGS,
         since="6.0.0",
-        complexity="O(1). Some options may introduce additional complexity.",
+        complexity="O(1) without PREFIX. Each new prefix is checked for overlaps with the "
+        "client's others",
         summary="Controls whether the server tells the client when keys in its cache change.",
         syntax=(
             "<ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] "
@@ -345,7 +346,7 @@ class Tracking(Component):
         FLAGS,
         since="6.0.0",
         complexity="O(1)",
-        summary="Returns the client ID to which the connection's invalidations are redirected.",
+        summary="Returns the ID of the client that gets this connection's invalidations.",
     )
     def find_target(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the redirect target's client ID, 0 if there is none, or -1 if tracking is off."""

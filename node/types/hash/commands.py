@@ -447,7 +447,7 @@ def hvals(ctx: Session, argv: list[bytes]) -> Reply:
     keys=[key("RO")],
     since="2.0.0",
     complexity="O(1)",
-    summary="Returns the number of fields in a hash.",
+    summary="Counts a hash's fields.",
     syntax="key",
 )
 # As in Redis, expired fields are counted until active expiry deletes them, moments later.

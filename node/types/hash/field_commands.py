@@ -459,7 +459,7 @@ def hpexpiretime(ctx: Session, argv: list[bytes]) -> Reply:
     "hgetex",
     -5,
     "write fast",
-    keys=[key("RW access update", notes="RW and UPDATE because it changes the TTL")],
+    keys=[key("RW access update", notes="Counts as a write, since it can change deadlines")],
     since="8.0.0",
     complexity=_COMPLEXITY,
     summary="Returns the values of fields, and sets or removes their expiry.",

@@ -143,7 +143,7 @@ def lpushx(ctx: Session, argv: list[bytes]) -> Reply:
     keys=[key("RW insert")],
     since="2.2.0",
     complexity="O(1) for each element, O(N) for N of them.",
-    summary="Appends elements to a list only if the list exists.",
+    summary="Like RPUSH, but creates no list.",
     syntax="key element [element ...]",
     history=[("4.0.0", "Several elements at once.")],
 )
@@ -221,7 +221,7 @@ def lset(ctx: Session, argv: list[bytes]) -> Reply:
     keys=[key("RO")],
     since="1.0.0",
     complexity="O(1)",
-    summary="Returns the number of elements in a list.",
+    summary="Counts a list's elements.",
     syntax="key",
 )
 def llen(ctx: Session, argv: list[bytes]) -> Reply:

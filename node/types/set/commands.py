@@ -136,7 +136,7 @@ def srem(ctx: Session, argv: list[bytes]) -> Reply:
     across_shards="move_member",
     since="1.0.0",
     complexity="O(1)",
-    summary="Moves a member from one set to another.",
+    summary="Takes a member out of one set, and adds it to a second.",
     syntax="source destination member",
 )
 def smove(ctx: Session, argv: list[bytes]) -> Reply:
@@ -171,7 +171,7 @@ def smove(ctx: Session, argv: list[bytes]) -> Reply:
     keys=[key("RO")],
     since="1.0.0",
     complexity="O(1)",
-    summary="Returns the number of members in a set.",
+    summary="Counts a set's members.",
     syntax="key",
 )
 def scard(ctx: Session, argv: list[bytes]) -> Reply:
@@ -223,7 +223,7 @@ def smismember(ctx: Session, argv: list[bytes]) -> Reply:
     keys=[key("RO access")],
     since="1.0.0",
     complexity="O(N) for N members.",
-    summary="Returns all members of a set.",
+    summary="Lists a set's members.",
     syntax="key",
     tips=["nondeterministic_output_order"],
 )
@@ -444,7 +444,7 @@ def sinter(ctx: Session, argv: list[bytes]) -> Reply:
     across_shards="intersection",
     since="7.0.0",
     complexity="O(N*M) at worst, N members in the smallest of M sets.",
-    summary="Returns the number of members in the intersection of several sets.",
+    summary="Counts the members that several sets have in common.",
     syntax="numkeys key [key ...] [LIMIT limit]",
 )
 def sintercard(ctx: Session, argv: list[bytes]) -> Reply:
@@ -517,7 +517,7 @@ def sunion(ctx: Session, argv: list[bytes]) -> Reply:
     keys=[keys_counted("RO access")],
     since="8.10.0",
     complexity="O(N) for N members in all sets together.",
-    summary="Returns the number of members in the union of several sets.",
+    summary="Counts the members that are in any of several sets.",
     syntax="numkeys key [key ...] [APPROX] [LIMIT limit]",
 )
 def sunioncard(ctx: Session, argv: list[bytes]) -> Reply:

@@ -300,7 +300,7 @@ def propagate_acks(ctx: Session, name: bytes, references: ReferencePolicy) -> No
     "xadd",
     -5,
     "write denyoom fast",
-    keys=[key("RW update", notes="UPDATE instead of INSERT because of the trimming options.")],
+    keys=[key("RW update", notes="Counts as an update, since trimming deletes entries")],
     traits="always_writes",
     since="5.0.0",
     complexity="O(1), and O(N) for N entries that are trimmed.",
@@ -606,7 +606,7 @@ def xsetid(ctx: Session, argv: list[bytes]) -> Reply:
     keys=[key("RO")],
     since="5.0.0",
     complexity="O(1)",
-    summary="Returns the number of entries in a stream.",
+    summary="Counts a stream's entries.",
     syntax="key",
 )
 def xlen(ctx: Session, argv: list[bytes]) -> Reply:

@@ -120,7 +120,7 @@ def _parse_options(argv: list[bytes], allow_mkstream: bool) -> tuple[bool, int]:
     keys=[key("RW insert", 2)],
     since="5.0.0",
     complexity="O(1)",
-    summary="Creates a consumer group.",
+    summary="Adds a consumer group to a stream.",
     syntax=(
         "key groupname:string id=<id:string | $> [MKSTREAM] [ENTRIESREAD entries_read:integer]"
     ),
@@ -223,7 +223,7 @@ def xgroup_destroy(ctx: Session, argv: list[bytes]) -> Reply:
     keys=[key("RW insert", 2)],
     since="6.2.0",
     complexity="O(1)",
-    summary="Creates a consumer in a group.",
+    summary="Adds a consumer to a group.",
     syntax="key groupname:string consumername:string",
 )
 def xgroup_createconsumer(ctx: Session, argv: list[bytes]) -> Reply:
@@ -603,7 +603,7 @@ def xclaim(ctx: Session, argv: list[bytes]) -> Reply:
     "write fast",
     keys=[key("RW delete")],
     since="6.2.0",
-    complexity="O(1) if COUNT is small.",
+    complexity="O(C*log(N)) for COUNT C, in a stream or a pending list of N entries",
     summary="Makes a consumer the owner of entries that have been pending for long.",
     syntax=(
         "key group:string consumer:string min-idle-time:string start:string [COUNT count] [JUSTID]"

@@ -65,7 +65,7 @@ OVERFLOWS: Final = {b"wrap": WRAP, b"sat": SATURATE, b"fail": FAIL}
     keys=[key("OW update", 2), key("RO access", 3, last=-1)],
     since="2.6.0",
     complexity="O(N)",
-    summary="Performs bitwise operations on multiple strings, and stores the result.",
+    summary="Combines strings bit by bit, and writes the outcome to a key.",
     syntax="operation=<AND | OR | XOR | NOT | DIFF@8.2.0 | DIFF1@8.2.0 | ANDOR@8.2.0 | ONE@8.2.0> "
     "destkey key [key ...]",
 )
@@ -280,13 +280,13 @@ def _key_flags(argv: Sequence[bytes]) -> tuple[str, ...]:
     keys=[
         key(
             "RW access update variable_flags",
-            notes="This command allows both access and modification of the key",
+            notes="GET reads the string, while SET and INCRBY change it",
         )
     ],
     key_finder=lambda argv: [(1, _key_flags(argv))],
     since="3.2.0",
-    complexity="O(1) for each subcommand specified",
-    summary="Performs arbitrary bitfield integer operations on strings.",
+    complexity="O(N) for N operations, plus any bytes by which the string grows",
+    summary="Reads, sets and increments integers of any width at bit offsets in a string.",
     syntax=f"key operation=[{_OPERATION} [{_OPERATION} ...]]",
 )
 def bitfield(ctx: Session, argv: list[bytes]) -> Reply:
@@ -299,8 +299,8 @@ def bitfield(ctx: Session, argv: list[bytes]) -> Reply:
     "readonly fast",
     keys=[key("RO access")],
     since="6.0.0",
-    complexity="O(1) for each subcommand specified",
-    summary="Performs arbitrary read-only bitfield integer operations on strings.",
+    complexity="O(N) for N operations",
+    summary="Reads integers of any width at bit offsets in a string.",
     syntax="key get-block=[GET encoding offset [GET encoding offset ...]]",
 )
 def bitfield_ro(ctx: Session, argv: list[bytes]) -> Reply:

@@ -107,7 +107,7 @@ def snapshot(ctx: Session, value: bytes | bytearray) -> bytes | bytearray:
     keys=[
         key(
             "RW access update variable_flags",
-            notes="RW and ACCESS because GET reads the old value",
+            notes="Counts as a read too, since GET returns the old value",
         )
     ],
     key_finder=lambda argv: [(1, _set_key_flags(argv))],
@@ -343,7 +343,7 @@ def getdel(ctx: Session, argv: list[bytes]) -> Reply:
     "getex",
     -2,
     "write fast",
-    keys=[key("RW access update", notes="RW and UPDATE because the expiry may change")],
+    keys=[key("RW access update", notes="Counts as a write, since the expiry may change")],
     since="6.2.0",
     complexity="O(1)",
     summary="Returns the string at a key and sets or removes its expiry.",

@@ -68,8 +68,9 @@ def _store(db: Database, name: bytes, old: bytes | bytearray | None, editor: Hll
     "write denyoom fast",
     keys=[key("RW insert")],
     since="2.8.9",
-    complexity="O(1) to add every element.",
-    summary="Adds elements to a HyperLogLog key. Creates the key if it doesn't exist.",
+    complexity="O(N) for N elements. While the encoding is sparse, each of them searches the "
+    "string",
+    summary="Records elements in a HyperLogLog, which is created if necessary.",
     syntax="key [element [element ...]]",
 )
 def pfadd(ctx: Session, argv: list[bytes]) -> Reply:
@@ -120,16 +121,13 @@ def _add_to_dense(db: Database, argv: list[bytes], value: bytes | bytearray) -> 
         key(
             "RW access",
             last=-1,
-            notes="RW because it may change the internal representation of the key, and propagate "
-            "to replicas",
+            notes="Counts as a write, since a new estimate is cached in the value and replicated",
         )
     ],
     since="2.8.9",
-    complexity="O(1) with a very small average constant time when called with a single key. "
-    "O(N) with N being the number of keys, and much bigger constant times, when called with "
-    "multiple keys.",
-    summary="Returns the approximated cardinality of the set(s) observed by the HyperLogLog "
-    "key(s).",
+    complexity="O(1) for one key whose estimate is cached. Otherwise O(N) for N keys, with 16,384 "
+    "registers each",
+    summary="Estimates how many distinct elements some HyperLogLogs have recorded together.",
     syntax="key [key ...]",
 )
 def pfcount(ctx: Session, argv: list[bytes]) -> Reply:
@@ -169,8 +167,8 @@ def pfcount(ctx: Session, argv: list[bytes]) -> Reply:
     "write denyoom",
     keys=[key("RW access insert"), key("RO access", 2, last=-1)],
     since="2.8.9",
-    complexity="O(N) to merge N HyperLogLogs, but with high constant times.",
-    summary="Merges one or more HyperLogLog values into a single key.",
+    complexity="O(N) for N keys, with 16,384 registers each",
+    summary="Stores the union of some HyperLogLogs and the destination.",
     syntax="destkey [sourcekey [sourcekey ...]]",
 )
 def pfmerge(ctx: Session, argv: list[bytes]) -> Reply:
@@ -204,7 +202,7 @@ def pfmerge(ctx: Session, argv: list[bytes]) -> Reply:
     keys=[key("RW access", 2)],
     since="2.8.9",
     complexity="N/A",
-    summary="Internal commands for debugging HyperLogLog values.",
+    summary="Shows or converts the encoding of a HyperLogLog, for tests.",
     syntax="subcommand key",
     doc_flags=["syscmd"],
 )
@@ -265,7 +263,7 @@ def _describe_runs(value: bytes | bytearray) -> bytes:
     across_shards="one_master",
     since="2.8.9",
     complexity="N/A",
-    summary="An internal command for testing HyperLogLog values.",
+    summary="Checks the registers and the accuracy of HyperLogLogs, for tests.",
     doc_flags=["syscmd"],
 )
 def pfselftest(ctx: Session, argv: list[bytes]) -> Reply:

@@ -296,7 +296,7 @@ def zrem(ctx: Session, argv: list[bytes]) -> Reply:
     keys=[key("RO")],
     since="1.2.0",
     complexity="O(1)",
-    summary="Returns the number of members in a sorted set.",
+    summary="Counts a sorted set's members.",
     syntax="key",
 )
 def zcard(ctx: Session, argv: list[bytes]) -> Reply:

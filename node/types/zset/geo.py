@@ -82,12 +82,11 @@ def _coordinates(ctx: Session, score: float) -> Reply:
     "write denyoom",
     keys=[key("RW update")],
     since="3.2.0",
-    complexity="O(log(N)) for each item added, where N is the number of members.",
-    summary="Adds one or more members to a geospatial index. The key is created if it doesn't "
-    "exist.",
+    complexity="O(M*log(N)) to add M positions to N members",
+    summary="Stores members with their positions in a sorted set, which is created if necessary.",
     syntax="key [NX | XX]@6.2.0 [CH]@6.2.0 longitude latitude member "
     "[longitude latitude member ...]",
-    history=[("6.2.0", "Added the `CH`, `NX` and `XX` options.")],
+    history=[("6.2.0", "New options `CH`, `NX` and `XX`.")],
 )
 def geoadd(ctx: Session, argv: list[bytes]) -> Reply:
     """Rewrite the command as ZADD, then execute and propagate the ZADD."""
@@ -115,8 +114,8 @@ def geoadd(ctx: Session, argv: list[bytes]) -> Reply:
     "readonly",
     keys=[key("RO access")],
     since="3.2.0",
-    complexity="O(1) for each member requested.",
-    summary="Returns the longitude and latitude of members from a geospatial index.",
+    complexity="O(M) for M given members",
+    summary="Returns the coordinates at which members are stored.",
     syntax="key [member [member ...]]",
 )
 def geopos(ctx: Session, argv: list[bytes]) -> Reply:
@@ -134,8 +133,8 @@ def geopos(ctx: Session, argv: list[bytes]) -> Reply:
     "readonly",
     keys=[key("RO access")],
     since="3.2.0",
-    complexity="O(1) for each member requested.",
-    summary="Returns members from a geospatial index as geohash strings.",
+    complexity="O(M) for M given members",
+    summary="Returns members' positions as geohashes of eleven characters.",
     syntax="key [member [member ...]]",
 )
 def geohash(ctx: Session, argv: list[bytes]) -> Reply:
@@ -154,7 +153,7 @@ def geohash(ctx: Session, argv: list[bytes]) -> Reply:
     keys=[key("RO access")],
     since="3.2.0",
     complexity="O(1)",
-    summary="Returns the distance between two members of a geospatial index.",
+    summary="Measures how far apart two members are.",
     syntax="key member1 member2 [M | KM | FT | MI]",
 )
 def geodist(ctx: Session, argv: list[bytes]) -> Reply:
@@ -460,12 +459,8 @@ def _search(ctx: Session, argv: list[bytes], first: int, kind: int) -> Reply:
 
 
 _COST: Final = (
-    "O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area around "
-    "the shape provided as the filter and M is the number of items inside the shape"
-)
-_RADIUS_COST: Final = (
-    "O(N+log(M)) where N is the number of elements inside the bounding box of the circular area "
-    "delimited by center and radius and M is the number of items inside the index."
+    "O(log(N)+C) for N members, of which C lie in the geohash cells that cover the area. Sorting "
+    "or storing M matches adds O(M*log(M))"
 )
 _FROM: Final = "from=[FROMMEMBER member | fromlonlat=<FROMLONLAT longitude latitude>] "
 _BY: Final = (
@@ -484,9 +479,9 @@ _COUNT: Final = "count-block=[COUNT count [ANY]]"
     keys=[key("RO access")],
     since="6.2.0",
     complexity=_COST,
-    summary="Queries a geospatial index for members inside a box, a circle or a polygon.",
+    summary="Finds the members that lie in a circle, a box or a polygon.",
     syntax="key " + _FROM + _BY + "[ASC | DESC] " + _COUNT + " [WITHCOORD] [WITHDIST] [WITHHASH]",
-    history=[("7.0.0", "Added support for uppercase unit names.")],
+    history=[("7.0.0", "Units may be in upper case.")],
 )
 def geosearch(ctx: Session, argv: list[bytes]) -> Reply:
     return _search(ctx, argv, 2, 0)
@@ -499,18 +494,17 @@ def geosearch(ctx: Session, argv: list[bytes]) -> Reply:
     keys=[key("OW update"), key("RO access", 2)],
     since="6.2.0",
     complexity=_COST,
-    summary="Queries a geospatial index for members inside a box, a circle or a polygon, "
-    "optionally stores the result.",
+    summary="Like GEOSEARCH, but writes the matches to a sorted set.",
     syntax="destination source " + _FROM + _BY + "[ASC | DESC] " + _COUNT + " [STOREDIST]",
-    history=[("7.0.0", "Added support for uppercase unit names.")],
+    history=[("7.0.0", "Units may be in upper case.")],
 )
 def geosearchstore(ctx: Session, argv: list[bytes]) -> Reply:
     return _search(ctx, argv, 3, FOR_STORE)
 
 
 _HISTORY: Final = [
-    ("6.2.0", "Added the `ANY` option for `COUNT`."),
-    ("7.0.0", "Added support for uppercase unit names."),
+    ("6.2.0", "New option `ANY`."),
+    ("7.0.0", "Units may be in upper case."),
 ]
 _UNIT: Final = "radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] "
 _OPTIONS: Final = "count-block=[COUNT count [ANY]@6.2.0] [ASC | DESC]"
@@ -542,9 +536,8 @@ def _find_stored_keys(start: int, argv: Sequence[bytes]) -> list[tuple[int, tupl
     keys=_stored_keys(6),
     key_finder=partial(_find_stored_keys, 6),
     since="3.2.0",
-    complexity=_RADIUS_COST,
-    summary="Queries a geospatial index for members within a distance from a coordinate, "
-    "optionally stores the result.",
+    complexity=_COST,
+    summary="Finds the members in a circle around a position, and can store them.",
     syntax="key longitude latitude " + _UNIT + _OPTIONS + _STORE,
     history=_HISTORY,
     deprecated_since="6.2.0",
@@ -561,8 +554,8 @@ def georadius(ctx: Session, argv: list[bytes]) -> Reply:
     "readonly",
     keys=[key("RO access")],
     since="3.2.10",
-    complexity=_RADIUS_COST,
-    summary="Returns members from a geospatial index that are within a distance from a coordinate.",
+    complexity=_COST,
+    summary="Like GEORADIUS, but cannot store the matches.",
     syntax="key longitude latitude " + _UNIT + _OPTIONS,
     history=_HISTORY,
     deprecated_since="6.2.0",
@@ -580,9 +573,8 @@ def georadius_ro(ctx: Session, argv: list[bytes]) -> Reply:
     keys=_stored_keys(5),
     key_finder=partial(_find_stored_keys, 5),
     since="3.2.0",
-    complexity=_RADIUS_COST,
-    summary="Queries a geospatial index for members within a distance from a member, optionally "
-    "stores the result.",
+    complexity=_COST,
+    summary="Finds the members in a circle around one of them, and can store them.",
     syntax="key member " + _UNIT + _OPTIONS + _STORE,
     history=_HISTORY,
     deprecated_since="6.2.0",
@@ -599,8 +591,8 @@ def georadiusbymember(ctx: Session, argv: list[bytes]) -> Reply:
     "readonly",
     keys=[key("RO access")],
     since="3.2.10",
-    complexity=_RADIUS_COST,
-    summary="Returns members from a geospatial index that are within a distance from a member.",
+    complexity=_COST,
+    summary="Like GEORADIUSBYMEMBER, but cannot store the matches.",
     syntax="key member " + _UNIT + _OPTIONS,
     history=_HISTORY,
     deprecated_since="6.2.0",

@@ -379,7 +379,7 @@ def zinterstore(ctx: Session, argv: list[bytes]) -> Reply:
     across_shards="intersection",
     since="7.0.0",
     complexity="O(N*K) at worst for N members in the smallest of K inputs.",
-    summary="Returns the number of members in the intersection of several sorted sets.",
+    summary="Counts the members that several sorted sets have in common.",
     syntax="numkeys key [key ...] [LIMIT limit]",
 )
 def zintercard(ctx: Session, argv: list[bytes]) -> Reply:
