@@ -128,7 +128,7 @@ def _extend(value: List, argv: list[bytes], left: bool) -> None:
     keys=[key("RW insert")],
     since="2.2.0",
     complexity="O(1) for each element, O(N) for N of them.",
-    summary="Inserts elements at the head of a list only if the list exists.",
+    summary="Like LPUSH, but creates no list.",
     syntax="key element [element ...]",
     history=[("4.0.0", "Several elements at once.")],
 )
