@@ -12,6 +12,9 @@ The package's metadata is in pyproject.toml. What is built depends on the instal
 
 If there is a compiler and the build fails, so does the installation.
 
+``SENTRIO_BUILD_STEPS`` names a folder that keeps the finished steps, so that an interrupted build
+can be resumed. The folder must be used for one version of the sources only, which `./run` ensures.
+
 mypyc compiles the modules that have the line ``# Compiled by mypyc.`` below their docstring. The C
 compiler optimizes them with -O1, unless the line names a level: ``# Compiled by mypyc with -O2.``
 docs/internals/building.md says when to use which.
@@ -19,16 +22,22 @@ docs/internals/building.md says when to use which.
 
 from __future__ import annotations
 
+import hashlib
+import json
 import os
 import re
 import shlex
 import site
 import subprocess
+import sys
 import sysconfig
-from collections.abc import Iterable
-from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import cache
 from multiprocessing import get_context
 from pathlib import Path
+from zipfile import BadZipFile, ZipFile
 
 from setuptools import Distribution, Extension, setup
 from setuptools.command.build_ext import build_ext
@@ -50,6 +59,9 @@ CORE_OPTIONS = [
 # refuses these options.
 GCC_O2 = ["-fno-tree-pre", "-fno-gcse"]
 LIBRARY = "sentrio__mypyc"
+# Holds the C code that mypyc writes, and the description of the library that is built from it.
+TRANSLATION = Path("build/core")
+DESCRIPTION = TRANSLATION / "library.json"
 # Says why nothing was compiled, in the installed package.
 REASON = "sentrio/node/system/uncompiled.txt"
 
@@ -77,6 +89,12 @@ def find_compiler() -> list[str]:
     return shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
 
 
+@cache
+def read_compiler_macros() -> bytes:
+    """Return the C compiler's predefined macros, which give its name, version and target."""
+    return subprocess.check_output([*find_compiler(), "-dM", "-E", "-x", "c", os.devnull])
+
+
 def require_compiler() -> None:
     """Raise OSError unless a file that includes Python.h can be compiled.
 
@@ -100,13 +118,38 @@ def require_compiler() -> None:
         raise OSError(fault or f"{compiler[0]} does not work")
 
 
+def run_step(inputs: object, work: Callable[[], Iterable[str | Path]]) -> None:
+    """Call ``work``, unless an earlier build has kept its result. Then restore that instead.
+
+    ``work`` returns the relative paths of the files that it has written. The `repr` of ``inputs``
+    must cover all that these files depend on, besides the sources and the version of Python.
+    """
+    folder = os.environ.get("SENTRIO_BUILD_STEPS")
+    if not folder:
+        work()
+        return
+    name = hashlib.sha1(repr((sys.version, inputs)).encode()).hexdigest()
+    kept = Path(folder, f"{name}.zip")
+    # The checksums of the archive reveal what a power cut has damaged.
+    with suppress(OSError, EOFError, BadZipFile), ZipFile(kept) as archive:
+        archive.extractall()
+        return
+    outputs = work()
+    # An archive that is closed by an interrupt is well-formed, but lacks files.
+    unfinished = kept.with_suffix(f".{os.getpid()}")
+    with ZipFile(unfinished, "w") as archive:
+        for path in outputs:
+            archive.write(path)
+    unfinished.replace(kept)
+
+
 def join_shims(sources: list[str]) -> str:
     """Join the C files that initialize one module each, and return the path of the result.
 
     mypyc makes an extension of each of them. `sentrio/__init__.py` finds the modules in one. There,
     each function is named after its module's whole path, since base names are not unique.
     """
-    path = Path("build/modules.c")
+    path = TRANSLATION / "modules.c"
     lines = []
     for source in sources:
         shim = Path(source).relative_to(path.parent)
@@ -155,10 +198,10 @@ def plan_core(sources: list[str]) -> list[tuple[str, list[str]]]:
         # files are its runtime library, which every request uses.
         module = Path(source).stem.removeprefix("__native_").replace("___", "/")
         groups[levels.get(f"{module}.py", "-O2")].append(source)
-    macros = subprocess.check_output([*find_compiler(), "-dM", "-E", "-x", "c", os.devnull])
+    is_clang = b"__clang__" in read_compiler_macros()
     jobs = []
     for level, group in groups.items():
-        extra = GCC_O2 if level == "-O2" and b"__clang__" not in macros else []
+        extra = GCC_O2 if level == "-O2" and not is_clang else []
         jobs += [(path, [*CORE_OPTIONS, level, *extra]) for path in bundle(group, f"core{level}")]
     return jobs
 
@@ -212,16 +255,25 @@ class ParallelBuild(build_ext):
         """Compile the files of the core in bundles, and the others separately."""
 
         def compile_one(job: tuple[str, list[str]]) -> list[str]:
-            source, options = job
-            return self.compiler.compile(
-                [source],
-                output_dir=self.build_temp,
-                include_dirs=ext.include_dirs,
-                extra_postargs=[*ext.extra_compile_args, *options],
-                depends=ext.depends,
+            source, options = job[0], [*ext.extra_compile_args, *job[1]]
+            # Each build runs in another folder, and the bundles depend on the number of processors.
+            includes = Path(source).read_text().replace(str(Path.cwd()), "")
+            compiler = (self.compiler.compiler_so, read_compiler_macros())
+            run_step(
+                (source, includes, translation, compiler, options),
+                lambda: self.compiler.compile(
+                    [source],
+                    output_dir=self.build_temp,
+                    include_dirs=ext.include_dirs,
+                    extra_postargs=options,
+                ),
             )
+            return self.compiler.object_filenames([source], output_dir=self.build_temp)
 
+        translation = ""
         if ext.name == LIBRARY:
+            # Two translations of the same sources need not be equal, so their objects must not mix.
+            translation = hash_translation()
             jobs = plan_core(ext.sources)
         else:
             # Beside an interpreted core, -O3 would gain little, and delay the first start.
@@ -243,6 +295,51 @@ def hide_installed_packages() -> None:
     """
     site.PREFIXES.clear()
     site.ENABLE_USER_SITE = False
+
+
+def translate_core() -> list[Path]:
+    """Check the types of the core, translate it to C, and return the files in TRANSLATION."""
+    from mypyc.build import include_dir, mypycify
+
+    hide_installed_packages()
+    library, *shims = mypycify(
+        # The build may lack trio and the other dependencies, which are then untyped. So errors in
+        # the interpreted modules that the core imports must not count.
+        ["--strict", "--follow-imports=silent", *find_core_modules()],
+        debug_level="0",
+        multi_file=True,  # one C file for each module, which are bundled later
+        group_name="sentrio",
+        target_dir=str(TRANSLATION),
+    )
+    headers = [Path(folder) for folder in library.include_dirs if folder != str(TRANSLATION)]
+    description = {
+        "sources": [*library.sources, join_shims([shim.sources[0] for shim in shims])],
+        # Each build installs mypyc in another folder.
+        "runtime_headers": [str(folder.relative_to(include_dir())) for folder in headers],
+        "options": library.extra_compile_args,
+    }
+    DESCRIPTION.write_text(json.dumps(description))
+    return [DESCRIPTION, *TRANSLATION.rglob("*.[ch]")]
+
+
+def hash_translation() -> str:
+    """Return a checksum of the C code that mypyc has written."""
+    checksum = hashlib.sha1()
+    for path in sorted(TRANSLATION.rglob("*.[ch]")):
+        checksum.update(path.read_bytes())
+    return checksum.hexdigest()
+
+
+def load_library(runtime: Path) -> Extension:
+    """Return the extension that `translate_core` has described, given mypyc's runtime library."""
+    description = json.loads(DESCRIPTION.read_text())
+    headers = [str(runtime / folder) for folder in description["runtime_headers"]]
+    return Extension(
+        LIBRARY,
+        description["sources"],
+        include_dirs=[*headers, str(TRANSLATION)],
+        extra_compile_args=description["options"],
+    )
 
 
 class BuildCore(build_ext):
@@ -276,25 +373,21 @@ class BuildCore(build_ext):
             raise
 
     def _compile(self) -> None:
-        from mypyc.build import mypycify
+        from mypyc.build import include_dir
 
         # `pip install -v` shows this, and then each call of the compiler.
         print("Checking the types of the core and translating it to C", flush=True)
         written = own_extensions()
         # A process of its own ends without freeing mypy's memory, which would take seconds.
-        with ProcessPoolExecutor(1, get_context("fork"), hide_installed_packages) as pool:
-            translating = pool.submit(
-                mypycify,
-                # The build may lack trio and the other dependencies, which are then untyped. So
-                # errors in the interpreted modules that the core imports must not count.
-                ["--strict", "--follow-imports=silent", *find_core_modules()],
-                debug_level="0",
-                multi_file=True,  # one C file for each module, which are bundled later
-                group_name="sentrio",
-            )
+        translator = get_context("fork").Process(target=run_step, args=("mypyc", translate_core))
+        translator.start()
+        try:
             self._build(written)  # on the other processor
-            library, *shims = translating.result()
-        library.sources.append(join_shims([shim.sources[0] for shim in shims]))
+        finally:
+            translator.join()
+        if translator.exitcode:
+            sys.exit(f"mypyc has ended with status {translator.exitcode}.")
+        library = load_library(Path(include_dir()))
         self._build([library])
         self.distribution.ext_modules = [library, *written]
 

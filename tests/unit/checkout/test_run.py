@@ -43,6 +43,7 @@ echo $$ >pid
 echo $step >>calls
 [ $step = venv ] || cat "$UV_CONSTRAINT" "$UV_BUILD_CONSTRAINT" >/dev/null || exit 1
 case $* in *--no-build-isolation*) [ -z "$PIP_BUILD_CONSTRAINT" ] || exit 1 ;; esac # as in pip
+[ $step != mypyc ] || { ls "$SENTRIO_BUILD_STEPS" >kept && touch "$SENTRIO_BUILD_STEPS/step"; }
 [ "$step" != "$HANG" ] || read -r _ <resume
 [ "$step" != "$FAIL" ] || { echo "$MESSAGE"; exit 1; }
 write_program() {
@@ -158,6 +159,24 @@ def test_the_idle_build_holds_up_nothing_and_ends_with_its_input(checkout: Check
     assert "ready" not in build.communicate(timeout=scale_timeout(60))[0]
     assert not is_running(compiler)
     assert checkout.run() == []
+
+
+@pytest.mark.parametrize(("source", "kept"), [("", "step\n"), ("changed", "")])
+def test_an_interrupted_build_keeps_its_steps_for_the_same_sources(
+    checkout: Checkout, source: str, kept: str
+) -> None:
+    checkout.run()
+    steps = checkout.root / "build/steps"
+    build = checkout.start_until("mypyc", "install", "--when-idle")
+    wait_until(lambda: any(steps.glob("*/step")), "a finished step")
+    build.communicate(timeout=scale_timeout(60))
+    checkout.write("server.py", source)
+    checkout.run("install", "--when-idle", FAIL="mypyc", MESSAGE="error sending request")
+    assert (checkout.root / "kept").read_text() == kept
+    assert len(list(steps.iterdir())) == 1
+    checkout.run("install")
+    assert (checkout.root / "kept").read_text() == "step\n"
+    assert not steps.exists()
 
 
 def test_a_failed_idle_build_harms_nothing(checkout: Checkout) -> None:
