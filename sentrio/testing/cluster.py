@@ -551,12 +551,13 @@ class Cluster(ServerGroup[ClusterNode]):
 
         Example::
 
-            cluster.router.client().mset({"order:1": "paid", "order:2": "new"})
+            with cluster.router.killed():
+                ...  # only cluster clients are served
         """
         if not self.sentinels:
             raise Unsupported(
                 "A plain cluster has no router. Use the engine `sentrio` and at least one "
-                "sentinel, or connect with client()."
+                "sentinel, or connect with cluster_client()."
             )
         if self._router is None:
             router = RouterProcess(self.nodes, parent_folder=self._folder)
@@ -620,26 +621,53 @@ class Cluster(ServerGroup[ClusterNode]):
 
     # Clients.
 
-    def client(self, **options: Any) -> redis.cluster.RedisCluster:
-        """Return a new redis-py client for the cluster.
+    def client(self, **options: Any) -> redis.Redis | redis.cluster.RedisCluster:
+        """Return a new redis-py client for :attr:`router`, to which the cluster is one server.
+
+        ``options`` are those of `redis.Redis`. By default, the client has no timeout, so it waits
+        for a failover instead of resending a write. Raises StartFailed if the router cannot start.
+        A plain cluster has no router, and returns :meth:`cluster_client`.
+
+        Example::
+
+            cluster.client().mset({"order:1": "paid", "order:2": "new"})
+        """
+        if not self.sentinels:
+            return self.cluster_client(**options)
+        return self.router.client(**{"socket_timeout": None, **options})
+
+    def async_client(self, **options: Any) -> redis.asyncio.Redis | redis.asyncio.RedisCluster:
+        """Return a new asyncio client for the router, if there is one. See :meth:`client`.
+
+        Example::
+
+            async with cluster.async_client() as client:
+                await client.mset({"order:1": "paid", "order:2": "new"})
+        """
+        if not self.sentinels:
+            return self.async_cluster_client(**options)
+        return self.router.async_client(**{"socket_timeout": None, **options})
+
+    def cluster_client(self, **options: Any) -> redis.cluster.RedisCluster:
+        """Return a new redis-py cluster client, which talks to the nodes directly.
 
         ``options`` are those of `redis.cluster.RedisCluster`. By default, the client retries long
         enough to survive a failover. Raises redis-py's RedisClusterException if no node answers.
 
         Example::
 
-            cluster.client(decode_responses=True).set("order:1", "paid")
+            cluster.cluster_client(decode_responses=True).set("order:1", "paid")
         """
         from sentrio.testing import clients
 
         return clients.connect_to_cluster(self._addresses, self.access, options)
 
-    def async_client(self, **options: Any) -> redis.asyncio.RedisCluster:
-        """Return a new asyncio client for the cluster. See :meth:`client`.
+    def async_cluster_client(self, **options: Any) -> redis.asyncio.RedisCluster:
+        """Return a new asyncio cluster client. See :meth:`cluster_client`.
 
         Example::
 
-            async with cluster.async_client() as client:
+            async with cluster.async_cluster_client() as client:
                 await client.set("order:1", "paid")
         """
         from sentrio.testing import clients

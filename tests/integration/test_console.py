@@ -71,7 +71,7 @@ def page_through(visitor: Visitor, url: str, pattern: str) -> list[str]:
 
 
 def test_a_search_covers_all_shards(cluster: Cluster, visitor: Visitor) -> None:
-    client = cluster.client()
+    client = cluster.cluster_client()
     client.mset_nonatomic({f"user:{n}": n for n in range(300)})
     client.rpush("user:list", "x")
     found = page_through(visitor, "/keys?pattern=user:*&type=string", r"user:\w+")
@@ -154,7 +154,7 @@ def test_a_time_series_is_charted_and_paged(cluster: Cluster, visitor: Visitor) 
 
 
 def test_huge_elements_are_not_read(cluster: Cluster, visitor: Visitor) -> None:
-    client, huge = cluster.client(), b"x" * (10 << 20)
+    client, huge = cluster.cluster_client(), b"x" * (10 << 20)
     client.hset("{a}hash", mapping={"huge": huge, "small": "visible"})
     client.rpush("{a}list", huge)
     client.set("{a}string", huge)
@@ -185,7 +185,7 @@ def test_a_key_is_found_while_its_slot_moves(cluster: Cluster, visitor: Visitor)
 
 
 def test_memory_by_prefix_and_the_biggest_keys(cluster: Cluster, visitor: Visitor) -> None:
-    client = cluster.client()
+    client = cluster.cluster_client()
     client.mset_nonatomic({f"a*:{n}": n for n in range(700)} | {"ab:1": "x" * 500_000, "plain": 1})
     visitor.post("/keys/analysis", data={"task": "memory"})
     page = visitor.wait_for("/keys/analysis", "in 702 keys.")
@@ -287,7 +287,7 @@ def test_handover_on_sigterm_is_shown_as_a_planned_failover(
 
 
 def test_rebalance_and_backup(cluster: Cluster, visitor: Visitor) -> None:
-    cluster.client().mset_nonatomic({f"k{n}": n for n in range(100)})
+    cluster.cluster_client().mset_nonatomic({f"k{n}": n for n in range(100)})
     assert "already have equal shares" in visitor.confirm("/confirm/rebalance")
     cluster.reshard(range(15384, 16384), to=cluster.masters[0])
     assert "Move 1,000 slots" in visitor.read("/confirm/rebalance")

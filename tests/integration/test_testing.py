@@ -10,6 +10,8 @@ import sys
 import textwrap
 import time
 import unittest
+from collections.abc import Callable
+from typing import Any
 
 import psutil
 import pytest
@@ -145,7 +147,7 @@ def test_encrypted_sentinels() -> None:
 def test_an_encrypted_cluster() -> None:
     with Cluster(tls=True, password="secret") as cluster:
         client = cluster.client()
-        client.set("order:1", "new")
+        cluster.cluster_client().set("order:1", "new")
         with cluster.master_of("order:1").killed():
             client.set("order:1", "paid")
         cluster.reshard(key_slot(b"order:1"), cluster.master_of("order:2"))
@@ -204,8 +206,11 @@ def test_emptying_survives_a_disconnection(
 
 
 @pytest.mark.quick
-def test_a_cluster_replaces_a_killed_master(sentrio_cluster: Cluster) -> None:
-    client = sentrio_cluster.client(decode_responses=True)
+@pytest.mark.parametrize("connect", [Cluster.client, Cluster.cluster_client])
+def test_a_cluster_replaces_a_killed_master(
+    sentrio_cluster: Cluster, connect: Callable[..., Any]
+) -> None:
+    client = connect(sentrio_cluster, decode_responses=True)
     client.set("order:1", "new")
     master, replica = sentrio_cluster.master_of("order:1"), sentrio_cluster.replica_of("order:1")
     with master.killed():
@@ -251,8 +256,7 @@ def test_a_reshard_moves_slots_and_keys(sentrio_cluster: Cluster) -> None:
     masters = sentrio_cluster.masters
     place = masters.index(sentrio_cluster.master_of("order:1"))
     target = masters[place - 1]
-    slot = client.keyslot("order:1")  # type: ignore[no-untyped-call]
-    sentrio_cluster.reshard(slot, to=target)
+    sentrio_cluster.reshard(key_slot(b"order:1"), to=target)
     assert sentrio_cluster.master_of("order:1") is target
     assert client.get("order:1") == "new"
     # The next test gets the first topology again.

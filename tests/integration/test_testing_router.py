@@ -2,11 +2,46 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 import redis
 
 from sentrio.testing import Cluster
 from sentrio.testing.process import RouterProcess, launched
+
+
+@pytest.mark.quick
+def test_the_default_clients_need_no_hash_tags(sentrio_cluster: Cluster) -> None:
+    assert sentrio_cluster.master_of("answer") is not sentrio_cluster.master_of("greeting")
+    values = {"answer": 42, "greeting": "hello"}
+    assert sentrio_cluster.client().mset(values)
+    with pytest.raises(redis.exceptions.RedisClusterException, match="same key slot"):
+        sentrio_cluster.cluster_client().mset(values)
+
+    async def read() -> None:
+        async with sentrio_cluster.async_client() as client:
+            assert await client.mget(list(values)) == [b"42", b"hello"]
+        async with sentrio_cluster.async_cluster_client() as direct:
+            assert await direct.mget_nonatomic(list(values)) == [b"42", b"hello"]
+
+    asyncio.run(read())
+
+
+@pytest.mark.long
+def test_the_default_client_waits_for_a_slow_reply_without_resending() -> None:
+    """After five seconds, redis-py would send the increment again."""
+    with Cluster(shards=1, replicas=0, sentinels=1) as cluster:
+        client = cluster.client()
+        client.set("visits", 0)
+        with cluster.router.slowed(6000):
+            assert client.incr("visits") == 1
+
+
+def test_the_default_clients_of_a_plain_cluster_are_cluster_clients() -> None:
+    with Cluster(shards=1, replicas=0, sentinels=0) as cluster:
+        assert isinstance(cluster.client(), redis.RedisCluster)
+        assert isinstance(cluster.async_client(), redis.asyncio.RedisCluster)
 
 
 @pytest.mark.long
