@@ -44,7 +44,7 @@ from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.claim import Claim
 from sentrio.node.replication.divergence import FULL_COPY, LINEAGE, LogSummary, Verdict
 from sentrio.node.replication.history import ID_LENGTH
-from sentrio.node.replication.sync.introduction import ASYNC, OPTION
+from sentrio.node.replication.sync.introduction import ASYNC, FORMER_REFUSAL, OPTION
 from sentrio.node.replication.sync.protocol.record import Record
 
 # Errors in reply to PING that do not abort the handshake. The first three are expected because AUTH
@@ -59,6 +59,12 @@ _IDENTITY: Final = "CLUSTER MYID"
 _CLAIM: Final = "REPLCONF history"
 _LINEAGE: Final = "REPLCONF lineage"
 _INTRODUCTION: Final = "REPLCONF in-sync"
+
+OLD_MASTER: Final = (
+    "The master runs an older build of Sentrio, whose cluster protocols are incompatible with this "
+    "one, so a rolling upgrade is impossible. Stop all routers, nodes and sentinels, and then "
+    "start them with the new build. They keep their data (docs/how-to/upgrade.md)."
+)
 
 
 class HandshakeGoal(Enum):
@@ -152,6 +158,7 @@ class ReplicaHandshake:
         "verdict",
         "is_approved",
         "is_denied",
+        "is_master_too_old",
         "log_lines",
         "_info",
         "_id",
@@ -181,6 +188,7 @@ class ReplicaHandshake:
         # True if the master has confirmed that it has all of the replica's data.
         self.is_approved = False
         self.is_denied = False  # the password is missing or wrong
+        self.is_master_too_old = False
         self.log_lines: list[str] = []  # lines for the caller to log and remove
         self._info = info
         self._id = id
@@ -251,6 +259,9 @@ class ReplicaHandshake:
             self.outcome = HandshakeFailure(f"Unable to AUTH to MASTER: {_show(line)}")
         elif request == _CLAIM and line.startswith(b"-BEHIND"):
             self.outcome = Behind()
+        elif request == _INTRODUCTION and line[1:] == FORMER_REFUSAL:
+            self.is_master_too_old = True
+            self.outcome = HandshakeFailure(OLD_MASTER)
         elif request in (_IDENTITY, _CLAIM, _INTRODUCTION) and line.startswith(_TRANSIENT):
             self.outcome = _transient_failure(line)
         elif request == _INTRODUCTION and not line.startswith(b"-ERR Unrecognized REPLCONF"):

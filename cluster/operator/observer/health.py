@@ -20,7 +20,14 @@ from sentrio.cluster.operator.observer.survey import (
     Survey,
 )
 from sentrio.node.protocol.slots import SLOTS
-from sentrio.node.telemetry.readiness import FULL_RESYNC, LINK_DOWN, LOADING, WARMING_UP
+from sentrio.node.replication.handshake import OLD_MASTER
+from sentrio.node.telemetry.readiness import (
+    FULL_RESYNC,
+    LINK_DOWN,
+    LOADING,
+    MASTER_TOO_OLD,
+    WARMING_UP,
+)
 
 HEALTHY: Final = "Healthy"
 DEGRADED: Final = "Degraded"
@@ -34,6 +41,7 @@ REMEDIES: Final = {
     FULL_RESYNC: "It is copying its master's data, and cannot replace it until that is done.",
     WARMING_UP: "It serves keys, and answers searches once it has built its indexes.",
     LINK_DOWN: "Check that its master is running, and accepts its password.",
+    MASTER_TOO_OLD: OLD_MASTER,
     "behind": "It waits for a replica that may have newer data to take over.",
     "starting": "It is waiting for the sentinels. Check that most of them are running.",
     "stalled": "It cannot reach most of the sentinels. Check them, and the network between.",

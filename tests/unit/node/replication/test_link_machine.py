@@ -10,7 +10,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.consensus.codec import encode
 from sentrio.node.protocol.resp import RequestParser
 from sentrio.node.replication.divergence import FULL_COPY, LogSummary, Verdict
-from sentrio.node.replication.handshake import ReplicaHandshake, ReplicaInfo
+from sentrio.node.replication.handshake import OLD_MASTER, ReplicaHandshake, ReplicaInfo
 from sentrio.node.replication.link_errors import (
     ConnectFailed,
     Diverged,
@@ -51,6 +51,7 @@ class Transcript:
         self.logged: list[str] = []
         self.is_loss = self.is_failing_over = self.is_promoted_by_record = False
         self.is_admitted = self.can_save = True
+        self.introduction = b""
         self.machine.follow(MASTER)
         self.take()
 
@@ -98,7 +99,9 @@ class Transcript:
         self.lines.append("disconnect")
 
     def prepare_handshake(self) -> ReplicaHandshake:
-        info = ReplicaInfo(user=b"user", password=b"secret", log=LOG)
+        info = ReplicaInfo(
+            user=b"user", password=b"secret", introduction=self.introduction, log=LOG
+        )
         return ReplicaHandshake(info, OLD.encode(), LOG.offset, self.is_failing_over)
 
     def get_login(self) -> tuple[bytes, bytes]:
@@ -158,6 +161,26 @@ def test_a_full_resync_from_redis_that_times_out(link: Transcript) -> None:
     assert link.fail(LinkTimeout()) == ["disconnect", "= idle"]
     assert link.logged[-2].startswith("Timeout receiving bulk data")
     assert not link.machine.is_due(0)
+
+
+@pytest.mark.parametrize("sequel", ["stopped", "upgraded", "replaced"])
+def test_a_master_of_commit_4664066d_is_named_as_the_older_side(
+    link: Transcript, sequel: str
+) -> None:
+    link.introduction = b"{}"
+    refusal = "-LOADING The replica's version of Sentrio cannot read this log. Upgrade it."
+    assert link.connect(*LOGIN, refusal)[-1] == "= idle"
+    assert link.logged[-1] == OLD_MASTER
+    link.machine.begin_attempt(MASTER, 1)
+    verdicts = [link.machine.is_master_too_old]
+    if sequel == "stopped":
+        link.fail(ConnectFailed("refused"))
+    elif sequel == "upgraded":
+        link.machine.begin_handshake()
+        link.reply(*LOGIN, f"+{encode(NEW_RECORD).decode()}", verdict(90), "+CONTINUE")
+    else:
+        link.machine.follow(Address("other", 1))
+    assert [*verdicts, link.machine.is_master_too_old] == [True, False]
 
 
 def test_a_truncation_outlasts_a_change_of_master(link: Transcript) -> None:
