@@ -209,11 +209,11 @@ def test_the_services_keep_all_data_while_masters_are_killed(stack: Stack) -> No
 
     # The master stays down until the sentinels have replaced it. The script fails if its clients
     # find a lost, duplicated or stale operation.
-    down = "{0:.0f} {0:.0f}".format(scale_timeout(6))
-    report = stack.run(
-        "deploy/chaos/kill-masters", PROJECT=PROJECT, ROUNDS="1", EVERY="1 1", DOWN=down
-    )
     (shown,) = (each for each in list_command_lines(README) if "kill-masters" in each.text)
+    *settings, script = shown.text.split()
+    variables = dict(each.split("=") for each in settings)
+    variables["DOWN"] = f"{scale_timeout(int(variables['DOWN'])):.0f}"
+    report = stack.run(script, PROJECT=PROJECT, **variables)
     assert matches(shown.output, report), report
     assert re.search(r"Through the router:\n.*refused: 0; outcome unknown: 0", report), report
     (victim,) = re.findall(rf"kill -9 {PROJECT}-node-(\d)", report)

@@ -15,6 +15,7 @@ import pytest
 
 from sentrio.testing import Cluster, SentinelProcess, free_port, scale_timeout, wait_until
 from tests.support.checkout.installation import ROOT
+from tests.support.checkout.pages import list_command_lines
 from tests.support.clients.scraping import find, http_get, scrape
 from tests.support.clients.wire import OK, Client, ask
 from tests.support.deployments.servers import node_command
@@ -347,6 +348,19 @@ def test_chaos_kills_masters_and_starts_them_again(tmp_path: Path) -> None:
     assert len(set(requests)) > 2
     assert run_chaos(tmp_path, SEED="1")[1] == everything
     assert run_chaos(tmp_path, SEED="2")[1] != everything
+
+
+def test_the_chaos_of_the_tour_sleeps_only_a_few_seconds(tmp_path: Path) -> None:
+    """The verdict is due within half a minute, and the clients need time to start and to check."""
+    lines = list_command_lines(ROOT / "README.md")
+    (settings,) = (each.text.split()[:-1] for each in lines if "kill-masters" in each.text)
+    sleep, slept = tmp_path / "sleep", tmp_path / "slept"
+    sleep.write_text(f'#!/bin/sh\n[ "$1" != 1 ] || echo >> {slept}\n')
+    sleep.chmod(0o755)
+    defaults = dict.fromkeys(("ROUNDS", "EVERY", "DOWN"), "")
+    log, _ = run_chaos(tmp_path, 0, **defaults | dict(each.split("=") for each in settings))
+    assert log.count("kill -9") == 1
+    assert 0 < len(slept.read_text()) <= 10
 
 
 def test_chaos_ends_at_the_first_bad_report(tmp_path: Path) -> None:
