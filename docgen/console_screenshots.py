@@ -30,7 +30,7 @@ PAGES: Final = {
     "keys": "/keys?pattern=sample-s*",
     "value": "/keys/value?name=sample-shipments",
     "analysis": "/keys/analysis",
-    "server": "/servers/127.0.0.1:7000",
+    "server": "/servers/127.0.0.1:7001",
     "prompt": "/prompt",
     "actions": "/actions",
     "playground": "/playground",

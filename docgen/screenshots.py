@@ -22,13 +22,13 @@ from redis.exceptions import RedisError
 from docgen.recording.client import Writer
 from docgen.recording.drawing import draw
 from docgen.recording.terminal import Line, Terminal
+from sentrio.cluster.operator.model.local.plan import FIRST_PORT, SENTINEL_PORT_OFFSET
 
 FOLDER: Final = Path(__file__).resolve().parents[1] / "docs/images"
 SIZES: Final = ((80, 24), (120, 24))
-FIRST_PORT: Final = 7000
 ROUTER_PORT: Final = 6379
-SENTINEL_PORT: Final = 27000
-VICTIM: Final = 7001
+SENTINEL_PORT: Final = FIRST_PORT + SENTINEL_PORT_OFFSET
+VICTIM: Final = 7002
 LIMIT: Final = 120.0
 
 

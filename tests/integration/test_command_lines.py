@@ -59,12 +59,12 @@ STAGES: Final = {
     "Open the shop": "unset -f sentrio",
     "Start with a new cluster": "unset -f sentrio",
     "One sentinel is not enough": """
-        wait_for eval "redis-cli -p 27000 SENTINEL CKQUORUM sentrio | grep 'NOQUORUM 1'" """,
+        wait_for eval "redis-cli -p 27001 SENTINEL CKQUORUM sentrio | grep 'NOQUORUM 1'" """,
     "Shell completion": "mkdir -p ~/.config/fish",
     "sentrio migrate": """
         start_redis 127.0.0.1 6379
         redis-cli SET greeting hello
-        PROGRAM="sentrio node" start_cluster 1 127.0.0.1:7000""",
+        PROGRAM="sentrio node" start_cluster 1 127.0.0.1:7001""",
     "Check what can be carried over": """
         name_hosts 10.3.0.1 old-redis
         name_hosts 10.3.0.2 new-sentrio
@@ -132,39 +132,39 @@ STAGES: Final = {
         start_cluster 3 10.0.0.{1,2,3}:7000
         echo 'cluster 10.0.0.1:7000' >/etc/router.conf""",
     "sentrio top": """
-        start_cluster 1 127.0.0.1:7000
+        start_cluster 1 127.0.0.1:7001
         start_redis 10.0.0.1 6379
         printf '%s\\n' 'protected-mode no' 'sentinel monitor shop 10.0.0.1 6379 1' >sentinel.conf
         redis-sentinel sentinel.conf --daemonize yes
         wait_for redis-cli -h 10.0.0.1 -p 26379 PING""",
     "sentrio console": """
-        start_cluster 1 127.0.0.1:7000
+        start_cluster 1 127.0.0.1:7001
         start_redis 10.0.0.1 6379
         printf '%s\\n' 'protected-mode no' 'sentinel monitor shop 10.0.0.1 6379 1' >sentinel.conf
         redis-sentinel sentinel.conf --daemonize yes
         wait_for redis-cli -h 10.0.0.1 -p 26379 PING""",
     "Start it": "start_cluster 3 10.0.0.{1,2,3}:7000",
-    "sentrio status": "start_cluster 1 127.0.0.1:7000",
+    "sentrio status": "start_cluster 1 127.0.0.1:7001",
     "sentrio down": """
         sentrio up --wait
         command sentrio up --wait --port auto --dir srv/test""",
     "The live view: `sentrio top`": "start_cluster 3 10.0.0.{1,2,3,4,5,6}:7000",
-    "The control socket": "kill_node 7001",
+    "The control socket": "kill_node 7002",
     "sentrio cluster create": """
-        for port in 700{0,1,2,3,4,5,6,7,8}; do
+        for port in 700{1,2,3,4,5,6,7,8,9}; do
             PROGRAM="sentrio node" start_redis 127.0.0.1 $port --cluster-enabled yes \\
-                --appendonly yes --sync-sentinels 127.0.0.1:27000
+                --appendonly yes --sync-sentinels 127.0.0.1:27001
         done
         for host in 10.0.0.{1,2,3}; do
             PROGRAM="sentrio node" start_redis $host 7000 --cluster-enabled yes
         done
-        printf '%s\\n' 'port 27000' 'sentinel monitor-cluster shop 127.0.0.1 7000 1' >sentinel.conf
+        printf '%s\\n' 'port 27001' 'sentinel monitor-cluster shop 127.0.0.1 7001 1' >sentinel.conf
         sentrio sentinel sentinel.conf""",
     "sentrio cluster password add": """
         export SENTRIO_NEW_PASSWORD=the-second-password
         sentrio up --wait --shards 1 --console no --password the-first-password""",
     "sentrio cluster check": """
-        wait_for eval "redis-cli -p 27000 SENTINEL MASTERS | grep -c shop/ | grep 3" """,
+        wait_for eval "redis-cli -p 27001 SENTINEL MASTERS | grep -c shop/ | grep 3" """,
 }
 
 # Parts of commands that cannot run here as written: what runs instead, and why.
@@ -172,7 +172,7 @@ CHANGES: Final = {
     "--seed 7 --kinds": ("--dry-run --seed 7 --kinds", "It takes a minute."),
     "--seconds 1800": ("--seconds 5", "It takes half an hour."),
     "kill,stop --seconds": ("kill,stop --dry-run --seconds", "It takes five minutes."),
-    "cluster recover 7000": ("cluster recover --help 7000", "It needs sentinels that are lost."),
+    "cluster recover 7001": ("cluster recover --help 7001", "It needs sentinels that are lost."),
     "--compose": ("--help --compose", "It needs a Docker engine."),
     "/backup/": ("backup/", "The sandbox has no root folder of its own."),
     "s3://backups/shop": ("archive", "It needs an object store. test_archive_store.py has one."),

@@ -84,7 +84,7 @@ def start_run(options: dict[str, Any], entry: Address | None) -> CommandRunner:
     cls=_Commands,
     context_settings={"help_option_names": ["-h", "--help"]},
     examples={
-        "sentrio cluster check 7000": "Check the cluster of the node on port 7000 of this machine.",
+        "sentrio cluster check 7001": "Check the cluster of the node on port 7001 of this machine.",
         "sentrio cluster nodes 10.0.0.1:7000": "Show all nodes of the cluster of another machine.",
         "sentrio cluster reshard --help": "Show the options of a command, and examples.",
     },
@@ -102,7 +102,7 @@ def cluster() -> None:
 @cluster.command(
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster create 7000 7001 7002 7003 7004 7005 --replicas 1": (
+        "sentrio cluster create 7001 7002 7003 7004 7005 7006 --replicas 1": (
             "Form three masters with a replica each from six nodes on this machine."
         ),
         "sentrio cluster create 10.0.0.1:7000 10.0.0.2:7000 10.0.0.3:7000": (
@@ -135,7 +135,7 @@ def create(nodes: tuple[Address, ...], replicas: int, **options: Any) -> None:
 @cluster.command(
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster form 7000 7001 7002 7003 7004 7005 --replicas 1": (
+        "sentrio cluster form 7001 7002 7003 7004 7005 7006 --replicas 1": (
             "Make sure that these six nodes are three masters with a replica each."
         ),
     },
@@ -202,8 +202,8 @@ def form(
 @cluster.command(
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster recover 7000": "Go on with sentinels that have lost their files.",
-        "sentrio cluster recover 7000 --sentinel 26379 --accept-loss": (
+        "sentrio cluster recover 7001": "Go on with sentinels that have lost their files.",
+        "sentrio cluster recover 7001 --sentinel 26379 --accept-loss": (
             "Go on with the one sentinel and the nodes that are left."
         ),
     },
@@ -243,8 +243,8 @@ def recover(
 @cluster.command(
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster check 7000": "Check the cluster of the node on port 7000.",
-        "sentrio cluster check 7000 --sentinel 27000": "Also check how a sentinel sees it.",
+        "sentrio cluster check 7001": "Check the cluster of the node on port 7001.",
+        "sentrio cluster check 7001 --sentinel 27001": "Also check how a sentinel sees it.",
     },
 )
 @click.argument("entry", type=ADDRESS)
@@ -288,8 +288,8 @@ def check(
 @cluster.command(
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster fix 7000 --dry-run": "Show the repairs without carrying them out.",
-        "sentrio cluster fix 7000": "Show the repairs, and carry them out if you agree.",
+        "sentrio cluster fix 7001 --dry-run": "Show the repairs without carrying them out.",
+        "sentrio cluster fix 7001": "Show the repairs, and carry them out if you agree.",
     },
 )
 @click.argument("entry", type=ADDRESS)
@@ -328,7 +328,7 @@ def fix(
 @cluster.command(
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster info 7000": "Show the keys, slots and replicas of each master.",
+        "sentrio cluster info 7001": "Show the keys, slots and replicas of each master.",
     },
 )
 @click.argument("entry", type=ADDRESS)
@@ -346,8 +346,8 @@ def info(entry: Address | None, sentinel: Address | None, **options: Any) -> Non
 @cluster.command(
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster nodes 7000": "Show all nodes of the cluster.",
-        "sentrio cluster nodes 7000 --json": "Print them as a JSON document.",
+        "sentrio cluster nodes 7001": "Show all nodes of the cluster.",
+        "sentrio cluster nodes 7001 --json": "Print them as a JSON document.",
     },
 )
 @click.argument("entry", type=ADDRESS)
@@ -364,9 +364,9 @@ def nodes(entry: Address | None, **options: Any) -> None:
     "add-node",
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster add-node 7006 7000": "Add the node on port 7006 as a master.",
-        "sentrio cluster add-node 7007 7000 --replica": "Add a replica where there are fewest.",
-        "sentrio cluster add-node 7008 7000 --master-id 7001": "Add a replica of this master.",
+        "sentrio cluster add-node 7007 7001": "Add the node on port 7007 as a master.",
+        "sentrio cluster add-node 7008 7001 --replica": "Add a replica where there are fewest.",
+        "sentrio cluster add-node 7009 7001 --master-id 7002": "Add a replica of this master.",
     },
 )
 @click.argument("new", type=ADDRESS)
@@ -392,8 +392,8 @@ def add_node(
     "del-node",
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster del-node 7000 7008": "Remove the node on port 7008.",
-        "sentrio cluster del-node 7000 7001 --drain": "Move its slots to other masters first.",
+        "sentrio cluster del-node 7001 7009": "Remove the node on port 7009.",
+        "sentrio cluster del-node 7001 7002 --drain": "Move its slots to other masters first.",
     },
 )
 @click.argument("entry", type=ADDRESS)
@@ -414,10 +414,10 @@ def del_node(entry: Address | None, node: str, drain: bool, **options: Any) -> N
 @cluster.command(
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster reshard 7000 --to 7006 --slots 1000 --from all": (
-            "Move 1000 slots to the master on port 7006, some from each other master."
+        "sentrio cluster reshard 7001 --to 7007 --slots 1000 --from all": (
+            "Move 1000 slots to the master on port 7007, some from each other master."
         ),
-        "sentrio cluster reshard 7000 --to 7002 --slots 0-99,200": "Move these 101 slots.",
+        "sentrio cluster reshard 7001 --to 7003 --slots 0-99,200": "Move these 101 slots.",
     },
 )
 @click.argument("entry", type=ADDRESS)
@@ -475,11 +475,11 @@ def reshard(
 @cluster.command(
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster rebalance 7000 --use-empty-masters": "Give all masters the same share.",
-        "sentrio cluster rebalance 7000 --weight 7002=2": "Give one of them twice as many slots.",
-        "sentrio cluster rebalance 7000 --weight 7006=0": "Empty a master.",
-        "sentrio cluster rebalance 7000 --by memory": "Relieve a master that is nearly full.",
-        "sentrio cluster rebalance 7000 --by load --dry-run": (
+        "sentrio cluster rebalance 7001 --use-empty-masters": "Give all masters the same share.",
+        "sentrio cluster rebalance 7001 --weight 7003=2": "Give one of them twice as many slots.",
+        "sentrio cluster rebalance 7001 --weight 7007=0": "Empty a master.",
+        "sentrio cluster rebalance 7001 --by memory": "Relieve a master that is nearly full.",
+        "sentrio cluster rebalance 7001 --by load --dry-run": (
             "Measure the load of the slots, and show which ones should move."
         ),
     },
@@ -553,7 +553,7 @@ def rebalance(
     "set-timeout",
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster set-timeout 7000 5000": "Report nodes as failed after five seconds.",
+        "sentrio cluster set-timeout 7001 5000": "Report nodes as failed after five seconds.",
     },
 )
 @click.argument("entry", type=ADDRESS)
@@ -571,9 +571,9 @@ def set_timeout(entry: Address | None, milliseconds: int, **options: Any) -> Non
 @cluster.command(
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster failover 7000 7003": "Promote the replica on port 7003.",
-        "sentrio cluster failover 7004 --force": "Promote ENTRY, even if its master is down.",
-        "sentrio cluster failover 7000 --balance": "Spread the masters over the hosts again.",
+        "sentrio cluster failover 7001 7004": "Promote the replica on port 7004.",
+        "sentrio cluster failover 7005 --force": "Promote ENTRY, even if its master is down.",
+        "sentrio cluster failover 7001 --balance": "Spread the masters over the hosts again.",
     },
 )
 @click.argument("entry", type=ADDRESS)
@@ -642,8 +642,8 @@ def failover(
 @cluster.command(
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster call 7000 CONFIG SET maxmemory 1gb": "Change a directive on all nodes.",
-        "sentrio cluster call --only-masters 7000 DBSIZE": "Count the keys of each master.",
+        "sentrio cluster call 7001 CONFIG SET maxmemory 1gb": "Change a directive on all nodes.",
+        "sentrio cluster call --only-masters 7001 DBSIZE": "Count the keys of each master.",
     },
     context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
 )
@@ -677,8 +677,8 @@ def call(
     "backup",
     exit_codes=EXIT_CODES,
     examples={
-        "sentrio cluster backup 7000 backup": "Save all data to the new folder `backup`.",
-        "sentrio cluster backup 7000 --follow archive --retention 30d": (
+        "sentrio cluster backup 7001 backup": "Save all data to the new folder `backup`.",
+        "sentrio cluster backup 7001 --follow archive --retention 30d": (
             "Archive continuously, so that any second of the last 30 days can be restored."
         ),
     },
@@ -761,11 +761,11 @@ def _follow(
     exit_codes=EXIT_CODES,
     examples={
         "sentrio cluster restore --verify backup": "Check the backup in the folder `backup`.",
-        "sentrio cluster restore 7000 backup --flush --yes": "Replace all data by that backup.",
-        "sentrio cluster restore 7000 backup/shard-1.rdb --replace --yes": (
+        "sentrio cluster restore 7001 backup --flush --yes": "Replace all data by that backup.",
+        "sentrio cluster restore 7001 backup/shard-1.rdb --replace --yes": (
             "Add the keys of one RDB file to the existing ones."
         ),
-        "sentrio cluster restore 7000 archive --to latest --match 'cart:*' --replace": (
+        "sentrio cluster restore 7001 archive --to latest --match 'cart:*' --replace": (
             "Bring back only the carts, as of the newest second in an archive."
         ),
     },

@@ -37,7 +37,7 @@ FILE: Final = click.Path(path_type=Path, exists=True, dir_okay=False)
 @click.command(
     cls=CliCommand,
     examples={
-        "sentrio console 7000": "Serve the cluster that has a node on port 7000 of this machine.",
+        "sentrio console 7001": "Serve the cluster that has a node on port 7001 of this machine.",
         "sentrio console 10.0.0.1:26379 --read-only": (
             "Serve the masters that a sentinel monitors, and allow no changes."
         ),

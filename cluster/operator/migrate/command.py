@@ -77,11 +77,11 @@ def _source_options(function: F) -> F:
         130: "The command was interrupted by Ctrl-C.",
     },
     examples={
-        "sentrio migrate 6379 7000 --dry-run": (
+        "sentrio migrate 6379 7001 --dry-run": (
             "Report what cannot be carried over from the server on port 6379."
         ),
-        "sentrio migrate 6379 7000 --no-follow --yes": "Copy its data once.",
-        "sentrio migrate 6379 7000 --replace --yes --cutover --switch-command true": (
+        "sentrio migrate 6379 7001 --no-follow --yes": "Copy its data once.",
+        "sentrio migrate 6379 7001 --replace --yes --cutover --switch-command true": (
             "Copy, follow and cut over without questions. Put your own command in place of `true`."
         ),
     },

@@ -51,9 +51,9 @@ PLAIN_WIDTH: Final = 120
 @click.command(
     cls=CliCommand,
     examples={
-        "sentrio top 7000": "Show the cluster that has a node on port 7000 of this machine.",
+        "sentrio top 7001": "Show the cluster that has a node on port 7001 of this machine.",
         "sentrio top 10.0.0.1:26379": "Show the masters that a sentinel monitors.",
-        "sentrio top 7000 --json": "Print the state once, for scripts.",
+        "sentrio top 7001 --json": "Print the state once, for scripts.",
     },
     exit_codes={
         0: "The view was closed, or the state was printed.",
@@ -93,8 +93,8 @@ def top(entry: Address | None, **options: Any) -> None:
 @click.command(
     cls=CliCommand,
     examples={
-        "sentrio status 7000": "Summarize the cluster that has a node on port 7000.",
-        "sentrio status redis://127.0.0.1:7000 --wait 60": "Wait for it to heal.",
+        "sentrio status 7001": "Summarize the cluster that has a node on port 7001.",
+        "sentrio status redis://127.0.0.1:7001 --wait 60": "Wait for it to heal.",
     },
     exit_codes={
         0: "Healthy: all servers are up, and all replicas are in sync.",

@@ -8,7 +8,7 @@
 | `up.sock` | the supervisor's control socket (see `control.py`) |
 | `up.log` | the supervisor's log |
 | `secret.conf` | the generated `cluster-secret`, if the cluster has a password |
-| `7000`, `sentinel-27000` ... | the folders of the nodes and sentinels, by port |
+| `7001`, `sentinel-27001` ... | the folders of the nodes and sentinels, by port |
 | `router`, `console`, `archiver` | the folders of these processes |
 | `backups` | the backups that were taken in the console |
 """

@@ -17,7 +17,8 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.config.router import DRAIN_TIMEOUT_MS
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 
-FIRST_PORT: Final = 7000
+FIRST_PORT: Final = 7001
+"""The first node's port in a new folder, as with Compose. On a Mac, AirPlay has port 7000."""
 SENTINELS: Final = 3
 SENTINEL_PORT_OFFSET: Final = 20000
 """The distance from the first node's port to the first sentinel's."""

@@ -8,8 +8,10 @@ import click
 import pytest
 
 from sentrio.cluster.operator.model.local.directives import read_directives
+from sentrio.cluster.operator.model.local.folder import SAVED_FIELDS, write_size
 from sentrio.cluster.operator.model.local.plan import ClusterPlan, find_directive
-from sentrio.cluster.operator.up.options import check_applicable, make_plan
+from sentrio.cluster.operator.up.command import up
+from sentrio.cluster.operator.up.options import check_applicable, find_given, make_plan
 from sentrio.cluster.operator.up.secret import add_cluster_secret
 
 DIRECTIVES = ("--router-order", "full", "--save", "60", "5", "--ROUTER-TIMEOUT", "9", "--hz", "20")
@@ -32,6 +34,18 @@ def test_the_addresses_in_an_included_file_are_the_routers(tmp_path: Path) -> No
     names = "bind", "port", "unixsocket", "timeout", "protected-mode"
     assert list(map(router.value, names)) == [("*",), 6400, "/run/r.sock", 7, True]
     assert list(map(node.value, names)) == [("127.0.0.1",), 7000, "", 7, True]
+
+
+def test_new_folders_begin_at_7001_and_others_keep_their_ports(tmp_path: Path) -> None:
+    def list_first_ports() -> tuple[int, int]:
+        context = up.make_context("up", [])
+        options = {name: context.params[name] for name in SAVED_FIELDS}
+        plan = make_plan(context, tmp_path, options, find_given(context, options))
+        return plan.addresses[0].port, plan.sentinel_addresses[0].port
+
+    assert list_first_ports() == (7001, 27001)
+    write_size(tmp_path, ClusterPlan(3, 1, 7000))
+    assert list_first_ports() == (7000, 27000)
 
 
 def plan_with_file(folder: Path, text: str) -> ClusterPlan:
