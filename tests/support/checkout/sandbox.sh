@@ -107,7 +107,7 @@ sentrio() {
     local log
     case $1 in
         up)
-            [[ $* == up ]] && redis-cli -p 7001 PING && return
+            [[ $* == up && -e sentrio-cluster ]] && redis-cli -p 7001 PING && return
             if [[ $* == *--start* || $* == *--url* ]]; then
                 [[ $* == *--url* ]] || kill_node "${!#}"
                 command sentrio "$@"
