@@ -14,7 +14,7 @@ from sentrio.testing.process import RouterProcess, launched
 @pytest.mark.quick
 def test_the_default_clients_need_no_hash_tags(sentrio_cluster: Cluster) -> None:
     assert sentrio_cluster.master_of("answer") is not sentrio_cluster.master_of("greeting")
-    values = {"answer": 42, "greeting": "hello"}
+    values = {"answer": "42", "greeting": "hello"}
     assert sentrio_cluster.client().mset(values)
     with pytest.raises(redis.exceptions.RedisClusterException, match="same key slot"):
         sentrio_cluster.cluster_client().mset(values)

@@ -90,17 +90,15 @@ def test_a_damaged_step_is_repeated(setup: dict[str, Any], damage: str) -> None:
 def test_objects_are_kept_only_for_the_same_translation_and_options(
     setup: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from setuptools import Distribution, Extension
-
     def count_steps(folder: str, value: int) -> int:
         source = Path(folder, "build/core/runtime.c")
         source.parent.mkdir(parents=True)
         source.write_text(f"int value = {value};\n")
         Path(folder, "sentrio/node").mkdir(parents=True)
         Path(folder, "sentrio/node/native").symlink_to(ROOT / "node/native")
-        library = Extension(setup["LIBRARY"], ["build/core/runtime.c"])
+        library = setup["Extension"](setup["LIBRARY"], ["build/core/runtime.c"])
         with chdir(folder):
-            command = setup["ParallelBuild"](Distribution({"ext_modules": [library]}))
+            command = setup["ParallelBuild"](setup["Distribution"]({"ext_modules": [library]}))
             command.ensure_finalized()
             command.run()
         return len(list(Path("steps").iterdir()))
