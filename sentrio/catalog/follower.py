@@ -95,7 +95,9 @@ class CatalogFollower:
             self._request(sentinel)
         if self.has_quorum(self.unanswered_since):
             self.unanswered_since = 0
-        if self.is_unannounced and 2 * len(self._lagging) < len(self.sentinels):
+        # A sentinel that has been replaced never catches up, and so must not count.
+        lagging = self._lagging.keys() & self.sentinels
+        if self.is_unannounced and 2 * len(lagging) < len(self.sentinels):
             self.is_unannounced = False
             self.must_announce = True
         return changes

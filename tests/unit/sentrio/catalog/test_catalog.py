@@ -152,8 +152,8 @@ def test_concurrent_changes_each_take_effect_once(seed: int, is_importing: bool)
     assert quorum.history[6] == {"counter": "6"} | dict.fromkeys(quorum.followers, "")
 
 
-def change_catalog(quorum: Quorum, name: str, key: str) -> int:
-    """Let a follower add a key over a perfect network. Return its rounds of requests."""
+def change_catalog(quorum: Quorum, name: str, key: str, down: str = "") -> int:
+    """Let a follower add a key, while all sentinels but ``down`` answer. Return its rounds."""
     follower, rounds = quorum.followers[name], 0
     while True:
         catalog = follower.catalog
@@ -166,8 +166,9 @@ def change_catalog(quorum: Quorum, name: str, key: str) -> int:
         rounds += 1
         for _, voter, request in requests:
             assert isinstance(request, CatalogRequest)
-            vote = quorum.acceptors[voter].handle(request)
-            follower.receive(voter, CatalogResponse("id", voter, vote), quorum.now)
+            if voter != down:
+                vote = quorum.acceptors[voter].handle(request)
+                follower.receive(voter, CatalogResponse("id", voter, vote), quorum.now)
 
 
 @pytest.mark.parametrize(("importer", "other"), [("0", "1"), ("1", "0")])
@@ -179,6 +180,17 @@ def test_an_importer_saves_a_round_and_delays_no_other_proposer(importer: str, o
     assert change_catalog(quorum, importer, "slot 2") == 2  # phase 2, and the decision
     change_catalog(quorum, other, "promotion")
     assert quorum.acceptors["s1"].catalog.entries.keys() >= {"slot 2", "promotion"}
+
+
+def test_a_sentinel_that_has_been_replaced_delays_no_announcement() -> None:
+    """The reply to SETSLOT waits for the announcement. One sentinel is down at any time."""
+    quorum = Quorum(1, 1)
+    follower = quorum.followers["0"]
+    change_catalog(quorum, "0", "first")
+    change_catalog(quorum, "0", "slot 1", down="s1")
+    follower.sentinels = ("new1", "s2", "s3")
+    change_catalog(quorum, "0", "slot 2", down="new1")
+    assert not follower.is_unannounced
 
 
 @pytest.mark.parametrize(
