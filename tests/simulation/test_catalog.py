@@ -462,6 +462,24 @@ def test_the_catalog_does_not_undo_a_failover_whose_old_master_died_before_repor
     run_scenario(scenario)
 
 
+def test_a_catalog_that_lacks_a_promotion_gives_the_promoted_node_no_rival() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        old, heir = cluster.first
+        await await_catalog(cluster)
+        machine, seen = get_machine(heir), find(heir, old)
+        assert seen is not None
+        assert isinstance(cluster.platform, Simulation)
+        cluster.platform.tap(lambda _, data: b"SYNC-CATALOG" not in data)
+        await cluster.call(heir, "CLUSTER", "FAILOVER")
+        await cluster.wait_until(lambda: seen.is_replica)
+        epoch = machine.myself.config_epoch
+        old.crash(power=False)
+        await cluster.wait_until(lambda: not machine.catalog.view.is_current)
+        assert (seen.master, machine.myself.config_epoch) == (machine.myself, epoch)
+
+    run_scenario(scenario)
+
+
 def test_a_planned_failover_redirects_the_clients_of_a_node() -> None:
     async def scenario(cluster: TwoShards) -> None:
         old, heir = cluster.first

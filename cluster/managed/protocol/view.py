@@ -225,7 +225,11 @@ class CatalogView:
         An entry never undoes a failover. The promoted node stays a master until the catalog has
         that promotion, and its predecessor stays its replica even if it has died before saying so.
         """
-        head = self.find_head(entry.shard) if entry.shard in self.topology.shards else None
+        myself, shard = self._state.myself, self.topology.shards.get(entry.shard)
+        head = None if shard is None else self.find_head(entry.shard)
+        if shard is not None and entry.shard == myself.shard:
+            if self._driver.master_epoch() > shard.master_epoch:
+                head = myself  # `_promotions` has only the promotions of other nodes
         if head is not None and node.master is head:
             return head.name
         if head is node and entry.shard in self._promotions:
