@@ -1,5 +1,6 @@
 """The node's side of the catalog: keeps a copy up to date, and proposes changes."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections import Counter

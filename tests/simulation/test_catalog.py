@@ -7,12 +7,11 @@ from __future__ import annotations
 
 from contextlib import closing
 from functools import partial
-from unittest.mock import Mock
 
 import pytest
 import trio
 
-from sentrio.catalog.messages import CatalogRequest, NodeReport
+from sentrio.catalog.messages import CatalogRequest, CatalogResponse, NodeReport
 from sentrio.catalog.topology import TopologyDraft, format_node
 from sentrio.cluster.managed.protocol.client import IDLE_POLL_MS
 from sentrio.cluster.protocol.message import PONG
@@ -23,6 +22,7 @@ from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import parse_view
 from sentrio.node.consensus.codec import encode
+from sentrio.node.consensus.votes import Vote
 from sentrio.node.protocol.slots import SLOTS
 from tests.simulation.everything import Simulation
 from tests.simulation.routed import Scene
@@ -153,8 +153,13 @@ def test_an_old_request_to_join_does_not_bring_a_forgotten_node_back() -> None:
         removed.crash(power=False)
         await cluster.call(cluster.first[0], "CLUSTER", "FORGET", name)
         await cluster.wait_until(lambda: name in catalog.view.topology.removed)
-        follower = Mock(catalog=Mock(epoch=catalog.epoch))
-        follower.list_reports.return_value = [NodeReport(name, entry, "", 0, 0, True)]
+        follower, now = catalog.follower, get_machine(proposer).now
+        assert follower is not None
+        report = NodeReport(name, entry, "", 0, 0, True)
+        vote = Vote(follower.catalog.describe(catalog.epoch))
+        response = CatalogResponse(follower.id, follower.catalog.voters[0], vote, reports=(report,))
+        follower.receive(follower.sentinels[0], response, now)
+        assert follower.list_reports(now) == [report]
         draft = TopologyDraft(catalog.view.topology)
         catalog.planner.add_reports(draft, follower)
         assert draft.list_changes() == {}

@@ -1,5 +1,6 @@
 """What a managed node knows about its own shard. :mod:`.shard_slots` keeps it up to date."""
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from dataclasses import dataclass
