@@ -141,6 +141,23 @@ def test_a_forgotten_node_stays_out_until_it_is_met_again() -> None:
     run_scenario(scenario, "cluster-blacklist-ttl 1")
 
 
+def test_a_replica_forgets_its_removed_master_once_it_has_another() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        removed, replica = cluster.second
+        await await_catalog(cluster)
+        name, machine = await cluster.identify(removed), get_machine(replica)
+        removed.crash(power=False)
+        await cluster.call(cluster.first[0], "CLUSTER", "FORGET", name)
+        await cluster.wait_until(lambda: name in machine.catalog.view.topology.removed)
+        assert name in machine.state.nodes
+        await cluster.call(
+            replica, "CLUSTER", "REPLICATE", await cluster.identify(cluster.first[0])
+        )
+        await cluster.wait_until(lambda: name not in machine.state.nodes)
+
+    run_scenario(scenario, split=SLOTS)
+
+
 def test_an_old_request_to_join_does_not_bring_a_forgotten_node_back() -> None:
     """For a few seconds, the sentinels pass on the report with which a node has joined."""
 
