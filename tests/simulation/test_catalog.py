@@ -502,6 +502,24 @@ def test_a_catalog_that_lacks_a_promotion_gives_the_promoted_node_no_rival() -> 
     run_scenario(scenario)
 
 
+def test_a_silent_node_stays_a_master_while_the_catalog_lacks_its_promotion() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        heir, viewer = cluster.first[1], cluster.second[0]
+        await await_catalog(cluster)
+        hosts, seen = [node.host for node in cluster.first], find(viewer, heir)
+        assert seen is not None
+        assert isinstance(cluster.platform, Simulation)
+        cluster.platform.tap(lambda end, data: end.host not in hosts or b"SYNC-CATALOG" not in data)
+        await cluster.call(heir, "CLUSTER", "FAILOVER")
+        await cluster.wait_until(lambda: seen.slot_count > 0)
+        cluster.platform.isolate(viewer.host, hosts, from_clients=False)
+        await trio.sleep(IDLE_POLL_MS / 1000)
+        assert get_machine(viewer).catalog.view.topology.nodes[seen.name].master
+        assert get_machine(viewer).state.owners[SLOT] is seen
+
+    run_scenario(scenario)
+
+
 def test_a_planned_failover_redirects_the_clients_of_a_node() -> None:
     async def scenario(cluster: TwoShards) -> None:
         old, heir = cluster.first

@@ -80,6 +80,21 @@ def test_only_the_source_and_the_target_ask_the_sentinel_about_each_slot(line: s
     run_scenario(scenario, line)
 
 
+def test_the_target_replies_only_after_it_has_told_the_other_nodes() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        viewer, target = cluster.first[1], cluster.second[0]
+        name = await cluster.identify(target)
+        await await_catalog(cluster)
+        await open_slot(cluster, 0)
+        assert isinstance(cluster.platform, Simulation)
+        cluster.platform.set_latency(0.0002)
+        cluster.platform.delay(target.host, cluster.sentinel.host, 0.1)
+        await cluster.call(target, "CLUSTER", "SETSLOT", 0, "NODE", name)
+        assert parse_view(await cluster.call(viewer, "CLUSTER", "NODES")).owner(0) == name
+
+    run_scenario(scenario)
+
+
 def test_a_router_that_waits_for_an_epoch_makes_a_node_fetch_it() -> None:
     async def scenario(cluster: TwoShards) -> None:
         await await_catalog(cluster)
