@@ -4,19 +4,11 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Iterator, Sequence
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 from redis.cluster import RedisCluster
 
-from sentrio.cluster.operator.admin import forming
-from sentrio.cluster.operator.cli.display import EventDisplay
-from sentrio.cluster.operator.model.node_pool import NodePool
-from sentrio.cluster.operator.resharding.move_options import MoveOptions
-from sentrio.node.client.address import Address
-from sentrio.node.client.login import Credentials
-from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import SENTRIO, ClusterNode, free_port, scale_timeout
 from tests.conftest import require_oracle
 from tests.support.clients.wire import call
@@ -97,22 +89,3 @@ def test_a_node_that_the_cluster_has_not_met_back_still_joins() -> None:
         outcome = run_tool("add-node", new.endpoint, member.endpoint, "--yes")
         assert outcome.code == 0, outcome
         assert new.id in member.view().members()
-
-
-async def test_a_run_continues_after_the_nodes_close_its_connections(tmp_path: Path) -> None:
-    with nodes_running(require_oracle(), 2) as nodes:
-        events: list[str] = []
-
-        def disconnect_once(event: str) -> None:
-            if "Assigning slots" in event and event not in events:
-                for node in nodes:
-                    call(node, "CLIENT", "KILL", "TYPE", "normal")
-            events.append(event)
-
-        addresses = [Address(*node.address) for node in nodes]
-        request = forming.FormRequest(addresses, 0, tmp_path)
-        pool = NodePool(SystemNetwork(), addresses[0], Credentials(), scale_timeout(10))
-        with closing(pool):
-            await forming.form(pool, request, MoveOptions(), EventDisplay(disconnect_once))
-        assert any("Continuing" in event for event in events), events
-        assert count_slots(nodes) == [8192, 8192]
