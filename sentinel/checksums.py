@@ -10,7 +10,6 @@ the checksums are valid only while they are followed by ``MARKER``, a no-op stat
 program replaces when it rewrites the file.
 """
 
-# Compiled by mypyc.
 from __future__ import annotations
 
 import re

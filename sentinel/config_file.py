@@ -12,7 +12,6 @@ file that this module has written, and the other way round. Checksums protect th
 (``sentinelHandleConfiguration`` and ``rewriteConfigSentinelOption`` in sentinel.c of Redis 7.2.)
 """
 
-# Compiled by mypyc.
 from __future__ import annotations
 
 import contextlib
@@ -170,7 +169,7 @@ def _is_known(config: Config, line: bytes) -> bool:
         return line.startswith(b"#")
     if words[0] == "sentinel":
         return len(words) > 2 and SYNONYMS.get(words[1], words[1]) in GLOBALS | PER_MASTER
-    return config.find(words[0]) is not None or words[0] in STATEMENTS or words[0] in DEPRECATED
+    return config.find(words[0]) is not None or words[0] in (*STATEMENTS, *DEPRECATED)
 
 
 class ConfigReader:

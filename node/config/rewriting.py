@@ -10,7 +10,6 @@
 The behaviour is that of `rewriteConfig` in Redis (config.c), except that the file keeps its mode.
 """
 
-# Compiled by mypyc.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence

@@ -1,6 +1,5 @@
 """The node's side of the catalog: keeps a copy up to date, and proposes changes."""
 
-# Compiled by mypyc.
 from __future__ import annotations
 
 from collections import Counter

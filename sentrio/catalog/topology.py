@@ -12,7 +12,6 @@ key                 value
 The invariant: **no slot is in two shards.** :meth:`TopologyDraft.assign` upholds it.
 """
 
-# Compiled by mypyc.
 from __future__ import annotations
 
 import re

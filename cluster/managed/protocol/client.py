@@ -1,6 +1,5 @@
 """Decides when a node polls the sentinels for the catalog, and when it proposes changes."""
 
-# Compiled by mypyc.
 from __future__ import annotations
 
 import sys

@@ -19,7 +19,6 @@ The sentinels pass the nodes' reports on to proposers, so that one proposal serv
 start, or are promoted, at the same time.
 """
 
-# Compiled by mypyc.
 from __future__ import annotations
 
 from sentrio.catalog.follower import CatalogFollower

@@ -5,7 +5,6 @@ follow the master that took the last one. A member of the in-sync set leaves onl
 table has no slots, since it may have the only copy of their keys.
 """
 
-# Compiled by mypyc.
 from __future__ import annotations
 
 from functools import partial

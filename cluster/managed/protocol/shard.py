@@ -1,6 +1,5 @@
 """What a managed node knows about its own shard. :mod:`.shard_slots` keeps it up to date."""
 
-# Compiled by mypyc.
 from __future__ import annotations
 
 from dataclasses import dataclass

@@ -11,7 +11,6 @@ The sentinels' catalog decides which shard owns a slot. The invariant here is th
 `docs/internals/catalog.md` has the reasons, and :mod:`.slot_invariants` the assertions.
 """
 
-# Compiled by mypyc.
 from __future__ import annotations
 
 from functools import partial

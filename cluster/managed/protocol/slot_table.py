@@ -5,7 +5,6 @@ it. The master logs *entries* in JSON. An entry holds either the whole table or 
 the last entry.
 """
 
-# Compiled by mypyc.
 from __future__ import annotations
 
 import json

@@ -13,7 +13,6 @@ the sentinels announce it. That affects only redirects: which slots a master ser
 its own copy of the catalog.
 """
 
-# Compiled by mypyc.
 from __future__ import annotations
 
 from typing import NamedTuple
