@@ -140,15 +140,12 @@ class CatalogChanges(Component):
             self._refused_client = -1
             raise ReplyError(NO_CLUSTER)
 
-    def confirm_change(self, session: Session) -> bool:
+    def confirm_change(self, session: Session) -> None:
         """Log a command's change of the slots, and hold its reply until that is committed."""
-        machine = self._cluster.machine
         self._cluster.announce_shard()
-        if not machine.shard.is_serving:
-            return False
-        machine.slots.record()
-        session.marks.next |= ACCESS_WRITE
-        return machine.shard.driver.has_aof()
+        if self._cluster.machine.shard.is_serving:
+            self._cluster.machine.slots.record()
+            session.marks.next |= ACCESS_WRITE
 
     def confirm_keys(self, session: Session, slot: int) -> None:
         """Hold a reply about a migrating slot's keys until the log is committed, as for a read.

@@ -26,11 +26,8 @@ class Authority(Protocol):
     def prepare(self, session: Session, *, gains_slots: bool = False) -> bool:
         """Return whether a change may begin. If not, the caller postpones the command."""
 
-    def confirm_change(self, session: Session) -> bool:
-        """Hold the reply until a change of the open slots is as safe as a write.
-
-        Return whether the change then survives a restart even if `nodes.conf` lacks it.
-        """
+    def confirm_change(self, session: Session) -> None:
+        """Hold the reply until a change of the open slots is as safe as a write."""
 
     def confirm_keys(self, session: Session, slot: int) -> None:
         """Hold a reply about a slot's keys until it is as reliable as a read."""

@@ -31,8 +31,8 @@ class LocalChanges(Authority):
     def prepare(self, session: Session, *, gains_slots: bool = False) -> bool:
         return True
 
-    def confirm_change(self, session: Session) -> bool:
-        return False
+    def confirm_change(self, session: Session) -> None:
+        pass
 
     def confirm_keys(self, session: Session, slot: int) -> None:
         pass

@@ -165,21 +165,3 @@ def test_a_node_that_the_target_cannot_reach_learns_the_last_move_from_the_senti
             await cluster.wait_until(lambda: state.owners[2] is not state.myself.master)
 
     run_scenario(scenario)
-
-
-@pytest.mark.parametrize("appendonly", ["yes", "no"])
-def test_an_open_slot_survives_a_crash_of_its_whole_shard(appendonly: str) -> None:
-    """With an append-only file, the reply to SETSLOT does not wait for `nodes.conf`."""
-
-    async def scenario(cluster: TwoShards) -> None:
-        await await_catalog(cluster)
-        await open_slot(cluster, 0)
-        for node in cluster.first:
-            node.crash(power=False)
-        cluster.repair()
-        for node in cluster.first:
-            await cluster.order(node, "PING")
-        states = [get_machine(node).state for node in cluster.first]
-        await cluster.wait_until(lambda: any(0 in state.migrating for state in states))
-
-    run_scenario(scenario, f"appendonly {appendonly}")

@@ -164,6 +164,27 @@ def kill(nodes: list[Process]) -> None:
         node.crash(power=False)
 
 
+def test_keys_that_return_to_a_shard_survive_its_crash_and_the_end_of_the_move() -> None:
+    """`nodes.conf` must no longer call the slot's keys stale, or the next SETSLOT deletes them."""
+
+    async def scenario(cluster: TwoShards) -> None:
+        target, source = cluster.first[0], cluster.second[0]
+        await cluster.move(cluster.second, key_by_key=True)
+        await trio.sleep(2.0)  # until `nodes.conf` has the lost slot
+        setslot = ("CLUSTER", "SETSLOT", SLOT)
+        await cluster.call(target, *setslot, "IMPORTING", await cluster.identify(source))
+        await cluster.call(source, *setslot, "MIGRATING", await cluster.identify(target))
+        migrate = ("MIGRATE", target.host, cluster.platform.port, "", 0, 1000, "KEYS")
+        await cluster.call(source, *migrate, *STILL_KEYS)
+        kill(cluster.first)
+        cluster.repair()
+        await cluster.settle()
+        await cluster.move(cluster.first, key_by_key=True)
+        await cluster.verify()
+
+    run_scenario(scenario)
+
+
 async def lose_shard(cluster: TwoShards, step: str, victims: list[Process]) -> None:
     """Begin an atomic move from the first shard, and kill nodes at a step."""
     source, target = cluster.first[0], cluster.second[0]

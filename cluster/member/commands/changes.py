@@ -327,16 +327,13 @@ class ClusterCommands(ClusterFamily):
             raise ReplyError(
                 b"ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"
             )
-        if self._mode.changes.confirm_change(ctx):
-            self._mode.machine.save()
-            self._mode.settle()
-            return OK
         # A reshard sends this command thousands of times, so most changes are only appended to the
         # journal of `nodes.conf` before the reply, and synced a moment later. A host crash in
         # between loses the change, but no other node has seen it yet, and gossip or the operator's
         # tool restores it. Changes to the epoch, the role or the set of stale slots are synced
         # before the reply.
         is_new = (state.current_epoch, state.stale_slots) != (epoch, outdated)
+        self._mode.changes.confirm_change(ctx)
         return self._changed(flush=is_new or state.myself.is_replica)
 
     def _begin_migration(self, ctx: Session, slot: int, name: bytes) -> bool:
