@@ -176,8 +176,11 @@ class CatalogChanges(Component):
         is_gain = owner is state.myself
         if is_gain == (state.owners[slot] is state.myself):
             # This shard neither gains nor loses the slot, and learns its owner from the catalog.
+            if slot not in state.migrating:
+                self.confirm_change(session)
+                return OK  # Tools tell every master, and `nodes.conf` has nothing new to save.
             if not self._cluster.contents.used(1 << slot):
-                state.migrating.pop(slot, None)
+                del state.migrating[slot]
             return None
         if not self.prepare(session, gains_slots=is_gain):
             return postpone(session, argv)
