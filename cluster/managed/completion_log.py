@@ -14,6 +14,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.managed.protocol.driver import DataContinuity
+from sentrio.cluster.transactions.protocol.answers import plan_fetch_reply
 from sentrio.cluster.transactions.protocol.completions import (
     COMPLETIONS,
     ELSEWHERE,
@@ -34,7 +35,6 @@ from sentrio.cluster.transactions.shard.in_place import COMPLETION
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.recording import NOT_KEPT, RecordedStream, tag_stream
-from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
 from sentrio.node.engine.session import GATE_STREAM, Session
 from sentrio.node.keyspace.logged_state import encode_entry
 from sentrio.node.protocol.refusals import RUNAWAY_REQUEST
@@ -268,11 +268,9 @@ class CompletionLog(Component):
             return [ELSEWHERE]
         if not self._is_serving or self.engine.suspension.is_active:
             return [LATER]
-        # Returning a stored reply acknowledges its write to the client, so the write must be stored
-        # on enough nodes. Writes that were inherited from an earlier master already are.
         is_inherited = read_serial(name) <= self._inherited_serial
-        is_safe = is_inherited or self._shard_log.is_writable()
-        if not is_safe and sync.availability.is_postponing:
+        is_writable = self._shard_log.is_writable()
+        if not (is_inherited or is_writable) and sync.availability.is_postponing:
             return [LATER]
         stream = self._by_name.get(name)
         if stream is not None and stream.session is not session and stream.session.close:
@@ -282,11 +280,13 @@ class CompletionLog(Component):
         found = self.table.find(epoch, name)
         if found is None:
             return [UNKNOWN]
-        # A reply may say that a part is prepared, which counts only once the part is on disk.
-        is_safe = is_safe and (sync.replies.can_sync or not self._participant.prepared)
-        session.marks.next |= ACCESS_WRITE if is_safe and not is_inherited else ACCESS_READ
-        if sync.replies.can_sync and (self._participant.prepared or self._participant.outcomes):
-            sync.replies.require_durability(session)
+        is_safe, access = plan_fetch_reply(
+            self._participant,
+            is_inherited=is_inherited,
+            can_sync=sync.replies.can_sync,
+            is_writable=is_writable,
+        )
+        sync.replies.require(session, access)
         floor, replies = found
         for runaway in sync.stalls.runaways.values():
             # A request that hung its master has no recorded reply, since it had no effect. Report

@@ -153,7 +153,7 @@ class ShardLog(TaskComponent):
         old = machine.replaced
         if old is None or not old.members:
             return DataContinuity.FIRST
-        return DataContinuity.COMPLETE if old.loss == machine.record.loss else DataContinuity.LOSSY
+        return DataContinuity.LOSSY if machine.record.has_new_loss(old) else DataContinuity.COMPLETE
 
     def append(self, entry: bytes) -> None:
         self.engine.propagation.log_entry(SLOT_TABLE, entry)

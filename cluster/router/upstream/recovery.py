@@ -29,7 +29,13 @@ from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.overtaking import find_overtaken, is_step, may_write
 from sentrio.cluster.router.upstream.pool import Pool, Upstream
 from sentrio.cluster.router.upstream.request import Callback, Request
-from sentrio.cluster.transactions.protocol.completions import ELSEWHERE, FOUND, UNKNOWN
+from sentrio.cluster.transactions.protocol.completions import (
+    ELSEWHERE,
+    FOUND,
+    UNKNOWN,
+    is_complete_from,
+    may_have_run,
+)
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import QUEUED
 from sentrio.node.protocol.retries import DENIALS, NOT_EXECUTED
@@ -191,7 +197,7 @@ class PushRecovery(RecordFetch):
 
     def _end(self, floor: int | None, records: dict[int, bytes], is_same_server: bool) -> None:
         self.has_ended = True
-        self._on_end(records, floor is not None and floor <= self._received)
+        self._on_end(records, is_complete_from(self._received, floor))
 
 
 class Recovery(RecordFetch):
@@ -295,7 +301,4 @@ class Recovery(RecordFetch):
             )
         if not may_write(self._dispatcher.engine.table, request):
             return None
-        # Even without a recorded reply to EXEC, some commands may have run, because a node that
-        # refuses MULTI executes the following commands one by one.
-        has_run = any(not records.get(index, b"-").startswith(b"-") for index in range(first, last))
-        return UNCERTAIN if floor is None or first < floor or wire is not None or has_run else None
+        return UNCERTAIN if may_have_run(first, last, floor, records) else None

@@ -281,6 +281,26 @@ def _add_checked(stream: StreamRecords, floor: int, last: int, records: bytes) -
         assert last < stream.floor, "the newest record is above the floor, and forgotten"
 
 
+def is_complete_from(index: int, floor: int | None) -> bool:
+    """Return whether a fetch has all of a stream's records from ``index`` on.
+
+    ``floor`` is the stream's, or None if no records could be fetched.
+    """
+    return floor is not None and floor <= index
+
+
+def may_have_run(first: int, last: int, floor: int | None, records: dict[int, bytes]) -> bool:
+    """Return whether a router must not resend a write, given the records that it has fetched.
+
+    The write's replies have the indices ``first`` to ``last``. A transaction has several.
+    """
+    if not is_complete_from(first, floor) or last in records:
+        return True
+    # Even without a recorded reply to EXEC, some commands may have run, because a node that
+    # refuses MULTI executes the following commands one by one.
+    return any(not records.get(index, b"-").startswith(b"-") for index in range(first, last))
+
+
 def read_serial(name: bytes) -> int:
     """Return the serial number in the name of a stream. Raises ValueError."""
     return int(name.partition(b"-")[0])

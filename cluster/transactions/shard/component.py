@@ -7,20 +7,16 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.member.slot_moves.dialer import MigrationDialer, Rejected
+from sentrio.cluster.transactions.protocol.answers import may_reply_early, plan_status_reply
 from sentrio.cluster.transactions.protocol.locks import (
     Locks,
     key_lock,
 )
 from sentrio.cluster.transactions.protocol.messages import (
-    COMMIT,
     ENDING_INDEX,
     FIRST_STEP,
     GRANTED,
-    IS_COMMITTED,
-    IS_COMMITTING,
     IS_ELSEWHERE,
-    IS_PREPARED,
-    KEEP,
     MAY_WRITE,
     MODE_INDEX,
     MORE,
@@ -54,7 +50,6 @@ from sentrio.node.engine.command import WRITE, Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.engine.guards import STAGE_ROUTE, STAGE_SHUTDOWN
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.keyspace.database import LOADING_DATA
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.protocol import traits
@@ -208,7 +203,7 @@ class ShardTransactions(TaskComponent):
         """
         if not self._is_guarding:
             self._start_guarding()
-        if link.is_proxy and self._may_reply_early(link, request):
+        if link.is_proxy and may_reply_early(self.participant, request, link.id):
             link.marks.next = 0
             self._cluster.sync.replies.renew_leases()  # in time for the part's last reply
         if request.txid in self.participant.outcomes:
@@ -233,19 +228,6 @@ class ShardTransactions(TaskComponent):
             part.heard = self._now()
         return encode_response(status, self.participant.token, self.read_clock(), replies)
 
-    def _may_reply_early(self, link: Session, request: TransactionRequest) -> bool:
-        """Return whether a reply to a router need not wait for the replicas, or be recorded.
-
-        The reply to a part's PREPARE or RELEASE confirms its earlier replies too. And no client
-        waits for an ordinary COMMIT, which a successor would repeat.
-        """
-        if request.ending != COMMIT:
-            return request.ending == KEEP and not request.may_log
-        part = self.participant.parts.get(request.txid)
-        if part is None or not part.slots or part.link != link.id:
-            return False
-        return part.serial > 0 or not part.changes
-
     def answer(self, session: Session, slot: int, txid: bytes) -> str:
         """Return a transaction's state to a node that believes this node owns ``slot``.
 
@@ -259,14 +241,13 @@ class ShardTransactions(TaskComponent):
             or machine.slot_moves.withheld >> slot & 1
         ):
             return IS_ELSEWHERE
-        state, sync = self.participant.answer(slot, txid), self._cluster.sync
-        if not sync.replies.can_sync:
-            return {IS_PREPARED: IS_ELSEWHERE, IS_COMMITTED: IS_COMMITTING}.get(state, state)
-        sync.replies.require_durability(session)
-        if state == IS_COMMITTED and self.engine.marks_replies:
-            if sync.machine is not None and not sync.machine.is_writable:
-                return IS_COMMITTING
-            session.marks.next |= ACCESS_WRITE  # it fails if too few replicas are left meanwhile
+        sync = self._cluster.sync
+        state, access = plan_status_reply(
+            self.participant.answer(slot, txid),
+            can_sync=sync.replies.can_sync,
+            is_writable=sync.machine is not None and sync.machine.is_writable,
+        )
+        sync.replies.require(session, access)
         return state
 
     def summarize_writes(self, part: TransactionPart, limit: int) -> list[bytes]:

@@ -13,15 +13,14 @@ from collections.abc import Callable
 from typing import Final
 
 from sentrio.cluster.protocol.state import State
+from sentrio.cluster.transactions.protocol.answers import validate_read
 from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, Locks, key_lock
 from sentrio.cluster.transactions.protocol.messages import (
     CONTEXT,
-    DONE,
     MAX_CLOCK_SKEW_MS,
     QUICK,
     READ,
     REFUSED,
-    STALE,
     UNAVAILABLE,
     VALIDATE,
     StepRefused,
@@ -106,7 +105,7 @@ class ShardReads:
         return encode_response(status, participant.token, position, replies)
 
     def _answer(self, link: Session, argv: list[bytes], replies: list[bytes]) -> bytes:
-        participant, mode = self._participant, argv[2]
+        mode = argv[2]
         if mode not in (READ, VALIDATE):
             raise ValueError("the mode is invalid")
         epoch, position, time = _parse(argv[3]), _parse(argv[4]), _parse(argv[5])
@@ -116,16 +115,13 @@ class ShardReads:
             return UNAVAILABLE
         slots = {key_slot(key): False for key in keys}
         # While `moved` is set, the epoch has yet to change for the slots that have arrived.
-        if not participant.is_active or self._state.moved or not self._may_lock(slots):
+        if self._state.moved or not self._may_lock(slots):
             return UNAVAILABLE
-        locks = participant.locks
-        if locks.has_holders() and any(locks.find_key_holder(key, False) for key in keys):
-            return UNAVAILABLE
-        is_changed = epoch != participant.token or participant.stamps.has_changed(slots, position)
-        if mode == READ:
+        status = validate_read(self._participant, keys, slots, epoch, position)
+        if mode == READ and status != UNAVAILABLE:
             self._workspace.use_link(link)
             self._workspace.read(steps, time, replies)
-        return STALE if is_changed else DONE
+        return status
 
     def _list_keys(self, steps: list[tuple[bytes, list[bytes]]], time: int) -> list[bytes] | None:
         """Return the steps' keys, or None if one expires just now, or a step is not a read."""

@@ -286,6 +286,7 @@ class SyncReplication(Component):
             has_aof and writer.policy == ALWAYS and not writer.skip_sync_during_child,
             self.replies.is_importing,
             is_cache=self._was_started_as_cache and not config.boolean("appendonly"),
+            is_clustered=self._role.clustered,
         )
 
     def _find_address(self) -> str:
@@ -592,9 +593,6 @@ class SyncReplication(Component):
         self._taken_over_at = self.now()
         self.stalls.start()
         machine.take_over(self.now())
-        if self._role.clustered:
-            # New members must sync whatever the previous master may have confirmed as durable.
-            self.replies.request_sync()
         for notify in self.on_take_over:
             notify()
 
@@ -763,6 +761,9 @@ class SyncReplication(Component):
     def sync_aof(self) -> bool:
         self._aof.writer.annotate()
         return self._aof.writer.make_durable()
+
+    def request_sync(self) -> None:
+        self.replies.request_sync()
 
     def drop_master(self) -> None:
         self._control.drop_master()

@@ -163,10 +163,7 @@ class ReplyQueue(Confirmer):
                 return
         now = self.now()
         offset = self._feed.written
-        # A lease from the replicas proves that this node is still the master. A pushed message
-        # needs no lease, because it reports a past event rather than the current state.
-        needs_lease = marks.combined != ACCESS_MESSAGE
-        if needs_lease and commit.renew(now):
+        if marks.combined != ACCESS_MESSAGE and commit.renew(now):
             self._request_leases(commit)
         if commit.needs_disk and offset > commit.offset:
             self._sync_disk(commit)
@@ -174,7 +171,7 @@ class ReplyQueue(Confirmer):
             marks.combined |= ACCESS_DURABLE
         if marks.combined & ACCESS_DURABLE:
             self.request_sync()
-        if not commit.covers(offset, now if needs_lease else -1):
+        if not commit.covers_reply(marks.combined, offset, now):
             if not marks.combined & ACCESS_DURABLE:
                 self._request_receipts()
             self.held.append(HeldReplies(session, offset, now))
@@ -251,9 +248,14 @@ class ReplyQueue(Confirmer):
 
         With ``appendfsync no`` or ``appendonly no``, the reply only waits for replication.
         """
+        self.require(session, ACCESS_DURABLE | ACCESS_READ)
+
+    def require(self, session: Session, access: int) -> None:
+        """Add ACCESS_... bits to the running command's reply."""
         if self._engine.marks_replies:
-            session.marks.next |= ACCESS_DURABLE | ACCESS_READ
-            self._is_sync_due = True
+            session.marks.next |= access
+            if access & ACCESS_DURABLE:
+                self._is_sync_due = True
 
     def _end_batch(self) -> None:
         """Add the requests for a lease and a sync to the message that has the batch's changes."""
@@ -364,9 +366,7 @@ class ReplyQueue(Confirmer):
             self._request_lease(commit, replica)  # in case it has just joined the in-sync set
         while self.held:
             first = self.held[0]
-            if not commit.covers(
-                first.offset, -1 if first.access == ACCESS_MESSAGE else first.time
-            ):
+            if not commit.covers_reply(first.access, first.offset, first.time):
                 return
             self.held.popleft()
             if first.access & ACCESS_DURABLE and not self.is_durable(first.offset):

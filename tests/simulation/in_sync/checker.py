@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-import re
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from sentrio.node.replication.sync.protocol.record import Record
+from sentrio.node.replication.sync.protocol.record import ALL_CRASHED, Record, describe_loss
 from tests.simulation.in_sync.storage import Write, is_prefix
 from tests.workload.platform import Broken
 
 if TYPE_CHECKING:
     from tests.simulation.in_sync.server import SimulatedServer
 
-LOSS_OFFSET: Final = re.compile(r"after offset (\d+)")
+
+class Proposal(NamedTuple):
+    """A node's offset when it proposed a record, and whether an operator had accepted a loss."""
+
+    offset: int
+    is_forced: bool
 
 
 class Request(NamedTuple):
@@ -53,6 +57,7 @@ class Checker:
         # Earlier masters promise nothing, because of a reported loss or an empty record.
         self._first_epoch = 0
         self._unchecked_loss: Record | None = None
+        self._proposals: dict[Record, Proposal] = {}
 
     @property
     def record(self) -> Record | None:
@@ -63,6 +68,12 @@ class Checker:
         """Return the servers that are still the runs that a record lists."""
         servers = self._servers.values()
         return [each for each in servers if each.is_alive and record.find((each.machine.run,))]
+
+    def note_proposal(self, server: SimulatedServer, record: Record) -> None:
+        """Note that a server sends a proposal. The first to send it is its author."""
+        request = server.machine.request
+        is_forced = request is not None and request.accepts_loss
+        self._proposals.setdefault(record, Proposal(len(server.data), is_forced))
 
     def check_record(self, record: Record) -> bool:
         """Check a record that a node takes for decided. Return whether it is new."""
@@ -82,10 +93,10 @@ class Checker:
             self._first_epoch = record.epoch
             self._unchecked_loss = None
         elif record.loss not in ("", old.loss):
-            if "operator" not in record.loss and self.list_running(old):
+            if not self._proposals[record].is_forced and self.list_running(old):
                 raise Broken(f"recovery in epoch {record.epoch}, although a member is running")
             self._first_epoch = record.epoch
-            if self._unchecked_loss is None or "operator" not in self._unchecked_loss.loss:
+            if self._unchecked_loss is None or not self._proposals[self._unchecked_loss].is_forced:
                 self._unchecked_loss = record
         if self._unchecked_loss is None:
             self._check_members(record)
@@ -114,12 +125,13 @@ class Checker:
         lost = f"{server.name} has lost writes {kept + 1} to {len(self.seen)}"
         if loss is None:
             raise Broken(f"{lost}, and epoch {record.epoch} does not report it")
-        if "operator" not in loss.loss:
+        offset, is_forced = self._proposals[loss]
+        if not is_forced:
             if not self.allows_loss and not self.allows_switching_off:
                 raise Broken(f"{lost}, in spite of appendfsync always")
-            match = LOSS_OFFSET.search(loss.loss)
+            report = describe_loss(offset, loss.epoch, ALL_CRASHED)
             is_exact = self.has_positions and loss is record and not self.allows_switching_off
-            if match is None or (is_exact and int(match[1]) > kept):
+            if loss.loss != report or (is_exact and offset > kept):
                 raise Broken(f"{lost}, but reports: {loss.loss}")
         self.counts["losses"] += 1
         self.seen = self.seen[:kept]

@@ -48,6 +48,7 @@ class SimulatedServer:
 
     def __init__(self, shard: Shard, node: Node) -> None:
         self.shard = shard
+        self.sync_requests = 0
         self.node = node
         self.name = node.name
         self.disk = disk = node.disk
@@ -421,6 +422,8 @@ class SimulatedServer:
     # The machine's driver.
 
     def send(self, sentinel: str, request: VoteRequest) -> None:
+        if request.proposal is not None:
+            self.shard.checker.note_proposal(self, request.proposal)
         voter = self.shard.voters.get(sentinel)
         if voter is not None:
             self.shard.transport.send(self.name, sentinel, partial(voter.handle, self, request))
@@ -448,6 +451,9 @@ class SimulatedServer:
 
     def sync_aof(self) -> bool:
         return self.disk.sync(self.take_snapshot())
+
+    def request_sync(self) -> None:
+        self.sync_requests += 1
 
     def drop_master(self) -> None:
         link, self.link = self.link, None

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from sentrio.node.engine.reply_marks import ACCESS_MESSAGE
 from sentrio.node.replication.sync.protocol.record import InSyncMember
 
 LEASE_MS: Final = 100
@@ -124,6 +125,14 @@ class CommitPoint:
     def covers(self, offset: int, time: int) -> bool:
         """Return whether ``offset`` is committed, and this master held its lease at ``time``."""
         return offset <= self.offset and time < self.lease_end
+
+    def covers_reply(self, access: int, offset: int, time: int) -> bool:
+        """Like :meth:`covers`, for replies with these ACCESS_... bits.
+
+        The lease proves that this node is still the master. A pushed message needs none, because it
+        reports a past event rather than the current state.
+        """
+        return offset <= self.offset and (time < self.lease_end or access == ACCESS_MESSAGE)
 
     def is_durable(self, offset: int) -> bool:
         """Return whether ``offset`` is on the disks of the master and of all required replicas."""

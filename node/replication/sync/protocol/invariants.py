@@ -53,7 +53,6 @@ def check_proposal(machine: SyncMachineState, record: Record) -> None:
     elif old is not None and old.members:
         assert set(record.members[1:]) <= set(old.members), fatal("a promotion adds a member")
         has_files = old.find_node(machine.state.node) is not None
-        reports_loss = f"in epoch {record.epoch}:" in record.loss
-        assert machine.is_member or has_files or reports_loss, fatal(
+        assert machine.is_member or has_files or record.has_new_loss(old), fatal(
             "a node outside the in-sync set promotes itself and reports no loss"
         )

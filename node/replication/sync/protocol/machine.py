@@ -28,7 +28,13 @@ from sentrio.node.replication.sync.protocol.machine_state import (
     SyncSettings,
 )
 from sentrio.node.replication.sync.protocol.messages import Report, VoteRequest, VoteResponse
-from sentrio.node.replication.sync.protocol.record import InSyncMember, Record
+from sentrio.node.replication.sync.protocol.record import (
+    ACCEPTED,
+    ALL_CRASHED,
+    InSyncMember,
+    Record,
+    describe_loss,
+)
 from sentrio.node.replication.sync.protocol.recovery import (
     choose_successor,
     is_everyone_back,
@@ -55,7 +61,6 @@ CLAIM_DELAY_MS: Final = HEARTBEAT_MS + DECISION_TIMEOUT_MS  # time for another n
 PROMOTION_TIMEOUT_MS: Final = CLAIM_DELAY_MS + DECISION_TIMEOUT_MS
 MAX_DUPLICATES: Final = 4  # the maximum length of `Report.duplicates`
 STALL_MS: Final = 5 * TICK_MS  # a longer gap between events may mean that the process was stalled
-ACCEPTED: Final = "an operator has accepted their loss"
 
 
 class SyncDriver(Protocol):
@@ -81,6 +86,9 @@ class SyncDriver(Protocol):
 
     def sync_aof(self) -> bool:
         """Add the replication offset to the AOF, and fsync it. Return False if that fails."""
+
+    def request_sync(self) -> None:
+        """Ask all present and future members to put the log so far on their disks."""
 
     def drop_master(self) -> None:
         """Close the connection to the master, whatever its state."""
@@ -379,6 +387,9 @@ class SyncMachine(SyncMachineState):
         self._log_epoch = self.in_sync.record.master_epoch
         self._save()
         self._advance()
+        if self.settings.is_clustered:
+            # New members must sync whatever the previous master may have confirmed as durable.
+            self._driver.request_sync()
 
     def follow(self, now: int) -> None:
         """Note that the node is to follow another master.
@@ -567,7 +578,7 @@ class SyncMachine(SyncMachineState):
             f"Promoted to the master of {record.shard} in epoch {record.epoch}. "
             f"In sync: {record.describe()}",
         )
-        if record.loss and (old is None or record.loss != old.loss):
+        if record.has_new_loss(old):
             self._driver.log("warning", f"Recovery of {record.shard}: {record.loss}")
 
     def _continue(self, in_sync: InSyncSet, record: Record) -> None:
@@ -745,7 +756,7 @@ class SyncMachine(SyncMachineState):
         best = choose_successor(record, self._list_reports())
         if best is None or best.run != self.run:
             return None
-        cause = "" if self._has_survived(record) else "all members had restarted uncleanly"
+        cause = "" if self._has_survived(record) else ALL_CRASHED
         return self._plan_promotion((self.member,), cause)
 
     def _has_survived(self, record: Record) -> bool:
@@ -788,8 +799,7 @@ class SyncMachine(SyncMachineState):
         epoch = 1 if record is None else record.epoch + 1
         loss = "" if record is None else record.loss
         if cause_of_loss:
-            offset = self._driver.position()[1]
-            loss = f"writes after offset {offset} may be lost in epoch {epoch}: {cause_of_loss}"
+            loss = describe_loss(self._driver.position()[1], epoch, cause_of_loss)
         return Record(self.shard, epoch, epoch, members, self._plan_voters(), loss)
 
     def _plan_change(self, in_sync: InSyncSet) -> Record | None:

@@ -30,6 +30,7 @@ class SyncSettings:
     # acknowledged it.
     is_importing: bool = False
     is_cache: bool = False  # the operator accepts writes whose only copy is in this node's memory
+    is_clustered: bool = False  # other shards rely on what the master confirms as durable
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,6 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass, field
+from typing import Final
+
+# Why a promotion may lose writes.
+ACCEPTED: Final = "an operator has accepted their loss"
+ALL_CRASHED: Final = "all members had restarted uncleanly"
+
+
+def describe_loss(offset: int, epoch: int, cause: str) -> str:
+    """Return a record's ``loss``. It includes the epoch, so that no two losses are equal."""
+    return f"writes after offset {offset} may be lost in epoch {epoch}: {cause}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +59,10 @@ class Record:
     def is_promotion(self) -> bool:
         """Whether this record promotes its master, rather than only updating an earlier record."""
         return self.epoch == self.master_epoch
+
+    def has_new_loss(self, previous: Record | None) -> bool:
+        """Return whether this record reports a loss that its predecessor does not."""
+        return bool(self.loss) and (previous is None or self.loss != previous.loss)
 
     def validate(self) -> None:
         """Raise ValueError unless a node could have proposed this record."""

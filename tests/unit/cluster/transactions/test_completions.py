@@ -15,6 +15,7 @@ from sentrio.cluster.transactions.protocol.completions import (
     encode_close,
     encode_drop,
     encode_open,
+    may_have_run,
 )
 
 EPOCH = b"epoch"
@@ -99,3 +100,21 @@ def test_table_round_trips_through_its_snapshot() -> None:
 def test_malformed_entries(entry: bytes) -> None:
     with pytest.raises(ValueError):  # noqa: PT011 the texts are Python's
         make_table(entry)
+
+
+@pytest.mark.parametrize(
+    ("floor", "records", "expected"),
+    [
+        (5, {}, False),
+        (0, {4: b":1\r\n", 5: b"-NOPERM\r\n", 8: b":2\r\n"}, False),
+        (6, {}, True),
+        (None, {}, True),
+        (0, {7: b""}, True),
+        (0, {5: b"-NOPERM\r\n", 6: b":1\r\n"}, True),
+    ],
+    ids=["no record", "refused", "dropped", "unknown", "too large", "outside MULTI"],
+)
+def test_a_write_is_resent_only_if_the_records_show_that_it_has_not_run(
+    floor: int | None, records: dict[int, bytes], expected: bool
+) -> None:
+    assert may_have_run(5, 7, floor, records) == expected

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from sentrio.node.engine.reply_marks import ACCESS_MESSAGE, ACCESS_READ, ACCESS_WRITE
 from sentrio.node.replication.sync.protocol.commit import GRANT_MS, LEASE_MS, CommitPoint, Progress
 from sentrio.node.replication.sync.protocol.record import InSyncMember
 
@@ -36,6 +37,15 @@ def test_a_lease_that_was_not_requested_does_not_count() -> None:
     commit, (b,) = make_commit_point(1)
     commit.acknowledge(b, 10, NOW + 1)
     assert not commit.covers(10, NOW)
+
+
+def test_only_pushed_messages_pass_without_a_lease() -> None:
+    commit, (b,) = make_commit_point(1)
+    commit.acknowledge(b, 10, NOW)
+    for access in (ACCESS_READ, ACCESS_WRITE, ACCESS_MESSAGE, ACCESS_MESSAGE | ACCESS_READ):
+        assert commit.covers_reply(access, 10, NOW + LEASE_MS - 1)
+        assert commit.covers_reply(access, 10, NOW + LEASE_MS) == (access == ACCESS_MESSAGE)
+        assert not commit.covers_reply(access, 11, NOW)
 
 
 def test_leases_are_requested_at_most_every_50_ms() -> None:

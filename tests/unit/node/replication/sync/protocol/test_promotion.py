@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
+from sentrio.node.replication.sync.protocol.invariants import check_proposal
 from tests.unit.node.replication.sync.protocol.scenario import SENTINELS, Scenario
 
 
@@ -137,3 +140,27 @@ def test_a_master_yields_to_another_that_was_forced_into_the_same_epoch() -> Non
     shard["a"].save = lambda: None  # type: ignore[method-assign]  # the checker would object
     machine.learn(forced, shard["a"].now())
     assert machine.in_sync is None
+
+
+@pytest.mark.parametrize("is_clustered", [False, True])
+def test_a_new_master_in_a_cluster_has_its_members_sync_the_log(is_clustered: bool) -> None:
+    shard = Scenario.start_in_sync("abc")
+    machine = shard["b"].machine
+    machine.settings.is_clustered = is_clustered
+    shard["b"].promote()
+    assert shard.run(0.05) == ["record b,c"]
+    assert shard["b"].sync_requests == is_clustered
+
+
+def test_a_node_outside_the_set_must_report_a_new_loss_in_whatever_words() -> None:
+    shard = Scenario.start_in_sync("ab")
+    machine = shard["b"].machine
+    assert machine.record is not None
+    old = machine.state.record = replace(
+        machine.record, members=(shard["a"].machine.member,), loss="old"
+    )
+    new = replace(old, epoch=old.epoch + 1, master_epoch=old.epoch + 1, members=(machine.member,))
+    check_proposal(machine, replace(new, loss="new"))
+    for loss in ("", "old"):
+        with pytest.raises(AssertionError, match="reports no loss"):
+            check_proposal(machine, replace(new, loss=loss))
