@@ -22,7 +22,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [marked, exclusive, examples, seeds, pure, kills, sanitizers, compiled, chaos, soak, partitions, redis-py, coverage]
+        part: [marked, exclusive, examples, seeds, removals, pure, kills, sanitizers, compiled, chaos, soak, partitions, redis-py, coverage]
     runs-on: ubuntu-24.04
     timeout-minutes: 350
     steps:

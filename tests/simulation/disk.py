@@ -59,6 +59,11 @@ class _File:
         self.flushed = bytes(self.content)
         self._stages = []
 
+    def revert(self) -> None:
+        """Undo everything since the last flush."""
+        self.content = bytearray(self._stages[0][0] if self._stages else self.flushed)
+        self.flush()
+
     def fall(self, draw: random.Random, orderly: bool) -> None:
         """Simulate a power failure: keep what was flushed, and perhaps some of the rest."""
         flushed, content = draw.choice([*self._stages, (self.flushed, bytes(self.content))])
@@ -124,6 +129,13 @@ class Disk:
         self._unsettled = []
         for file in self.names.values():
             file.fall(self._draw, self._orderly)
+
+    def lose_unsynced(self) -> None:
+        """Simulate the worst power failure: keep only what is permanent."""
+        while self._unsettled:
+            self._unsettled.pop()[1]()
+        for file in self.names.values():
+            file.revert()
 
 
 class Pipe:

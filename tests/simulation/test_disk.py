@@ -152,7 +152,7 @@ def replace_until(disk: Disk, seed: int, step: int, fault: BaseException, conten
 LEFTOVER = b"\n\n%s%s\n" % (NOTICE, b64encode(zlib.compress(b"another\n")))
 
 
-@pytest.mark.long_except("with zeros-False")
+@pytest.mark.long_except("with zeros-*")
 @pytest.mark.parametrize("mounted", [False, True])
 @pytest.mark.parametrize(
     ("old", "new"),

@@ -146,14 +146,13 @@ def test_a_read_that_is_already_sent_is_recorded_for_a_later_write() -> None:
     play(scenario)
 
 
-@pytest.mark.long
 def test_reply_too_large_to_record_is_unconfirmed() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.call("RPUSH", QUEUE, b"x" * (MAX_RECORD_BYTES + 1), "second")
         scene.lose_replies()
         popped, count = await scene.send_and_kill(client, [("LPOP", QUEUE), ("INCR", KEY)])
-        assert (popped.code, count) == ("UNCONFIRMED", 1)
         assert await client.call("LLEN", QUEUE) == 1
+        assert (popped.code, count) == ("UNCONFIRMED", 1)
 
     play(scenario)
 
@@ -178,7 +177,6 @@ def test_the_shard_that_executed_a_write_is_asked_after_its_slot_has_moved(
     play(scenario)
 
 
-@pytest.mark.long
 def test_records_survive_a_rewrite_and_a_restart_of_all_members() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         async def restart() -> None:

@@ -364,7 +364,6 @@ def test_the_table_survives_a_full_resync_and_a_rewrite(preamble: str) -> None:
     run_scenario(scenario, f"aof-use-rdb-preamble {preamble}", "cluster-node-timeout 60000")
 
 
-@pytest.mark.long
 def test_an_interrupted_migrate_brings_back_no_deleted_key() -> None:
     async def scenario(cluster: TwoShards) -> None:
         source, target = cluster.first[0], cluster.second[0]
@@ -392,7 +391,6 @@ def test_an_interrupted_migrate_brings_back_no_deleted_key() -> None:
     run_scenario(scenario)
 
 
-@pytest.mark.long
 def test_migrate_sends_only_committed_values_and_ask_waits_for_the_deletion() -> None:
     async def scenario(cluster: TwoShards) -> None:
         (source, replica), target = cluster.first, cluster.second[0]

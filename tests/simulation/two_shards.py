@@ -196,7 +196,7 @@ class TwoShards(Cluster):
                 node.start()
 
     def when(
-        self, node: Process, condition: Callable[[], bool], act: Callable[[], None]
+        self, node: Process, condition: Callable[[], bool], act: Callable[[], object]
     ) -> trio.Event:
         """Act right after the step of a node that makes a condition true, and set the event."""
         assert isinstance(node, Node)

@@ -7,6 +7,7 @@ import re
 import pytest
 
 from tests.plugins.suites import COLLECTED, is_case, is_sampled
+from tests.removals.rules import read_rules
 from tests.support.checkout.installation import ROOT
 
 # These tests look at the whole suite, which the quick run does not collect.
@@ -48,3 +49,8 @@ def test_ci_runs_the_tests_that_the_guarantees_name(in_ci: list[pytest.Item]) ->
     page = (ROOT / "docs/reference/guarantees.md").read_text()
     kept = {test.name.partition("[")[0] for test in in_ci} | {test.path.name for test in in_ci}
     assert set(re.findall(r"\btest_\w+(?:\.py)?", page)) - kept == set()
+
+
+def test_ci_runs_the_tests_that_the_safety_rules_name(in_ci: list[pytest.Item]) -> None:
+    kept = {name for test in in_ci for name in (test.nodeid, test.nodeid.partition("[")[0])}
+    assert {rule.test for rule in read_rules()} - kept == set()

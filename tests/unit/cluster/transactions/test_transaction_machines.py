@@ -224,6 +224,16 @@ def test_the_round_trips_before_the_reply(
         assert all((m.DURABLE in message.argv) == is_durable for message in messages)
 
 
+def test_the_token_changes_when_a_node_is_promoted_or_gains_slots(world: CrossSlotWorld) -> None:
+    participant = world.owners[0].participant
+    first = participant.token
+    participant.end()
+    participant.begin(0)
+    second = participant.token
+    participant.note_new_slots()
+    assert len({first, second, participant.token}) == 3
+
+
 def test_status_query_that_overtakes_the_prepare_fails_the_attempt(world: CrossSlotWorld) -> None:
     attempt = begin(world, b"RPUSH", b"RPUSH")
     rounds = attempt.finish()

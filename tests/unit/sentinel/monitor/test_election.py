@@ -30,6 +30,14 @@ def test_one_vote_in_an_epoch() -> None:
     assert vote(stage, 6, THIRD) == (THIRD, 6)
 
 
+def test_a_vote_in_a_known_epoch_is_saved_too() -> None:
+    stage = Stage()
+    stage.hear(2000, epoch=5)
+    stage.machine.context.unsaved = False
+    assert vote(stage, 5, OTHER) == (OTHER, 5)
+    assert stage.machine.context.unsaved
+
+
 def test_no_vote_in_a_past_epoch() -> None:
     stage = Stage()
     stage.hear(2000, epoch=9)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from sentrio.node.engine.reply_marks import ACCESS_MESSAGE, ACCESS_READ, ACCESS_WRITE
 from sentrio.node.replication.sync.protocol.commit import GRANT_MS, LEASE_MS, CommitPoint, Progress
+from sentrio.node.replication.sync.protocol.in_sync_set import InSyncSet
 from sentrio.node.replication.sync.protocol.record import InSyncMember
+from tests.unit.node.replication.sync.protocol.records import BASE
 
 NOW = 1_000
 
@@ -80,3 +82,13 @@ def test_durability_needs_every_disk_that_is_reported() -> None:
     assert not commit.is_durable(5)
     commit.note_synced(9)
     assert (commit.is_durable(5), commit.is_durable(9)) == (True, False)
+
+
+def test_a_replica_joins_only_with_the_durable_writes_on_its_disk() -> None:
+    in_sync = InSyncSet(BASE, 0, 10, NOW)
+    in_sync.commit.sync_wanted = 8
+    replica = in_sync.connect(InSyncMember("n", "r", "b"), 10, NOW)
+    replica.offset = replica.join_offset = 10
+    for synced in (7, 8):
+        replica.note_synced(synced)
+        assert (replica.member in in_sync.list_wanted()) == (synced == 8)

@@ -80,6 +80,23 @@ def test_a_value_that_may_have_been_decided_is_proposed_again() -> None:
     assert b.ask("23") == a.wanted
 
 
+def test_acceptances_in_different_ballots_decide_nothing() -> None:
+    acceptors = make_acceptors()
+    a, b = Candidate("a", acceptors), Candidate("b", acceptors)
+    a.ask("12")
+    a.ask("1")
+    b.ask("23")
+    b.ask("2")
+    assert Candidate("c", acceptors).ask("12") is None
+
+
+def test_votes_on_an_earlier_epoch_decide_nothing() -> None:
+    proposer, ballot = Candidate("a", make_acceptors()).proposer, Ballot(1, "a")
+    for address, acceptor in make_acceptors().items():
+        late = acceptor.handle(VoteRequest("cache", None, REPORT, ballot, BASE), NOW)
+        assert proposer.receive(address, late, NOW) is None
+
+
 def test_a_defeated_proposer_learns_the_winner() -> None:
     acceptors = make_acceptors()
     a, b = Candidate("a", acceptors), Candidate("b", acceptors)

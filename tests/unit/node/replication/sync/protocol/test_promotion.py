@@ -164,3 +164,15 @@ def test_a_node_outside_the_set_must_report_a_new_loss_in_whatever_words() -> No
     for loss in ("", "old"):
         with pytest.raises(AssertionError, match="reports no loss"):
             check_proposal(machine, replace(new, loss=loss))
+
+
+def test_a_replica_leaves_a_master_that_was_replaced_and_follows_only_the_latest() -> None:
+    shard = Scenario.start_in_sync("abc")
+    machine, now = shard["c"].machine, shard["c"].now()
+    old = machine.record
+    assert old is not None
+    new = replace(old, epoch=old.epoch + 1, master_epoch=old.epoch + 1, members=old.members[1:])
+    machine.learn(new, now)
+    assert not machine.is_linked
+    assert not machine.admit_master(old, now)
+    assert machine.admit_master(new, now)

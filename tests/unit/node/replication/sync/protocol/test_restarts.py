@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from sentrio.node.replication.sync.protocol.messages import Report
+from sentrio.node.replication.sync.protocol.recovery import choose_successor
 from tests.simulation.in_sync.storage import ALWAYS, EVERY_SECOND, Disk
 from tests.unit.node.replication.sync.protocol.scenario import SENTINELS, Scenario
 
@@ -258,3 +260,11 @@ def test_a_node_remembers_its_listed_run_through_many_crashes() -> None:
         shard["a"].kill()
         shard.restart("a")
     assert shard.run(1) == ["record a"]
+
+
+def test_the_log_of_the_newest_epoch_beats_a_longer_one() -> None:
+    record = Scenario.start_in_sync("ab").checker.record
+    assert record is not None
+    longer = Report(record.members[0].node, "a", record.epoch, False, log_epoch=1, offset=90)
+    newer = Report(record.members[1].node, "b", record.epoch, False, log_epoch=2, offset=80)
+    assert choose_successor(record, [longer, newer]) is newer

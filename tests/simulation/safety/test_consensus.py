@@ -1,0 +1,112 @@
+"""A master and its replica lose contact, and each proposes to go on alone. Only one may succeed."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pytest
+import trio
+
+from tests.simulation.everything import Node
+from tests.simulation.safety.faults import (
+    STALL_SECONDS,
+    HeldTraffic,
+    cut_power,
+    get_host,
+    lose_data,
+    separate,
+    stall_disks,
+)
+from tests.simulation.safety.one_shard import OneShard, play
+from tests.simulation.two_shards import (
+    get_record,
+)
+from tests.workload.deployment import extend_config
+
+PROPOSAL: Final = b'"proposal":{'
+
+
+def hide_decision(shard: OneShard, node: Node) -> None:
+    """Keep a node from telling the sentinels that the next record is decided."""
+    text = b'"record":{"shard":"shop","epoch":%d' % (get_record(node).epoch + 1)
+    HeldTraffic([node], shard.sentinels, text)
+
+
+@pytest.mark.parametrize("sentinels", [3, 4])
+def test_a_proposal_that_no_majority_has_accepted_never_wins(sentinels: int) -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        separate([b], [a, *shard.sentinels[:-2]])
+        proposals = HeldTraffic([a], shard.sentinels[-2:], PROPOSAL)
+        hide_decision(shard, a)
+        hide_decision(shard, b)
+        await shard.write(a, 2)
+        await proposals.wait()
+        await shard.try_to_promote(b)
+        await shard.write(b)
+        # The master now hears of both proposals.
+        separate([a], shard.sentinels[-1:])
+        proposals.release()
+        await trio.sleep(3)
+        await shard.read(a)
+
+    play(scenario, sentinels=sentinels)
+
+
+@pytest.mark.parametrize("fault", ["none", "power-cut", "failed-save", "lost-file"])
+def test_the_sentinel_in_both_majorities_keeps_the_decision(fault: str) -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        first, shared, last = shard.sentinels
+        separate([a], [b, last])
+        separate([b], [first])
+        hide_decision(shard, a)
+        stall_disks(shared)
+        proposals = HeldTraffic([a], [shared], PROPOSAL)
+        await proposals.wait()
+        if fault == "failed-save":
+            get_host(shared).fail_syncs(STALL_SECONDS)
+        proposals.release()
+        assert await shard.write(a) or fault == "failed-save"
+        cut_power(a)
+        if fault != "none":
+            cut_power(shared)
+            shard.simulation.reset(b.host, shared.host)
+            if fault == "lost-file":
+                get_host(shared).disk.names.clear()
+                extend_config(shared, ["hz 10"])
+            shared.start()
+        shard.simulation.delay(shared.host, b.host, 0.02)
+        await trio.sleep(1)
+        await shard.try_to_promote(b)
+
+    play(scenario)
+
+
+def test_a_late_proposal_does_not_replace_the_decision() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        separate([a], [b])
+        hide_decision(shard, b)
+        proposals = HeldTraffic([a], shard.sentinels, PROPOSAL)
+        await proposals.wait()
+        await shard.promote(b)
+        assert await shard.write(b)
+        proposals.release()
+        await shard.read(a)
+
+    play(scenario)
+
+
+def test_an_empty_master_does_not_start_over_while_a_sentinel_may_remember_the_shard() -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        first, *others = shard.sentinels
+        separate([a], [first])
+        lose_data(a)
+        for sentinel in others:
+            cut_power(sentinel)
+            get_host(sentinel).disk.names.clear()
+            extend_config(sentinel, ["hz 10"])
+            sentinel.start()
+        a.start()
+        await trio.sleep(4)
+        await shard.read(a)
+
+    play(scenario, names="a")

@@ -1,0 +1,219 @@
+"""A slot moves from the first shard to the second. Only one serves it, and has all its writes."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+import pytest
+import trio
+
+from tests.simulation.everything import Node, Simulation
+from tests.simulation.move_steps import ATOMIC_STEPS, open_slot, owns_slot
+from tests.simulation.safety.faults import (
+    LATENCY_SECONDS,
+    HeldTraffic,
+    attempt,
+    cut_power,
+    get_host,
+    separate,
+    stall_disks,
+)
+from tests.simulation.safety.ledger import KEY, AppendLedger
+from tests.simulation.two_shards import (
+    SLOT,
+    STILL_KEYS,
+    TwoShards,
+    is_recorded,
+    run_scenario,
+)
+
+CATALOG: Final = b"SYNC-CATALOG"
+
+
+def play_move(scenario: Callable[[TwoShards, AppendLedger], Awaitable[None]], *lines: str) -> None:
+    async def prepare(cluster: TwoShards) -> None:
+        source, ledger = cluster.first[0], AppendLedger()
+        assert isinstance(source, Node)
+        source.fork_failure_rate = 0
+        source.network.latency = LATENCY_SECONDS
+        assert await ledger.write(source)
+        await scenario(cluster, ledger)
+
+    run_scenario(prepare, "cluster-node-timeout 60000", *lines)
+
+
+async def move_until(
+    cluster: TwoShards, step: str, act: Callable[[], object] = lambda: None
+) -> None:
+    """Begin an atomic move, and act at one of its steps."""
+    source, target = cluster.first[0], cluster.second[0]
+    reached = cluster.when(*ATOMIC_STEPS[step](source, target), act)
+    words = ("SLOTSRANGE", SLOT, SLOT, "NODE", await cluster.identify(target))
+    await cluster.call(source, "CLUSTER", "MIGRATESLOTS", *words)
+    await cluster.wait_until(reached.is_set)
+
+
+def test_the_target_gets_the_writes_during_the_handover() -> None:
+    async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
+        source, target = cluster.first[0], cluster.second[0]
+        get_host(source).network.delays[target.host, source.host] = 0.03
+        await move_until(cluster, "snapshot")
+        with trio.fail_after(10):
+            while owns_slot(source):
+                await ledger.write(source, 0.02)
+                await trio.sleep(0.01)
+        await ledger.verify(target)
+
+    play_move(scenario)
+
+
+@pytest.mark.parametrize("event", ["none", "timeout", "reset", "failover", "power-cut"])
+def test_a_source_that_is_cut_off_from_the_new_owner_does_not_serve(event: str) -> None:
+    async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
+        source, target = cluster.first[0], cluster.second[0]
+        stall_disks(*cluster.first if event == "power-cut" else ())
+        if event != "none":
+            HeldTraffic(cluster.first, [cluster.sentinel], CATALOG)
+        await move_until(cluster, "taking", partial(separate, cluster.first, cluster.second))
+        await ledger.verify(target)
+        assert await ledger.write(target)
+        if event == "reset":
+            assert isinstance(cluster.platform, Simulation)
+            cluster.platform.reset(source.host, target.host)
+        elif event == "failover":
+            source.crash(power=False)
+        elif event == "power-cut":
+            cut_power(*cluster.first)
+            for node in cluster.first:
+                node.start()
+        for _ in range(6):
+            for node in cluster.first:
+                await ledger.read(node)
+            await trio.sleep(1)
+
+    play_move(scenario, "appendfsync no")
+
+
+def test_a_source_grants_nothing_that_its_successor_would_serve() -> None:
+    async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
+        (source, successor), target = cluster.first, cluster.second[0]
+        HeldTraffic([successor], [cluster.sentinel], CATALOG)
+        separate([successor], cluster.second)
+        await move_until(cluster, "requested", partial(HeldTraffic, [source], [successor]))
+        await trio.sleep(0.3)
+        source.crash(power=False)
+        await ledger.write(target)
+        await cluster.wait_until(partial(is_recorded, successor))
+        await ledger.read(successor, 1)
+
+    play_move(scenario)
+
+
+@pytest.mark.parametrize("revoker", ["source", "successor"])
+def test_a_target_does_not_use_a_revoked_grant(revoker: str) -> None:
+    async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
+        source, successor = cluster.first
+        proposals = HeldTraffic(cluster.second, [cluster.sentinel], CATALOG)
+        await move_until(cluster, "taking")
+        if revoker == "successor":
+            source.crash(power=False)
+            source = successor
+        await ledger.verify(source)
+        assert await ledger.write(source)
+        proposals.release()
+        await trio.sleep(2)
+        await ledger.verify(*cluster.nodes)
+
+    play_move(scenario)
+
+
+def test_a_sentinel_remembers_who_has_taken_the_slot() -> None:
+    async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
+        source, target = cluster.first[0], cluster.second[0]
+        await trio.sleep(3)  # until the sentinel has no other reason to save its file
+        stall_disks(cluster.sentinel)
+
+        def hide_outcome() -> None:
+            separate(cluster.second, [*cluster.first, cluster.sentinel])
+            cut_power(cluster.sentinel)
+
+        await move_until(cluster, "taken", hide_outcome)
+        assert await ledger.write(target)
+        cluster.sentinel.start()
+        await trio.sleep(5)
+        await ledger.read(source)
+
+    play_move(scenario)
+
+
+def test_a_target_takes_no_slot_whose_keys_its_successor_lacks() -> None:
+    async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
+        target, successor = cluster.second
+        request = HeldTraffic([target], cluster.first, b"REQUEST-PAUSE")
+        await move_until(cluster, "snapshot")
+        await request.wait()
+        HeldTraffic([target], [successor])
+        assert await ledger.write(cluster.first[0])
+        request.release()
+        await trio.sleep(0.2)
+        target.crash(power=False)
+        await ledger.verify(*cluster.nodes)
+
+    play_move(scenario)
+
+
+@pytest.mark.parametrize("kind", ["atomic", "keys"])
+def test_moved_keys_survive_a_power_cut_of_the_target(kind: str) -> None:
+    async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
+        if kind == "atomic":
+            await move_until(cluster, "released")
+        else:
+            await cluster.call(cluster.first[0], *await open_slot(cluster), KEY)
+        cut_power(*cluster.second)
+        cluster.repair()
+        await cluster.settle()
+        await cluster.move(cluster.second, key_by_key=True)
+        await ledger.verify(*cluster.nodes)
+
+    play_move(scenario, "appendfsync no")
+
+
+@pytest.mark.parametrize("side", ["source", "target"])
+def test_a_handover_waits_for_the_replicas_disk(side: str) -> None:
+    async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
+        _, replica = cluster.first if side == "source" else cluster.second
+        await move_until(cluster, "snapshot", partial(stall_disks, replica))
+        await trio.sleep(0.7)
+        assert not await ledger.read(cluster.second[0], 0.05)
+        await ledger.verify(*cluster.nodes)
+
+    play_move(scenario)
+
+
+def test_migrate_waits_for_the_disk_of_the_targets_replica() -> None:
+    async def scenario(cluster: TwoShards, _ledger: AppendLedger) -> None:
+        migrate = await open_slot(cluster)
+        stall_disks(cluster.second[1])
+        assert not await attempt(cluster.first[0], (*migrate, KEY))
+
+    play_move(scenario)
+
+
+def test_a_master_gives_no_slot_away_that_its_successor_would_serve() -> None:
+    async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
+        (source, successor), target = cluster.first, cluster.second[0]
+        await cluster.call(source, "DEL", KEY, *STILL_KEYS)
+        ledger.seen.clear()
+        HeldTraffic([successor], [cluster.sentinel], CATALOG)
+        separate([successor], cluster.second)
+        HeldTraffic([source], [successor])
+        await attempt(source, ("CLUSTER", "SETSLOT", SLOT, "NODE", await cluster.identify(target)))
+        source.crash(power=False)
+        await cluster.wait_until(partial(is_recorded, successor))
+        await trio.sleep(1)
+        await ledger.write(target)
+        await ledger.read(successor, 1)
+
+    play_move(scenario)

@@ -1,0 +1,409 @@
+"""Every member has every acknowledged write, and only one master answers."""
+
+from __future__ import annotations
+
+import copy
+from typing import Final
+
+import pytest
+import trio
+
+from tests.simulation.everything import Node
+from tests.simulation.safety.faults import (
+    STALL_SECONDS,
+    HeldTraffic,
+    attempt,
+    cut_power,
+    lose_data,
+    separate,
+    stall_disks,
+)
+from tests.simulation.safety.ledger import KEY
+from tests.simulation.safety.one_shard import OneShard, play
+from tests.simulation.two_shards import (
+    get_record,
+)
+
+ACCEPTANCE: Final = b'"accepted":{'
+
+
+def test_nobody_sees_a_write_that_one_member_lacks() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node, c: Node) -> None:
+        assert await shard.read(a)  # which renews the lease
+        HeldTraffic([a], [b])
+        await shard.write(a, 0.02)
+        await shard.read(a)
+        a.crash(power=False)
+        await shard.promote(b)
+        await shard.verify(b)
+
+    play(scenario, names="abc")
+
+
+@pytest.mark.parametrize("successor", ["running", "restarted"])
+def test_a_successor_acknowledges_nothing_during_the_old_lease(successor: str) -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        assert await shard.read(a)
+        shard.cut_off(a)
+        if successor == "restarted":
+            await shard.stop(b)
+            b.start()
+        await shard.promote(b)
+        assert await shard.write(b)
+        await shard.read(a)
+
+    play(scenario)
+
+
+def test_two_quick_promotions_do_not_shorten_the_old_lease() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node, c: Node) -> None:
+        await shard.order(c, "CONFIG", "SET", "sync-eligible", "no")
+        await shard.wait_for(a, "sync_replicas", 1)
+        await trio.sleep(0.2)
+        assert await shard.read(a)
+        shard.cut_off(a)
+        await shard.order(c, "CONFIG", "SET", "sync-eligible", "yes")
+        await shard.promote(b)
+        await shard.follow(c, b)
+        await shard.promote(c)
+        assert await shard.write(c)
+        await shard.read(a)
+
+    play(scenario, names="abc")
+
+
+def test_a_candidate_confirms_no_more_writes() -> None:
+    """It has synced its log to become the only member, and later writes would not be in it."""
+
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        separate([a], shard.sentinels)
+        stall_disks(b)
+        votes = HeldTraffic(shard.sentinels, [b], ACCEPTANCE)
+        await attempt(b, ("REPLICAOF", "NO", "ONE"))
+        await votes.wait()
+        await shard.write(a)
+        cut_power(a, b)
+        votes.release()
+        shard.simulation.heal()
+        a.start()
+        b.start()
+        await shard.verify(a, b)
+
+    play(scenario)
+
+
+def test_a_master_waits_for_a_member_whose_removal_is_not_recorded() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        shard.cut_off(a)
+        await shard.write(a, 6)
+        await shard.promote(b)
+        await shard.verify(b)
+
+    play(scenario)
+
+
+def test_a_deposed_master_does_not_send_the_replies_that_it_holds() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        separate([a], [b])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(shard.write, a, 3)
+            await trio.sleep(0.05)
+            await shard.promote(b)
+        await shard.write(a)
+        await shard.verify(b)
+
+    play(scenario)
+
+
+def test_a_master_waits_for_a_replica_that_it_has_proposed() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        await shard.order(b, "CONFIG", "SET", "sync-eligible", "no")
+        await shard.wait_for(a, "sync_replicas", 0)
+        votes = HeldTraffic(shard.sentinels, [a], ACCEPTANCE)
+        await shard.order(b, "CONFIG", "SET", "sync-eligible", "yes")
+        await votes.wait()
+        HeldTraffic([a], [b])
+        await shard.write(a, 2)
+        a.crash(power=False)
+        votes.release()
+        a.start()  # it finds its proposal, and completes it
+        await shard.promote(b)
+        await shard.verify(b)
+
+    play(scenario)
+
+
+def test_a_replica_joins_only_with_all_earlier_writes() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        await shard.order(b, "CONFIG", "SET", "sync-eligible", "no")
+        await shard.wait_for(a, "sync_replicas", 0)
+        shard.simulation.delay(a.host, b.host, 0.1)
+        assert await shard.write(a)
+        await shard.order(b, "CONFIG", "SET", "sync-eligible", "yes")
+        with trio.fail_after(10):
+            while len(get_record(a).members) == 1:
+                await shard.write(a, 0.01)
+                await trio.sleep(0.01)
+        cut_power(a)
+        shard.simulation.reset(b.host, a.host)
+        await shard.promote(b)
+        await shard.verify(b)
+
+    play(scenario)
+
+
+def test_a_removed_replica_is_not_promoted() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        separate([a], [b])
+        assert await shard.write(a, 3)
+        await shard.try_to_promote(b)
+
+    play(scenario)
+
+
+def test_a_replica_that_has_copied_a_foreign_master_is_not_promoted() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        shard.cut_off(a)
+        await shard.follow(b, shard.add_node("foreign"))
+        await shard.wait_for(b, "master_link_status", "up")
+        await shard.try_to_promote(b)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("moment", ["before", "undecided", "after"])
+def test_the_only_member_has_all_writes_on_its_disk(moment: str) -> None:
+    """The moment is that of the write, relative to the removal of the other member."""
+
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        if moment == "undecided":
+            votes = HeldTraffic(shard.sentinels, [a], ACCEPTANCE)
+            b.freeze(True)
+            await votes.wait()
+            b.freeze(False)
+            stall_disks(a)
+            assert await shard.write(a)
+            cut_power(a, b)
+            votes.release()
+            b.start()
+        else:
+            stall_disks(a)
+            assert await shard.write(a)
+            b.crash(power=False)
+            await shard.wait_for(a, "sync_replicas", 0)
+            assert moment == "before" or await shard.write(a)
+            cut_power(a)
+        a.start()
+        await shard.verify(a, b)
+
+    play(scenario)
+
+
+def test_a_master_that_cannot_sync_does_not_become_the_only_member() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        stall_disks(a)
+        assert await shard.write(a)
+        a.fail_syncs(STALL_SECONDS)
+        b.crash(power=False)
+        await trio.sleep(0.5)
+        cut_power(a)
+        a.start()
+        b.start()
+        await shard.verify(a, b)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(
+    "line", ["min-sync-replicas 1", "appendonly no\nsave 3600 1"], ids=["minimum", "no-log"]
+)
+def test_no_write_is_acknowledged_with_too_few_copies(line: str) -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        HeldTraffic([a], [b])
+        await shard.write(a, 3)
+        await shard.write(a)
+        cut_power(a)
+        await shard.order(b, "FAILOVER", "ACCEPT-LOSS")
+        await shard.verify(b)
+
+    play(scenario, line)
+
+
+@pytest.mark.parametrize("survivor", ["master", "replica"])
+def test_each_disk_has_all_writes_with_appendfsync_always(survivor: str) -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        stall_disks(a, b)
+        assert await shard.write(a)
+        cut_power(a, b)
+        lose_data(b if survivor == "master" else a)
+        a.start()
+        b.start()
+        await shard.verify(a, b)
+
+    play(scenario, "appendfsync always")
+
+
+def test_a_crashed_member_waits_for_the_one_with_the_longer_log() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        stall_disks(a)
+        assert await shard.write(a)
+        b.crash(power=False)
+        cut_power(a)
+        a.start()
+        await trio.sleep(6)  # until the sentinels have forgotten its previous run
+        await shard.read(a)
+        b.start()
+        await shard.verify(a, b)
+
+    play(scenario)
+
+
+def test_a_crashed_member_does_not_stand_in_for_one_that_has_lost_its_disk() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        stall_disks(b)
+        assert await shard.write(a)
+        cut_power(b)
+        lose_data(a)
+        a.start()
+        b.start()
+        await trio.sleep(7)
+        await shard.read(a)
+        await shard.read(b)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("names", ["a", "ab"], ids=["alone", "replicated"])
+def test_a_master_does_not_serve_a_log_that_was_replaced_by_an_older_one(names: str) -> None:
+    async def scenario(shard: OneShard, a: Node, *_replicas: Node) -> None:
+        old = {name: copy.deepcopy(file) for name, file in a.disk.names.items() if ".aof" in name}
+        assert await shard.write(a)
+        await shard.stop(a)
+        a.disk.names |= old
+        a.start()
+        await trio.sleep(4)
+        await shard.read(a, 2)
+
+    play(scenario, names=names)
+
+
+def test_a_master_does_not_serve_a_backup_of_an_earlier_run() -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        backup = copy.deepcopy(a.disk.names)
+        await shard.stop(a)
+        a.start()
+        await shard.verify(a)
+        assert await shard.write(a)
+        await shard.stop(a)
+        a.disk.names = backup
+        a.start()
+        await trio.sleep(4)
+        await shard.read(a)
+
+    play(scenario, names="a")
+
+
+def test_a_former_master_drops_the_writes_that_its_successor_lacks() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        stream = HeldTraffic([a], [b])
+        await shard.write(a)
+        stream.is_catching = False
+        await shard.promote(b)
+        for _ in range(3):
+            assert await shard.write(b)
+        await shard.follow(a, b)
+        await shard.promote(a)
+        await shard.verify(a)
+
+    play(scenario)
+
+
+def test_a_master_that_has_lost_writes_does_not_reuse_their_offsets() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node, c: Node) -> None:
+        await shard.order(c, "CONFIG", "SET", "sync-eligible", "no")
+        await shard.wait_for(a, "sync_replicas", 1)
+        stall_disks(a, b)
+        await shard.order(a, "RPUSH", KEY, 0)
+        await trio.sleep(0.05)
+        shard.cut_off(c)
+        cut_power(a, b)
+        a.start()
+        b.start()
+        await shard.verify(a)
+        for _ in range(3):
+            assert await shard.write(a)
+        shard.simulation.heal()
+        await shard.order(c, "CONFIG", "SET", "sync-eligible", "yes")
+        await shard.wait_for(c, "sync_member", 1)
+        await shard.promote(c)
+        await shard.verify(c)
+
+    play(scenario, names="abc")
+
+
+# In the simulation, this takes a second.
+SLOW_WRITE: Final = (
+    "redis.call('RPUSH', KEYS[1], 0) redis.call('PUBLISH', 'news', 'written') "
+    "for i = 1, 500 do redis.call('PING') end"
+)
+
+
+def test_a_script_that_outlasts_its_masters_term_is_not_acknowledged() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        async def write() -> None:
+            if await attempt(a, ("EVAL", SLOW_WRITE, 1, KEY), seconds=5):
+                shard.seen.add(0)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(write)
+            await trio.sleep(0.05)
+            await shard.promote(b)
+        await shard.verify(b)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("kind", ["transaction", "script"])
+def test_no_subscriber_hears_of_a_write_that_the_replica_lacks(kind: str) -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        subscriber = await shard.simulation.connector.connect(a.host, shard.simulation.port)
+        await subscriber.send_all(b"SUBSCRIBE news\r\n")
+        await trio.sleep(0.05)
+        await subscriber.receive_some()
+        HeldTraffic([a], [b])
+        if kind == "script":
+            await attempt(a, ("EVAL", SLOW_WRITE, 1, KEY))
+        else:
+            await attempt(a, ("MULTI",), ("RPUSH", KEY, 0), ("PUBLISH", "news", 0), ("EXEC",))
+        with trio.move_on_after(0.1):
+            pytest.fail(f"the subscriber gets {await subscriber.receive_some()!r}")
+
+    play(scenario)
+
+
+def test_a_master_with_a_full_disk_acknowledges_nothing_with_appendfsync_always() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        separate(shard.nodes, shard.sentinels)
+        a.disk.room, a.disk.can_reserve = 0, False
+        await shard.write(a)
+        cut_power(a)
+        lose_data(b)
+        a.fill_disk(False)
+        shard.simulation.heal()
+        a.start()
+        b.start()
+        await shard.verify(a)
+
+    play(scenario, "appendfsync always")
+
+
+def test_a_replica_joins_only_once_its_log_is_written() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        lose_data(b)
+        b.fork_failure_rate = 1
+        b.start()
+        await shard.wait_for(b, "master_link_status", "up")
+        await trio.sleep(4)
+        assert b"sync_replicas:0" in await shard.order(a, "INFO", "replication")
+
+    play(scenario, "repl-diskless-load swapdb")
