@@ -128,7 +128,6 @@ def test_a_deadline_between_the_two_clocks_needs_locks() -> None:
     play(scenario)
 
 
-@pytest.mark.long
 def test_a_position_is_void_after_a_slot_move_and_a_failover() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster, validator = scene.cluster, Validator(scene)

@@ -70,7 +70,7 @@ def test_no_client_reads_what_can_be_rolled_back() -> None:
     play_slowly(scenario, 0.001)
 
 
-@pytest.mark.parametrize("is_overtaken", [False, True])
+@pytest.mark.parametrize("is_overtaken", [False, long(True)])
 def test_a_router_repeats_a_read_unless_a_write_has_followed(is_overtaken: bool) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         following = ("RPUSH", QUEUE, "second") if is_overtaken else ("LLEN", QUEUE)

@@ -73,7 +73,7 @@ def separate(ones: Sequence[Process], others: Sequence[Process]) -> None:
 
 
 def stall_disks(*servers: Process) -> None:
-    """Let background syncs hang, until the next power cut at the latest."""
+    """Let background syncs hang. One that has begun also delays the server's next start."""
     for server in servers:
         get_host(server).stall_disk(STALL_SECONDS, blocks_writes=False)
 

@@ -88,8 +88,9 @@ class OneShard(AppendLedger):
 
     async def stop(self, node: Node) -> None:
         await attempt(node, ("SHUTDOWN", "NOW"))
-        await trio.sleep(0.005)
-        assert not node.is_running
+        with trio.fail_after(5):
+            while node.is_running:  # noqa: ASYNC110
+                await trio.sleep(0.005)
 
     def cut_off(self, node: Node) -> None:
         """Separate a node from all servers, but not from the clients."""

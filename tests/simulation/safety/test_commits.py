@@ -13,7 +13,7 @@ from sentrio.cluster.transactions.protocol.messages import KEEP, TRY, make_reque
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
 from tests.simulation.everything import Node
-from tests.simulation.move_steps import owns_slot
+from tests.simulation.move_steps import open_slot, owns_slot
 from tests.simulation.routed import Pipeline, Scene, play
 from tests.simulation.safety.faults import (
     LATENCY_SECONDS,
@@ -27,6 +27,7 @@ from tests.simulation.safety.faults import (
 )
 from tests.simulation.two_shards import (
     SLOT,
+    STILL_KEYS,
     TwoShards,
     get_participant,
     is_recorded,
@@ -37,7 +38,9 @@ KEYS: Final = ("{b}account", "{a}account")  # on the first shard and on the seco
 TRANSFER: Final[Pipeline] = [("MULTI",), ("INCR", KEYS[0]), ("DECR", KEYS[1]), ("EXEC",)]
 SCRIPT: Final = "return {redis.call('INCR', KEYS[1]), redis.call('DECR', KEYS[2])}"
 # It has a lock on the first shard before it asks for the account there.
-READER: Final = "redis.call('GET', '{b}other') return redis.call('MGET', ARGV[1], KEYS[1])"
+READER: Final = (
+    "local second = redis.call('GET', KEYS[2]) return {redis.call('GET', '{b}account'), second}"
+)
 PREPARE: Final = b"\nPREPARE"
 COMMIT: Final = b"\nCOMMIT\r"
 QUESTION: Final = b"TRANSACTION_STATUS"
@@ -47,11 +50,12 @@ class TwoAccounts:
     """Clients of two accounts whose sum is 0. ``seen`` is the most transfers that one has seen."""
 
     def __init__(self, scene: Scene) -> None:
-        self.seen = 0
+        self.seen = self._sent = 0
         self._scene = scene
 
     async def transfer(self, seconds: float = 1, requests: Pipeline = TRANSFER) -> None:
         """Try a transfer, which may fail."""
+        self._sent += 1
         if replies := await attempt(self._scene.router, *requests, seconds=seconds):
             self._check(replies[-1])
 
@@ -81,6 +85,7 @@ class TwoAccounts:
 
     def _note(self, transfers: int) -> None:
         assert transfers >= self.seen, "a transfer that a client has seen is missing"
+        assert transfers <= self._sent, "a transfer has run twice"
         self.seen = transfers
 
 
@@ -110,6 +115,13 @@ async def disturb_first_shard(scene: Scene, event: str) -> None:
             node.crash(power=False)
         cluster.repair()
         await cluster.settle()
+    elif event == "key-move":
+        with trio.move_on_after(1):
+            await cluster.call(scene.master, *await open_slot(cluster), KEYS[0], *STILL_KEYS)
+            target = cluster.second[0]
+            await cluster.call(
+                target, "CLUSTER", "SETSLOT", SLOT, "NODE", await cluster.identify(target)
+            )
     elif event == "move":
         words = ("SLOTSRANGE", SLOT, SLOT, "NODE", await cluster.identify(cluster.second[0]))
         await cluster.call(scene.master, "CLUSTER", "MIGRATESLOTS", *words)
@@ -155,7 +167,8 @@ def test_a_shard_does_not_commit_before_its_own_part_is_on_disk() -> None:
     play_transfers(scenario)
 
 
-def test_nobody_sees_a_transfer_that_only_one_shard_has_prepared() -> None:
+@pytest.mark.parametrize("reader", ["command", "transaction", "script"])
+def test_nobody_sees_a_transfer_that_only_one_shard_has_prepared(reader: str) -> None:
     async def scenario(scene: Scene, bank: TwoAccounts) -> None:
         cluster = scene.cluster
         request = HeldTraffic([scene.router], cluster.second, PREPARE)
@@ -166,9 +179,11 @@ def test_nobody_sees_a_transfer_that_only_one_shard_has_prepared() -> None:
         request.release()
         scene.router.start()
         await cluster.order(scene.router, "GET", KEYS[1])
-        await bank.read()
-        await bank.transfer(0.3, [("EVAL", READER, 1, KEYS[1], KEYS[0])])
-        await bank.transfer(0.3)
+        requests: dict[str, Pipeline] = {
+            "transaction": TRANSFER,
+            "script": [("EVAL", READER, 2, "{b}other", KEYS[1])],
+        }
+        await (bank.read() if reader == "command" else bank.transfer(0.5, requests[reader]))
         questions.release()
         await bank.verify()
 
@@ -209,7 +224,7 @@ def test_a_prepared_part_waits_for_its_outcome(event: str) -> None:
     play_transfers(scenario)
 
 
-@pytest.mark.parametrize("event", ["none", "failover", "rewrite", "move"])
+@pytest.mark.parametrize("event", ["none", "failover", "rewrite", "move", "key-move"])
 def test_a_shard_remembers_a_commit_that_the_other_has_missed(event: str) -> None:
     async def scenario(scene: Scene, bank: TwoAccounts) -> None:
         commit = HeldTraffic([scene.router], scene.cluster.second, COMMIT)
@@ -319,6 +334,60 @@ def test_no_transaction_locks_a_slot_during_its_handover() -> None:
         assert (await scene.cluster.call(scene.master, *request))[0] == b"UNAVAILABLE"
         await bank.transfer(0.2)
         grant.release()
+        await bank.verify()
+
+    play_transfers(scenario)
+
+
+def test_sort_does_not_show_an_undecided_transfer() -> None:
+    async def scenario(scene: Scene, bank: TwoAccounts) -> None:
+        await scene.cluster.call(scene.master, "RPUSH", "{b}names", "account")
+        HeldTraffic([scene.router], scene.cluster.second, PREPARE)
+        await bank.transfer(0.1)
+        request = ("SORT", "{b}names", "BY", "nosort", "GET", "{b}*")
+        assert await attempt(scene.master, request) != [[b"1"]]
+
+    play_transfers(scenario)
+
+
+def test_a_late_commit_does_not_undo_a_flush() -> None:
+    async def scenario(scene: Scene, bank: TwoAccounts) -> None:
+        HeldTraffic([scene.router], scene.cluster.first, COMMIT)
+        await bank.transfer()
+        assert await attempt(scene.master, ("FLUSHALL",), seconds=3)
+        await trio.sleep(1.5)
+        await disturb_first_shard(scene, "failover")
+        assert await scene.cluster.order(scene.replica, "GET", KEYS[0]) is None
+
+    play_transfers(scenario)
+
+
+def test_a_locked_key_does_not_expire_before_the_commit() -> None:
+    async def scenario(scene: Scene, bank: TwoAccounts) -> None:
+        HeldTraffic([scene.router], scene.cluster.first, COMMIT)
+        await scene.cluster.call(scene.master, "SET", "b", 1, "PX", 500)
+        requests: Pipeline = [("MULTI",), ("INCR", "b"), ("PERSIST", "b"), *TRANSFER[1:]]
+        assert await attempt(scene.router, *requests)
+        assert isinstance(scene.master, Node)
+        scene.master.keyspace.hide_uncommitted()  # as a snapshot does
+        await trio.sleep(1.5)
+        assert await scene.cluster.order(scene.master, "GET", "b") == b"2"
+
+    play_transfers(scenario)
+
+
+def test_a_router_does_not_repeat_a_transfer_that_may_be_committed() -> None:
+    async def scenario(scene: Scene, bank: TwoAccounts) -> None:
+        cluster = scene.cluster
+        request = HeldTraffic([scene.router], cluster.second, PREPARE)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(bank.transfer, 30)
+            await request.wait()
+            scene.simulation.lose(cluster.second[0].host, scene.router.host)
+            request.release()
+            await trio.sleep(0.1)
+            cut_power(*cluster.second)
+            cluster.repair()
         await bank.verify()
 
     play_transfers(scenario)

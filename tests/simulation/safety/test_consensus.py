@@ -65,7 +65,7 @@ def test_the_sentinel_in_both_majorities_keeps_the_decision(fault: str) -> None:
         if fault == "failed-save":
             get_host(shared).fail_syncs(STALL_SECONDS)
         proposals.release()
-        assert await shard.write(a) or fault == "failed-save"
+        assert await shard.write(a, 1) or fault == "failed-save"
         cut_power(a)
         if fault != "none":
             cut_power(shared)
@@ -75,6 +75,7 @@ def test_the_sentinel_in_both_majorities_keeps_the_decision(fault: str) -> None:
                 extend_config(shared, ["hz 10"])
             shared.start()
         shard.simulation.delay(shared.host, b.host, 0.02)
+        await shard.order(shared, "PING")
         await trio.sleep(1)
         await shard.try_to_promote(b)
 

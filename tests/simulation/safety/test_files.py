@@ -8,6 +8,7 @@ import trio
 from tests.simulation.everything import Node
 from tests.simulation.safety.faults import (
     STALL_SECONDS,
+    HeldTraffic,
     attempt,
     cut_power,
     stall_disks,
@@ -130,9 +131,31 @@ def test_a_rewritten_log_keeps_its_offset() -> None:
     play(scenario)
 
 
-def test_a_damaged_value_is_not_served() -> None:
+def test_a_dropped_tail_does_not_return() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        stream = HeldTraffic([a], [b])
+        await attempt(a, ("SET", "unconfirmed", 1))
+        stream.is_catching = False
+        await shard.promote(b)
+        await trio.sleep(2)
+        assert a.keeps(b"unconfirmed")
+        (log,) = (file for file in a.disk.names.values() if b"unconfirmed" in file.content)
+        a.processor.after_step = lambda: None if b"unconfirmed" in log.content else cut_power(a)
+        await shard.follow(a, b)
+        await trio.sleep(2)
+        assert not a.is_running
+        assert not a.keeps(b"unconfirmed")
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("place", ["log", "base"])
+def test_a_damaged_value_is_not_served(place: str) -> None:
     async def scenario(shard: OneShard, a: Node, b: Node) -> None:
         await shard.order(a, "SET", "state", "intact")
+        if place == "base":
+            await shard.order(a, "BGREWRITEAOF")
+            await shard.wait_for(a, "aof_rewrite_in_progress", 0)
         await shard.stop(a)
         for file in a.disk.names.values():
             file.content = file.content.replace(b"intact", b"broken")

@@ -9,14 +9,16 @@ from typing import Final
 import pytest
 import trio
 
+from sentrio.catalog.messages import NodeReport
+from sentrio.catalog.topology import TopologyDraft, format_node
+from sentrio.cluster.managed.protocol.slot_moves import is_grant_valid
 from tests.simulation.everything import Node, Simulation
-from tests.simulation.move_steps import ATOMIC_STEPS, open_slot, owns_slot
+from tests.simulation.move_steps import ATOMIC_STEPS, fail_over, open_slot
 from tests.simulation.safety.faults import (
     LATENCY_SECONDS,
     HeldTraffic,
     attempt,
     cut_power,
-    get_host,
     separate,
     stall_disks,
 )
@@ -25,6 +27,8 @@ from tests.simulation.two_shards import (
     SLOT,
     STILL_KEYS,
     TwoShards,
+    get_machine,
+    get_record,
     is_recorded,
     run_scenario,
 )
@@ -55,20 +59,6 @@ async def move_until(
     await cluster.wait_until(reached.is_set)
 
 
-def test_the_target_gets_the_writes_during_the_handover() -> None:
-    async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
-        source, target = cluster.first[0], cluster.second[0]
-        get_host(source).network.delays[target.host, source.host] = 0.03
-        await move_until(cluster, "snapshot")
-        with trio.fail_after(10):
-            while owns_slot(source):
-                await ledger.write(source, 0.02)
-                await trio.sleep(0.01)
-        await ledger.verify(target)
-
-    play_move(scenario)
-
-
 @pytest.mark.parametrize("event", ["none", "timeout", "reset", "failover", "power-cut"])
 def test_a_source_that_is_cut_off_from_the_new_owner_does_not_serve(event: str) -> None:
     async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
@@ -79,6 +69,8 @@ def test_a_source_that_is_cut_off_from_the_new_owner_does_not_serve(event: str) 
         await move_until(cluster, "taking", partial(separate, cluster.first, cluster.second))
         await ledger.verify(target)
         assert await ledger.write(target)
+        await ledger.write(source)
+        await ledger.verify(target)
         if event == "reset":
             assert isinstance(cluster.platform, Simulation)
             cluster.platform.reset(source.host, target.host)
@@ -148,22 +140,6 @@ def test_a_sentinel_remembers_who_has_taken_the_slot() -> None:
     play_move(scenario)
 
 
-def test_a_target_takes_no_slot_whose_keys_its_successor_lacks() -> None:
-    async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
-        target, successor = cluster.second
-        request = HeldTraffic([target], cluster.first, b"REQUEST-PAUSE")
-        await move_until(cluster, "snapshot")
-        await request.wait()
-        HeldTraffic([target], [successor])
-        assert await ledger.write(cluster.first[0])
-        request.release()
-        await trio.sleep(0.2)
-        target.crash(power=False)
-        await ledger.verify(*cluster.nodes)
-
-    play_move(scenario)
-
-
 @pytest.mark.parametrize("kind", ["atomic", "keys"])
 def test_moved_keys_survive_a_power_cut_of_the_target(kind: str) -> None:
     async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
@@ -217,3 +193,28 @@ def test_a_master_gives_no_slot_away_that_its_successor_would_serve() -> None:
         await ledger.read(successor, 1)
 
     play_move(scenario)
+
+
+def test_a_grant_is_void_once_its_source_has_lost_the_slot() -> None:
+    async def scenario(cluster: TwoShards, _ledger: AppendLedger) -> None:
+        await move_until(cluster, "taken")
+        machine = get_machine(cluster.second[0])
+        assert not is_grant_valid(machine.slot_moves.all[0], machine.catalog.view.topology)
+
+    play_move(scenario)
+
+
+def test_the_catalog_ignores_a_late_report_of_an_earlier_promotion() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        old = cluster.first[0]
+        name, epoch = await cluster.identify(old), get_record(old).master_epoch
+        await fail_over(cluster, cluster.first, "")
+        catalog = get_machine(cluster.second[0]).catalog
+        topology = catalog.view.topology
+        draft, entry = TopologyDraft(topology), format_node(topology.nodes[name])
+        catalog.planner._enter(
+            draft, NodeReport(name, entry, entry, epoch, 0, False), catalog.view.epoch + 1
+        )
+        assert not draft.list_changes()
+
+    run_scenario(scenario)

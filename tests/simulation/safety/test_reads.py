@@ -97,3 +97,24 @@ def test_a_router_reads_nothing_from_another_cluster_at_a_known_address() -> Non
         assert await attempt(scene.router, ("GET", "b"), seconds=3) == []
 
     play(scenario)
+
+
+def test_a_script_starts_over_if_a_shard_has_lost_its_locks() -> None:
+    script = "return {redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2] .. 'late')}"
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def write_in_order() -> None:
+            await request.wait()
+            request.is_catching = False
+            scene.simulation.reset(scene.router.host, scene.master.host)
+            await scene.cluster.order(scene.master, "SET", "b", 1)
+            await scene.cluster.order(scene.cluster.second[0], "SET", "{a}late", 1)
+            request.release()
+
+        request = HeldTraffic([scene.router], scene.cluster.second, b"{a}late")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(write_in_order)
+            values = await client.call("EVAL_RO", script, 2, "b", "{a}")
+        assert values != [None, b"1"]
+
+    play(scenario)

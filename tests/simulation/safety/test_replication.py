@@ -14,6 +14,7 @@ from tests.simulation.safety.faults import (
     HeldTraffic,
     attempt,
     cut_power,
+    get_host,
     lose_data,
     separate,
     stall_disks,
@@ -23,6 +24,8 @@ from tests.simulation.safety.one_shard import OneShard, play
 from tests.simulation.two_shards import (
     get_record,
 )
+from tests.workload.deployment import extend_config
+from tests.workload.platform import Process
 
 ACCEPTANCE: Final = b'"accepted":{'
 
@@ -303,8 +306,17 @@ def test_a_master_does_not_serve_a_backup_of_an_earlier_run() -> None:
     play(scenario, names="a")
 
 
+async def align_next_write(master: Node) -> None:
+    """Make the next write begin with SELECT, as the first one of a new master does.
+
+    Two logs that diverge there then have their commands at the same offsets.
+    """
+    assert await attempt(master, ("SELECT", 1), ("INCR", "other"), ("WAITAOF", 1, 0, 0), seconds=3)
+
+
 def test_a_former_master_drops_the_writes_that_its_successor_lacks() -> None:
     async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        await align_next_write(a)
         stream = HeldTraffic([a], [b])
         await shard.write(a)
         stream.is_catching = False
@@ -322,6 +334,7 @@ def test_a_master_that_has_lost_writes_does_not_reuse_their_offsets() -> None:
     async def scenario(shard: OneShard, a: Node, b: Node, c: Node) -> None:
         await shard.order(c, "CONFIG", "SET", "sync-eligible", "no")
         await shard.wait_for(a, "sync_replicas", 1)
+        await align_next_write(a)
         stall_disks(a, b)
         await shard.order(a, "RPUSH", KEY, 0)
         await trio.sleep(0.05)
@@ -398,12 +411,163 @@ def test_a_master_with_a_full_disk_acknowledges_nothing_with_appendfsync_always(
 
 
 def test_a_replica_joins_only_once_its_log_is_written() -> None:
-    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+    async def scenario(shard: OneShard, _a: Node, b: Node) -> None:
         lose_data(b)
         b.fork_failure_rate = 1
         b.start()
         await shard.wait_for(b, "master_link_status", "up")
         await trio.sleep(4)
-        assert b"sync_replicas:0" in await shard.order(a, "INFO", "replication")
+        assert b"sync_member:0" in await shard.order(b, "INFO", "replication")
 
     play(scenario, "repl-diskless-load swapdb")
+
+
+def test_a_refused_write_has_no_effect() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        client = await shard.simulation.connector.connect(a.host, shard.simulation.port)
+        HeldTraffic([b], [a])
+        await client.send_all(b"INCR counter\r\n")
+        await trio.sleep(0.05)
+        await shard.promote(b)
+        assert await shard.order(b, "GET", "counter") == b"1"
+        assert (await client.receive_some()).startswith(b"-UNCONFIRMED")
+
+    play(scenario)
+
+
+def test_a_change_to_appendfsync_always_covers_the_earlier_writes() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        assert await shard.write(a)
+        lose_data(b)
+        a.command("CONFIG", "SET", "appendfsync", "always")
+        cut_power(a)
+        a.start()
+        b.start()
+        await shard.verify(a)
+
+    play(scenario, "appendfsync no")
+
+
+def test_a_rewrite_that_suspends_fsync_leaves_no_complete_copy() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        b.command("BGREWRITEAOF")
+        assert await shard.write(a)
+        cut_power(b)
+        lose_data(a)
+        a.start()
+        b.start()
+        await trio.sleep(7)
+        await shard.read(b)
+
+    play(scenario, "appendfsync always", "no-appendfsync-on-rewrite yes")
+
+
+@pytest.mark.parametrize("role", ["master", "replica"])
+def test_a_member_keeps_its_data_from_an_outdated_server(role: str) -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node, c: Node) -> None:
+        shard.cut_off(a)
+        await shard.promote(b)
+        if role == "replica":
+            await shard.follow(c, shard.add_node("foreign"))
+            await shard.wait_for(c, "master_link_status", "up")
+        assert await shard.write(b, 4)
+        shard.simulation.heal()
+        await shard.follow(b, a if role == "master" else c)
+        await trio.sleep(1)
+        await shard.order(b, "FAILOVER", "ACCEPT-LOSS")
+        await shard.verify(b)
+
+    play(scenario, names="abc")
+
+
+def test_a_member_gets_no_full_copy_before_its_removal_is_recorded() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        separate([a], shard.sentinels)
+        for words in (("CONFIG", "RESETSTAT"), ("DEBUG", "CHANGE-REPL-ID")):
+            await shard.order(a, *words)
+        shard.simulation.reset(a.host, b.host)
+        await trio.sleep(1)
+        assert b"sync_full:0" in await shard.order(a, "INFO", "stats")
+
+    play(scenario, "enable-debug-command yes")
+
+
+def test_a_copy_of_a_running_master_does_not_replace_it() -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        twin = shard.add_node("twin")
+        twin.disk.names, twin.disk.folders = copy.deepcopy((a.disk.names, a.disk.folders))
+        for _ in range(10):
+            await shard.write(a)
+            await shard.read(twin)
+
+    play(scenario, names="a")
+
+
+@pytest.mark.parametrize("damage", ["changed", "shortened", "missing"])
+def test_a_damaged_log_is_not_served(damage: str) -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        (log,) = (file for name, file in a.disk.names.items() if name.endswith("incr.aof"))
+        length = len(log.content)
+        assert await shard.write(a)
+        await trio.sleep(2)
+        a.crash(power=False)
+        if damage == "changed":
+            log.content[-3] ^= 1
+        elif damage == "shortened":
+            log.resize(length)
+        else:
+            a.disk.names = {name: file for name, file in a.disk.names.items() if ".aof" not in name}
+        a.start()
+        await trio.sleep(2)
+        await shard.read(a)
+
+    play(scenario, names="a")
+
+
+async def monitor(shard: OneShard, master: Node) -> Process:
+    """Start a sentinel that monitors an asynchronous master, and decides alone."""
+    sentinel = shard.simulation.create("monitor", "sentinel")
+    lines = [
+        f"monitor shop {master.host} {shard.simulation.port} 1",
+        "down-after-milliseconds shop 1000",
+    ]
+    extend_config(sentinel, [f"sentinel {line}" for line in lines])
+    sentinel.start()
+    await trio.sleep(3)
+    return sentinel
+
+
+def test_an_asynchronous_replica_does_not_copy_a_master_that_has_restarted_empty() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        await monitor(shard, a)
+        a.crash(power=False)
+        a.start()
+        await shard.verify(a, b)
+        await trio.sleep(3)
+        await shard.verify(a, b)
+
+    play(scenario, "appendonly no", sentinels=0)
+
+
+def test_a_sentinel_leads_no_failover_before_it_has_saved_the_epoch() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        get_host(await monitor(shard, a)).fail_syncs(4)
+        a.crash(power=False)
+        await trio.sleep(3)
+        assert not await shard.read(b)
+        await shard.verify(b)
+
+    play(scenario, sentinels=0)
+
+
+def test_a_planned_failover_of_an_asynchronous_master_loses_nothing() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        stream = HeldTraffic([a], [b])
+        assert await shard.write(a)
+        stream.is_catching = False
+        await shard.order(a, "FAILOVER")
+        await trio.sleep(0.5)
+        stream.release()
+        await shard.verify(b)
+
+    play(scenario, sentinels=0)

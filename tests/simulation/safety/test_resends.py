@@ -11,6 +11,7 @@ from sentrio.cluster.managed import completion_log
 from sentrio.cluster.transactions.protocol import completions
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.engine.recording import MAX_RECORD_BYTES
 from tests.simulation.routed import Scene, play
 from tests.simulation.safety.faults import (
     HeldTraffic,
@@ -147,5 +148,15 @@ def test_a_stream_does_not_outlast_a_change_of_role() -> None:
             await scene.cluster.order(scene.replica, "DEL", "b")
             with pytest.raises(ErrorReply):
                 await stream.call("INCR", "b")
+
+    play(scenario)
+
+
+def test_a_read_is_not_repeated_after_a_later_write_of_its_client() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("SET", "b", b"x" * (MAX_RECORD_BYTES + 1))
+        scene.lose_replies()
+        read, _ = await scene.send_and_kill(client, [("GET", "b"), ("SET", "b", "later")])
+        assert read != b"later"
 
     play(scenario)

@@ -176,3 +176,11 @@ def test_a_replica_leaves_a_master_that_was_replaced_and_follows_only_the_latest
     assert not machine.is_linked
     assert not machine.admit_master(old, now)
     assert machine.admit_master(new, now)
+
+
+def test_a_node_adopts_neither_an_older_record_nor_one_of_another_shard() -> None:
+    shard = Scenario.start_in_sync("ab")
+    node, (first, *_, last) = shard["b"], shard.checker.records
+    for record in (first, replace(last, shard="other", epoch=last.epoch + 1)):
+        node.machine.learn(record, node.now())
+        assert node.machine.record == last

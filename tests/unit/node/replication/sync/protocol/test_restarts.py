@@ -268,3 +268,21 @@ def test_the_log_of_the_newest_epoch_beats_a_longer_one() -> None:
     longer = Report(record.members[0].node, "a", record.epoch, False, log_epoch=1, offset=90)
     newer = Report(record.members[1].node, "b", record.epoch, False, log_epoch=2, offset=80)
     assert choose_successor(record, [longer, newer]) is newer
+
+
+def test_a_node_that_discards_its_data_no_longer_vouches_for_its_earlier_run() -> None:
+    shard = Scenario.start_in_sync("ab")
+    shard["b"].shut_down()
+    shard.restart("b")
+    machine, now = shard["b"].machine, shard["b"].now()
+    assert machine.admit_master(machine.record, now)
+    assert (machine.is_member, machine.state.had_aof) == (True, True)
+    machine.discard_data(now)
+    assert (machine.is_member, machine.state.had_aof) == (False, False)
+
+
+def test_a_damaged_node_is_not_promoted_even_in_a_shard_without_members() -> None:
+    machine = Scenario("a")["a"].machine
+    assert machine.may_be_promoted
+    machine.state.note_damage("The log is damaged.")
+    assert not machine.may_be_promoted
