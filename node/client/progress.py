@@ -124,6 +124,7 @@ class StallTimer:
         self._listeners = listeners
         self._advanced_at = self._measured_at = now
         self._attempts: dict[str, _Attempt] = {}  # by subject
+        self._advancing: set[str] = set()  # the subjects that had advanced at the last measurement
 
     def is_due(self, now: float) -> bool:
         """Return whether it is time to measure the work."""
@@ -141,7 +142,11 @@ class StallTimer:
         if not self.is_due(now):
             return
         self._measured_at = now
-        if not (estimates := [(self._track(work, now), work) for work in works]):
+        advancing, self._advancing = self._advancing, set()
+        estimates = [(self._track(work, now), work) for work in works]
+        if advancing - {work.subject for _, work in estimates}:
+            self._advanced_at = now  # finishing is progress too
+        if not estimates:
             return
         seconds, slowest = max(estimates, key=lambda pair: pair[0])
         line = f"{slowest.subject}: {slowest.amount}" if slowest.amount else slowest.subject
@@ -160,8 +165,10 @@ class StallTimer:
         if attempt is None:
             self._attempts[work.subject] = _Attempt(now, work.done, work.done)
             self._advanced_at = now
+            self._advancing.add(work.subject)
         elif work.done > attempt.furthest:
             attempt.furthest, self._advanced_at = work.done, now
+            self._advancing.add(work.subject)
             return work.left * (now - attempt.began) / (work.done - attempt.first)
         elif work.done < attempt.furthest:
             # A lag that keeps growing is a single setback.

@@ -45,6 +45,7 @@ def poll(
     while not timer.has_expired(now := time.monotonic(), measure() if measure else ()):
         time.sleep(max(interval, min((now - began) / 8, max_interval)))
         yield
+    yield  # the work may have ended between the last look and the measurement
 
 
 def wait_until(
