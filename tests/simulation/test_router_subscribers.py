@@ -118,6 +118,27 @@ def test_a_node_that_ignores_receipts_is_caught(monkeypatch: pytest.MonkeyPatch)
         play(delay_one_feed)
 
 
+def test_a_message_that_a_replaced_master_still_holds_is_not_overtaken() -> None:
+    async def scenario(scene: Scene) -> None:
+        subscriber = await scene.connect(scene.far, ("PSUBSCRIBE", "__keyspace*"))
+        publisher = await scene.connect(scene.near, ("GET", "b"))
+        platform = scene.cluster.platform
+        heard: list[object] = []
+        platform.cut([scene.master.host], [scene.near.host, scene.far.host])
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(publisher.call, "SET", "b", "first")
+            await trio.sleep(0.1)
+            await scene.cluster.order(scene.replica, "CLUSTER", "FAILOVER", "FORCE")
+        await publisher.call("SET", "a", "second")
+        await trio.sleep(0.1)
+        platform.heal()
+        with trio.fail_after(1), pytest.raises(Unreachable):
+            await subscriber.listen(("PING",), heard.append)
+        assert not heard
+
+    play(scenario)
+
+
 def test_a_step_that_runs_early_does_not_publish_early() -> None:
     async def scenario(scene: Scene) -> None:
         subscriber = await scene.connect(scene.far, ("PSUBSCRIBE", "__keyspace*"))

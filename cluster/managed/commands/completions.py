@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.managed.commands.family import refuse_unmanaged
 from sentrio.cluster.managed.feeds.frames import parse_positions
+from sentrio.cluster.managed.waits.messages import FIRST_WAIT_INDEX
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
@@ -69,11 +70,7 @@ class CompletionCommands(Component):
             log.open(ctx)
             return NO_REPLY
         if word == b"FETCH" and len(argv) == 5:
-            cluster.feeds.repeat_receipts(ctx)
-            try:
-                return log.fetch(ctx, argv[3], integer(argv[4]))
-            except ValueError:
-                raise ReplyError(b"ERR Invalid stream ID. Use the reply to OPEN.") from None
+            return _fetch(ctx, log, cluster, argv[3], integer(argv[4]))
         offloader = self.engine.offloading.offloader
         if word == b"CLAIM" and len(argv) == 4 and offloader is not None:
             return offloader.claim(ctx, argv, argv[3])
@@ -85,3 +82,17 @@ class CompletionCommands(Component):
         except ValueError:
             raise ReplyError(SYNTAX_ERROR) from None
         return OK
+
+
+def _fetch(
+    ctx: Session, log: CompletionLog, cluster: ManagedCluster, stream_id: bytes, start: int
+) -> Reply:
+    try:
+        reply = log.fetch(ctx, stream_id, start)
+    except ValueError:
+        raise ReplyError(b"ERR Invalid stream ID. Use the reply to OPEN.") from None
+    has_records = isinstance(reply, list) and len(reply) > 2
+    if has_records and start < FIRST_WAIT_INDEX:
+        cluster.feeds.announce_recovery()
+    cluster.feeds.repeat_receipts(ctx)
+    return reply

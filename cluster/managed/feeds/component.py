@@ -17,6 +17,7 @@ from sentrio.cluster.managed.feeds.frames import (
     MAX_BACKLOG_BYTES,
     MESSAGE,
     RECEIPT,
+    RECOVERY,
     ROUTER_ID_BYTES,
     SHARD_MESSAGE,
     STATUS,
@@ -229,6 +230,11 @@ class MessageFeeds(RoutedSubscribers):
 
     def repeat_receipts(self, session: Session) -> None:
         _send_receipt(session, list(self._feeds.values()))
+
+    def announce_recovery(self) -> None:
+        """Tell the routers that a publisher goes on without the receipts of some requests."""
+        self.report_status()
+        self._send(list(self._feeds.values()), ABORT, [RECOVERY])
 
     def add_dependencies(self, positions: Positions) -> None:
         """Have routers deliver this node's next messages only after these positions."""

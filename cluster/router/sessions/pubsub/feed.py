@@ -3,6 +3,8 @@
 1. The feed of a node that serves slots has ended.
 2. A node has published while it lacked a subscription that the router had confirmed.
 3. A master that has not failed lacks such a subscription, and does not answer.
+4. A successor has returned replies while the feed of the replaced master has yet to end or report
+   its new role. The messages of those requests may still come, after their publishers' later ones.
 
 Replicas and masters without slots have feeds too, so they know all subscriptions by the time they
 get slots. That is why a planned failover or a new shard leaves no gap.
@@ -14,7 +16,14 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, Protocol
 
-from sentrio.cluster.managed.feeds.frames import DENIED, MAX_BACKLOG_BYTES, STATUS, decode_frame
+from sentrio.cluster.managed.feeds.frames import (
+    ABORT,
+    DENIED,
+    MAX_BACKLOG_BYTES,
+    RECOVERY,
+    STATUS,
+    decode_frame,
+)
 from sentrio.cluster.router.sessions.pubsub.ordering import MessageOrder
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.node import UpstreamNode
@@ -42,6 +51,9 @@ class FeedListener(Protocol):
 
     def note_denial(self, kind: int, name: bytes, user: bytes) -> None:
         """Note that a user may not have a subscription."""
+
+    def note_recovery(self, masters: set[str]) -> None:
+        """Note that a node has returned recorded replies. It knows ``masters`` by these IDs."""
 
     def note_topology(self, new_masters: set[str]) -> None:
         """Note that the nodes or their roles have changed. ``new_masters`` are node IDs."""
@@ -159,6 +171,8 @@ class NodeFeed:
         elif frame[0] == DENIED:
             self._listener.note_denial(int(frame[3]), frame[4], frame[5])
         else:
+            if frame[0] == ABORT and frame[3] == RECOVERY and self._masters is not None:
+                self._listener.note_recovery(self._masters)
             self._order.add(self._id, frame, self._engine.ended_ns)
             if self._order.size > MAX_BACKLOG_BYTES:
                 self._listener.note_gap("too many messages are waiting for an earlier one")
@@ -183,6 +197,12 @@ class NodeFeed:
         """Treat the node as a master until it has answered, because another node says it is one."""
         self._promoted_ns = self._engine.ended_ns
         self._ask([], 0)
+
+    def close_if_replaced(self, masters: set[str]) -> None:
+        """Report a gap if the node last called itself a master, but is not among ``masters``."""
+        if self._masters is not None and self.target.node_id in self._masters - masters:
+            self._listener.note_gap(f"the master {self.target} has been replaced")
+            self.close()
 
     def _acknowledge(self, silence_ms: int) -> None:
         version, asked_ns = self._unanswered.popleft()

@@ -167,6 +167,11 @@ class Subscriptions:
         self.order.clear()
         self._set_confirmed(0)
 
+    def note_recovery(self, masters: set[str]) -> None:
+        """Give up the feeds of replaced masters, whose messages could now come out of order."""
+        for feed in self.feeds.values():
+            feed.close_if_replaced(masters)
+
     def note_denial(self, kind: int, name: bytes, user: bytes) -> None:
         """Disconnect a user's clients that have a forbidden subscription."""
         for session in list(self._pubsub.find_subscribers(kind, name)):
