@@ -84,6 +84,6 @@ def _list_managed_commands(engine: Engine, node: NodeComponents) -> list[Compone
         OptimisticReadCommand(engine, None),
         RouterRegistry(engine, None),
         TransactionCommands(engine, None),
-        WaiterRegistry(engine, None, node.replication.master_side.acknowledgements),
+        WaiterRegistry(engine, None, None, node.replication.master_side.acknowledgements),
         ModuleCommands(engine, None),
     ]

@@ -215,6 +215,11 @@ class CompletionLog(Component):
         """Return whether a connection is already a stream (see :meth:`open`)."""
         return session in self._streams
 
+    def find_session(self, stream_id: bytes) -> Session | None:
+        """Return the connection that :meth:`open` has given this ID, unless it has closed."""
+        stream = self._by_name.get(stream_id.rpartition(b":")[2])
+        return None if stream is None else stream.session
+
     def acknowledge(self, stream: RecordedStream, count: int) -> None:
         """Forget the first ``count`` recorded replies of a connection. The router has them."""
         stream.acknowledge(count)

@@ -27,6 +27,7 @@ from sentrio.cluster.managed.sharing.libraries import SharedLibraries
 from sentrio.cluster.managed.sharing.settings import SharedSettings
 from sentrio.cluster.managed.slot_returns import SlotReturns
 from sentrio.cluster.managed.timings import MIN_REPORTED_NS, report_timing
+from sentrio.cluster.managed.waits.departures import Departures
 from sentrio.cluster.managed.waits.execution import WaitExecutor
 from sentrio.cluster.managed.waits.queues import WaitQueues
 from sentrio.cluster.managed.waits.transactions import TransactionWaits
@@ -77,7 +78,7 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         OptimisticReadCommand(engine, cluster.transactions.reads),
         RouterRegistry(engine, cluster),
         TransactionCommands(engine, cluster, open_slots),
-        _make_waiters(cluster, node, completions),
+        _make_waiters(server, cluster, node, completions),
         shards,
         ModuleCommands(engine, shards),
         MixedReleases(cluster, node.modules),
@@ -85,13 +86,15 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
 
 
 def _make_waiters(
-    cluster: ManagedCluster, node: NodeComponents, completions: CompletionLog
+    server: Server, cluster: ManagedCluster, node: NodeComponents, completions: CompletionLog
 ) -> WaiterRegistry:
     engine, transactions = cluster.engine, cluster.transactions
     locks, in_place = transactions.participant.locks, transactions.workspace.in_place
-    executor = WaitExecutor(engine, node.tracking, locks, in_place, completions.log_wait)
+    executor = WaitExecutor(engine, node.tracking, locks, completions.log_wait)
     queues = WaitQueues(engine, cluster.state, executor)
-    transactions.workspace.observers.append(
-        TransactionWaits(queues, executor, locks, in_place, transactions.try_to_lock_key)
-    )
-    return WaiterRegistry(engine, queues, node.replication.master_side.acknowledgements)
+    waits = TransactionWaits(queues, executor, locks, in_place, node.pubsub)
+    transactions.workspace.observers.append(waits)
+    transactions.wait_checks.append(waits.may_pass_locks)
+    departures = Departures(server.loop, queues, completions.find_session)
+    acks = node.replication.master_side.acknowledgements
+    return WaiterRegistry(engine, queues, departures, acks)

@@ -197,6 +197,7 @@ class Router(Component):
             ("router_script_mispredictions", self.coordination.mispredictions),
             ("router_colocated_slots", self._colocation.moved_slots),
             ("router_awaited_keys", len(self.blocking.registry.awaited)),
+            ("router_abandoned_pops", self.blocking.registry.abandoned_pops),
             ("router_recoveries", self.supervisor.recoveries.count),
             ("router_slow_reads", len(self.supervisor.claims.running)),
             *self.coordination.patterns.collect(),

@@ -36,7 +36,7 @@ from sentrio.node.engine.session import (
     GATE_SUBSCRIBED,
     Session,
 )
-from sentrio.node.protocol import refusals, retries
+from sentrio.node.protocol import refusals, retries, traits
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
 
 RETRYABLE_ERRORS: Final = tuple(
@@ -143,6 +143,8 @@ def check_stopped(command: Command, argv: list[bytes]) -> Reply:
     """
     if command.flags & (MAY_REPLICATE | NO_MANDATORY_KEYS):
         return STOPPED
+    if command.traits & traits.REGISTERS_WAIT:
+        return None
     try:
         return STOPPED if command.key_positions(argv) else None
     except ValueError:

@@ -81,12 +81,18 @@ REPLICATED: Final = 1 << 53  # from a Redis or Valkey master; it changes no data
 HARMLESS: Final = 1 << 54  # no harm is done if a node misses it, or gets it twice
 READS_DIRECTIVES: Final = 1 << 55  # the replies differ while a change of directives spreads
 
+# Blocked clients.
+APPENDS: Final = 1 << 56  # it adds elements to its key, whichever elements the key already has
+SETS_SCORES: Final = 1 << 57  # likewise, if it has only pairs of scores and members after its key
+REGISTERS_WAIT: Final = 1 << 58  # it queues a router's client, and needs no order among its kind
+
 _BY_NAME: Final = {name.lower(): bit for name, bit in dict(globals()).items() if name.isupper()}
 
 # Combinations, to test for any one of their traits.
 RUNS_SCRIPT: Final = RUNS_TEXT | RUNS_DIGEST | RUNS_FUNCTION
 CHANGES_SUBSCRIPTIONS: Final = SUBSCRIBES | UNSUBSCRIBES
 CHANGES_USERS: Final = SETS_USER | DELETES_USERS
+PUSHES: Final = PUSHES_LEFT | PUSHES_RIGHT | APPENDS
 LOGS_IN: Final = AUTHENTICATES | HANDSHAKE
 
 

@@ -6,8 +6,10 @@ from __future__ import annotations
 import contextlib
 import socket
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
+from sentrio.node.engine.callbacks import ClientCallback
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import RequestParser
 from sentrio.node.system.wire import SecureWire, SocketWire, Wire
@@ -49,6 +51,7 @@ class Connection:
         "parser",
         "backlog",
         "backlog_size",
+        "on_backlog",
         "pipeline_length",
         "unsent",
         "is_pending",
@@ -88,6 +91,8 @@ class Connection:
         # blocked, nothing more is read until they have been executed.
         self.backlog: deque[list[bytes]] = deque()
         self.backlog_size = 0  # bytes
+        # Gets a look at the requests that join the backlog, and must execute none of them.
+        self.on_backlog: ClientCallback[Callable[[list[list[bytes]]], None]] = None
         # The number of requests in the client's current pipeline. The count restarts when input
         # arrives while all earlier requests are answered (`is_at_rest`). Only routers use it.
         self.pipeline_length = 0
@@ -193,6 +198,8 @@ class Connection:
 
     def add_to_backlog(self, requests: list[list[bytes]]) -> None:
         """Queue requests that cannot be executed yet."""
+        if self.on_backlog is not None:
+            self.on_backlog(requests)
         for argv in requests:
             self.backlog.append(argv)
             self.backlog_size += _size_of(argv)

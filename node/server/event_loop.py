@@ -17,9 +17,9 @@ last time and no request was slow. Such a pause costs the clients 50 to 100 µs.
 its process to itself pauses only when a task needs to run (:meth:`EventLoop.watch_tasks`).
 
 With many active clients, a turn may end before every ready socket has been read. Then the next turn
-begins with the preferred connections (:meth:`EventLoop.prefer`) and the master's stream. Sentinels
-are preferred, because they would consider a slow server to be down, and replicas are preferred as
-well.
+begins with the preferred connections (:meth:`EventLoop.prefer`) and the master's stream. These
+connections also come first within a batch. Sentinels are preferred, because they would consider a
+slow server to be down. So are replicas, and the connections on which routers cancel waits.
 
 A router can read requests faster than its nodes answer them, so it applies *backpressure*. Clients
 with much unanswered input divide a budget into equal *quotas*, and input beyond a quota stays in
@@ -362,7 +362,7 @@ class EventLoop(ConnectionOwner):
         self._handle(connection.fd, READABLE)
 
     def prefer(self, session: Session, preferred: bool) -> None:
-        """Set whether a client is served first when there is more work than fits in one turn."""
+        """Set whether a client is served before the others that are ready."""
         connection = self.connections.get(session.socket.fd)
         if connection is None or connection.session is not session:
             return
@@ -500,11 +500,20 @@ class EventLoop(ConnectionOwner):
         until = max(self._turn_end, engine.ended_ns + MIN_SHARE_NS)
         ready = self._ready
         self._ready = []
+        if len(ready) > 1 and self._preferred:
+            self._put_preferred_first(ready)
         for i, (fileno, events) in enumerate(ready):
             self._handle(fileno, events)
             if engine.ended_ns > until:
                 self._ready = ready[i + 1 :]
                 return
+
+    def _put_preferred_first(self, ready: list[tuple[int, int]]) -> None:
+        count = 0
+        for at in range(len(ready)):
+            if ready[at][0] in self._preferred:
+                ready.insert(count, ready.pop(at))
+                count += 1
 
     def _handle(self, fileno: int, events: int) -> None:
         connection = self.connections.get(fileno)

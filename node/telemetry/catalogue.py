@@ -918,6 +918,7 @@ ROUTING: Final[Declarations] = [
     InfoField("router_transaction_batches", add, ROUTER, is_cumulative=True),
     InfoField("router_transaction_retries", add, ROUTER, is_cumulative=True),
     InfoField("router_script_mispredictions", add, ROUTER, is_cumulative=True),
+    InfoField("router_abandoned_pops", add, ROUTER, is_cumulative=True),
     InfoField("router_colocated_slots", add, ROUTER, is_cumulative=True),
 ]
 

@@ -24,9 +24,9 @@ from tests.simulation.blocked_clients import (
     play_with_workers,
     read_counter,
     send,
+    start_other_router,
 )
 from tests.simulation.routed import Scene, count_calls, play
-from tests.workload.platform import Process
 
 POP: Final = "BRPOP {a}urgent {b}jobs {a}low 0"
 PUSH: Final = "LPUSH {b}jobs job"
@@ -295,12 +295,6 @@ def test_users_and_databases_share_no_rights_and_no_elements() -> None:
         assert workers.replies[0] == [b"{b}jobs", b"job"]
 
     play_with_workers(scenario, "cluster-databases 2")
-
-
-async def start_other_router(scene: Scene) -> Process:
-    other = scene.cluster.start_router("other")
-    await scene.cluster.order(other, "PING")
-    return other
 
 
 @pytest.mark.parametrize(

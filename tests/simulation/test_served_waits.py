@@ -11,17 +11,26 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.managed.waits.messages import MAX_SILENCE_NS
+from sentrio.cluster.managed.waits.messages import FIRST_WAIT_INDEX, MAX_SILENCE_NS
+from sentrio.cluster.router.router import Router
+from sentrio.cluster.transactions.shard.in_place import COMPLETION
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.engine.component import find_component
+from sentrio.node.protocol.resp import encode_request
 from tests.plugins.suites import long
 from tests.simulation.blocked_clients import (
     SETTLE_SECONDS,
+    WARM_UP,
     Workers,
     count_blocked,
+    parse,
     play_with_workers,
     send,
+    stall_transaction,
+    start_other_router,
 )
+from tests.simulation.everything import Helper
 from tests.simulation.routed import Scene
 from tests.simulation.two_shards import get_participant
 from tests.workload.platform import Process
@@ -33,19 +42,9 @@ JOB: Final = [b"{b}q", b"job"]
 ENTRY: Final = [[b"{b}q", [[b"1-1", [b"text", b"first"]]]]]
 ADD: Final = "XADD {b}q 1-1 text first"
 CREATE_GROUP: Final = "XGROUP CREATE {b}q g $ MKSTREAM"
-WARM_UP: Final = "MSET {a}x 0 {b}x 0"  # afterwards, a transaction prepares in its first round
 TRANSACTION: Final = f"MULTI; INCR {{a}}x; {PUSH}; EXEC"
-
-
-async def freeze_other_master(scene: Scene, client: AsyncConnection) -> Process:
-    # The next MULTI would otherwise wait while the router asks the frozen node for the ACL rules.
-    await client.call("PING")
-    scene.cluster.second[0].freeze(True)
-    return scene.cluster.second[0]
-
-
-def parse(text: str) -> list[list[str]]:
-    return [request.split() for request in text.split(";")]
+# The first request holds the others in the router, until all have arrived and can share a batch.
+BATCH: Final = "BLPOP {c}nothing 0.01; SET {a}x 1; %s; SET {a}x 2"
 
 
 async def read_blocked_id(client: AsyncConnection) -> bytes:
@@ -53,7 +52,7 @@ async def read_blocked_id(client: AsyncConnection) -> bytes:
     return bytes(next(line for line in lines if b" flags=b " in line).split()[0][len("id=") :])
 
 
-@pytest.mark.parametrize("frame", ["%s", "INCR {a}x; %s; INCR {a}x"], ids=["node", "transaction"])
+@pytest.mark.parametrize("frame", ["%s", BATCH], ids=["node", "transaction"])
 def test_a_client_is_served_before_the_next_request_of_a_pipeline(frame: str) -> None:
     cases: list[tuple[str, str, Reply, Reply]] = [
         ("XREAD BLOCK 0 STREAMS {b}q $", f"{ADD}; DEL {{b}}q", ENTRY, 1),
@@ -63,6 +62,10 @@ def test_a_client_is_served_before_the_next_request_of_a_pipeline(frame: str) ->
          f"MULTI; XADD {{b}}q 1-0 text old; {ADD}; EXEC; DEL {{b}}q", ENTRY, 1),
         (POP, f"{PUSH}; SETNX {{b}}q done", JOB, 1),
         ("BLMPOP 0 2 {c}q {b}q LEFT COUNT 5", f"{PUSH}; {PUSH}", [b"{b}q", [b"job"]], 1),
+        (POP, f"{PUSH}; RPUSHX {{b}}q other", JOB, 0),
+        (POP, f"{PUSH}; ZADD {{b}}q 1 other", JOB, 1),
+        (POP, f"{PUSH}; EVAL return(redis.call('LLEN','{{b}}q')) 1 {{b}}x", JOB, 0),
+        ("BZPOPMIN {b}q 0", "ZADD {b}q 2 job; ZADD {b}q XX CH 1 job", [*JOB, b"2"], 0),
         ("BZPOPMIN {b}q 0", "ZADD {b}q 2 job; ZADD {b}q 1 job", [*JOB, b"2"], 1),
         (MOVE, f"{PUSH}; LPOP {{c}}taken", b"job", b"job"),
         (POP, "RPUSH {a}q job; RENAME {a}q {b}q; EXISTS {b}q", JOB, 0),
@@ -89,16 +92,172 @@ def test_no_client_is_served_in_the_middle_of_a_transaction() -> None:
     play_with_workers(scenario)
 
 
-def test_producers_share_a_transaction_although_workers_are_blocked() -> None:
+@pytest.mark.parametrize(
+    ("request_", "push", "counts"),
+    [(POP, PUSH, [1, 1, 1, 1, 1, 2]), ("BZPOPMIN {b}q 0", "ZADD {b}q 0 job", [1, 1, 1, 1, 1, 0])],
+    ids=["list", "sorted set"],
+)
+def test_producers_share_a_transaction_although_workers_are_blocked(
+    request_: str, push: str, counts: list[int]
+) -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
-        await workers.add(POP, 4)
+        await workers.add(request_, 4)
         participant = get_participant(scene.master)
         before = participant.committed
-        replies = await client.pipeline(parse("; ".join([f"INCR {{a}}x; {PUSH}"] * 6)))
+        replies = await client.pipeline(parse(BATCH % "; ".join([push] * 6)))
         await send(client)
-        assert replies[1::2] == [1, 1, 1, 1, 1, 2]
-        assert workers.replies == dict.fromkeys(range(4), JOB)
+        assert replies[2:-1] == counts
+        assert [reply[:2] for reply in workers.replies.values()] == [JOB] * 4
         assert (participant.committed - before, participant.aborted) == (1, 0)
+
+    play_with_workers(scenario)
+
+
+@pytest.mark.parametrize("fails_over", [False, True])
+@pytest.mark.parametrize(
+    ("request_", "pushes", "expected"),
+    [
+        (POP, "LPUSH {b}q 1; LPUSH {b}q 2 3", [[b"{b}q", b"1"], [b"{b}q", b"3"]]),
+        ("BLPOP {c}q {b}q 0", "LPUSH {b}q 1; LPUSH {c}q 2", [[b"{b}q", b"1"], [b"{c}q", b"2"]]),
+        ("BLMPOP 0 1 {b}q LEFT COUNT 5", f"{PUSH}; {PUSH}", [[b"{b}q", [b"job"]]] * 2),
+        ("BZPOPMIN {b}q 0", "ZADD {b}q 2 job; ZADD {b}q 2 job", [[*JOB, b"2"]] * 2),
+        long("BZPOPMIN {b}q 0", "ZADD {b}q 2 job; ZADD {b}q 1 a",
+             [[*JOB, b"2"], [b"{b}q", b"a", b"1"]]),
+        long(MOVE, "LPUSH {b}q 1; LPUSH {b}q 2", [b"1", b"2"]),
+        ("XREAD BLOCK 0 STREAMS {b}q $", f"{ADD}; XADD {{b}}q MAXLEN 1 2 a b", [ENTRY] * 2),
+    ],
+)  # fmt: skip
+def test_each_client_gets_the_element_that_redis_would_give_it(
+    request_: str, pushes: str, expected: list[Reply], fails_over: bool
+) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await send(client, WARM_UP)
+        await workers.add(request_, 2)
+        async with stall_transaction(scene, client, BATCH % pushes):
+            if fails_over:
+                scene.kill()
+        await send(client, "EXISTS {b}q")
+        assert workers.replies == dict(enumerate(expected))
+
+    play_with_workers(scenario)
+
+
+def test_the_next_client_does_not_move_an_element_into_a_key_that_the_batch_deletes() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await send(client, WARM_UP, "RPUSH {c}taken old")
+        await workers.add(POP)
+        await workers.add(MOVE)
+        pipeline = BATCH % f"{PUSH}; RPOP {{c}}taken"
+        async with stall_transaction(scene, client, pipeline):
+            await workers.disconnect(0)
+        await send(client)
+        assert await client.call("LRANGE", "{c}taken", 0, -1) == [b"job"]
+
+    play_with_workers(scenario)
+
+
+@pytest.mark.parametrize(
+    ("classes", "events"), [("Kl", "rpush lpop rpush"), ("Kn", "new new")], ids=["list", "new"]
+)
+def test_the_events_of_a_pop_precede_those_of_the_next_push(classes: str, events: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add(POP)
+        heard: list[Reply] = []
+        with scene.connect() as subscriber:
+            await subscriber.call("SUBSCRIBE", "__keyspace@0__:{b}q")
+            await client.pipeline(parse(BATCH % f"{PUSH}; {PUSH}"))
+            await send(client)
+            with trio.move_on_after(SETTLE_SECONDS):
+                await subscriber.listen(("PING",), heard.append)
+        assert [each[2].decode() for each in heard if each[0] == b"message"] == events.split()
+
+    play_with_workers(scenario, f"notify-keyspace-events {classes}")
+
+
+def test_a_successor_delivers_the_pop_that_an_older_build_has_prepared() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await send(client, WARM_UP)
+        await workers.add(POP)
+        assert isinstance(scene.router, Helper)
+        router = find_component(scene.router.server.engine.components, Router)
+        (registration,) = router.blocking.registry.active.values()
+        upstream = registration.find_upstream()
+        assert upstream is not None
+        record = [upstream.stream.split(b":")[2], b"%d" % (FIRST_WAIT_INDEX + registration.id)]
+        async with stall_transaction(scene, client, TRANSACTION.replace("EXEC", "LPOP {b}q; EXEC")):
+            (prepared,) = get_participant(scene.replica).prepared.values()
+            prepared[6] += encode_request([COMPLETION, b"0", b"2", *record, encode_request(JOB)])
+            scene.kill()
+            await trio.sleep(2 * SETTLE_SECONDS)
+        await send(client, "EXISTS {b}q")
+        assert workers.replies == {0: JOB}
+
+    play_with_workers(scenario)
+
+
+def test_a_batch_sees_the_end_of_a_chain_of_moves() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add(MOVE)
+        await workers.add("BLMOVE {c}taken {c}done LEFT RIGHT 0")
+        pipeline = parse(BATCH % f"{PUSH}; LLEN {{c}}done")
+        assert (await client.pipeline(pipeline))[-2] == 1
+
+    play_with_workers(scenario)
+
+
+def test_a_push_is_not_acknowledged_before_the_move_that_it_causes() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await send(client, WARM_UP)
+        await workers.add(MOVE)
+        scene.simulation.delay(scene.router.host, scene.master.host, 0.03)
+        await client.pipeline(parse(TRANSACTION))
+        assert await scene.cluster.call(scene.master, "LLEN", "{c}taken") == 1
+
+    play_with_workers(scenario)
+
+
+@pytest.mark.parametrize("delay", ["failover", "handover", "dead router", "timeout"])
+def test_a_successor_commits_once_the_waits_are_back(delay: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await send(client, WARM_UP)
+        other = await start_other_router(scene)
+        await workers.add("BLPOP {b}q 0.6" if delay == "timeout" else POP, 1, other)
+        expires = delay in ("failover", "handover")
+        ending = "PEXPIRE {b}q 10; EXEC" if expires else "EXEC"
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(resume_later, scene, other, delay != "dead router")
+            async with stall_transaction(scene, client, TRANSACTION.replace("EXEC", ending)):
+                other.freeze(True)
+                if delay == "handover":
+                    await scene.cluster.call(scene.replica, "CLUSTER", "FAILOVER")
+                    await trio.sleep(SETTLE_SECONDS)
+                else:
+                    scene.simulation.reset(scene.master.host, other.host)
+                    scene.kill()
+        assert await client.call("LLEN", "{b}q") == (not expires)
+        await send(client)
+        assert workers.replies.get(0) == (JOB if expires else None)
+
+    async def resume_later(scene: Scene, router: Process, resumes: bool) -> None:
+        successor = get_participant(scene.replica)
+        await scene.cluster.wait_until(lambda: successor.is_active)
+        await trio.sleep(1)
+        if resumes:
+            router.freeze(False)
+            await trio.sleep(0.6)
+            assert not successor.prepared
+
+    play_with_workers(scenario)
+
+
+def test_a_commit_serves_its_clients_although_writes_are_paused() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await send(client, WARM_UP)
+        await workers.add(POP)
+        async with stall_transaction(scene, client, TRANSACTION):
+            await scene.cluster.call(scene.master, "CLIENT", "PAUSE", 60_000, "WRITE")
+        await send(client)
+        assert workers.replies == {0: JOB}
 
     play_with_workers(scenario)
 
@@ -138,16 +297,11 @@ def test_a_signal_that_expires_during_a_slow_commit_is_delivered(fails_over: boo
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         await send(client, WARM_UP)
         await workers.add(POP, 2)
-        other = await freeze_other_master(scene, client)
-        async with trio.open_nursery() as nursery:
-            release = TRANSACTION.replace("EXEC", "PEXPIRE {b}q 10; EXEC")
-            nursery.start_soon(client.pipeline, parse(release))
-            await trio.sleep(0.1)
-            assert get_participant(scene.replica).prepared
+        release = TRANSACTION.replace("EXEC", "PEXPIRE {b}q 10; EXEC")
+        async with stall_transaction(scene, client, release):
             assert not workers.replies
             if fails_over:
                 scene.kill()
-            other.freeze(False)
         await scene.cluster.wait_until(lambda: bool(workers.replies))
         await send(client, "RPUSH {b}q next")
         assert workers.replies == {0: JOB, 1: [b"{b}q", b"next"]}
@@ -186,9 +340,8 @@ def test_a_failover_neither_loses_nor_doubles_an_element(loss: str, request_: st
     play_with_workers(scenario)
 
 
-@pytest.mark.parametrize("pipeline", [PUSH, TRANSACTION])
 @pytest.mark.parametrize("end", ["timeout", "unblock"])
-def test_a_pop_wins_against_a_later_end_of_the_wait(end: str, pipeline: str) -> None:
+def test_a_pop_wins_against_a_later_end_of_the_wait(end: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         async def unblock() -> None:
             with scene.connect() as admin:
@@ -199,7 +352,7 @@ def test_a_pop_wins_against_a_later_end_of_the_wait(end: str, pipeline: str) -> 
         blocked = await read_blocked_id(client)
         scene.replica.freeze(True)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(client.pipeline, parse(pipeline))
+            nursery.start_soon(client.pipeline, parse(PUSH))
             await trio.sleep(0.05)
             if end == "unblock":
                 nursery.start_soon(unblock)
@@ -217,16 +370,12 @@ def test_a_push_does_not_wait_for_the_locked_destination_of_a_move() -> None:
         await send(client, WARM_UP)
         await workers.add(MOVE)
         await workers.add("BLPOP {c}taken {b}other 0")
-        other = await freeze_other_master(scene, client)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(client.pipeline, parse("MULTI; INCR {a}x; DEL {c}taken; EXEC"))
-            await trio.sleep(0.02)
+        async with stall_transaction(scene, client, "MULTI; INCR {a}x; DEL {c}taken; EXEC"):
             with scene.connect() as producer:
                 pushes = parse(f"RPUSH {{b}}other job; DEL {{b}}other; {PUSH}")
                 assert await producer.pipeline(pushes) == [1, 0, 1]
             assert get_participant(scene.master).prepared
             assert 0 not in workers.replies
-            other.freeze(False)
         await send(client)
         assert workers.replies == {0: b"job", 1: [b"{b}other", b"job"]}
 
@@ -235,8 +384,7 @@ def test_a_push_does_not_wait_for_the_locked_destination_of_a_move() -> None:
 
 def test_nothing_is_popped_for_a_silent_router() -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
-        other = scene.cluster.start_router("other")
-        await scene.cluster.order(other, "PING")
+        other = await start_other_router(scene)
         await workers.add(POP, 1, other)
         await workers.add(POP)
         other.freeze(True)

@@ -1,4 +1,4 @@
-"""CLUSTER AWAIT_KEYS, AWAIT_ACKS and AWAIT_CANCEL, with which a router's clients wait at a node.
+"""CLUSTER AWAIT_KEYS and its relatives, with which a router's clients wait at a node.
 
 None of them blocks, so all waits of a router can share a connection. The router gives each wait an
 ID, by which the node's push messages refer to it (`cluster/managed/waits/messages.py`). A
@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.managed.commands.family import refuse_unmanaged
+from sentrio.cluster.managed.waits.departures import Departures
 from sentrio.cluster.managed.waits.messages import report
 from sentrio.cluster.managed.waits.queues import WaitQueues
 from sentrio.cluster.managed.waits.waiter import RemoteWaiter
@@ -31,11 +32,18 @@ FLAGS: Final = "admin noscript no_multi skip_monitor skip_slowlog"
 
 
 class WaiterRegistry(Component):
-    """Keeps the waits of routers' clients. ``queues`` is None on an unmanaged node."""
+    """Keeps the waits of routers' clients. On an unmanaged node, the optional parts are None."""
 
-    def __init__(self, engine: Engine, queues: WaitQueues | None, acks: Acknowledgements) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        queues: WaitQueues | None,
+        departures: Departures | None,
+        acks: Acknowledgements,
+    ) -> None:
         super().__init__(engine)
         self._queues = queues
+        self._departures = departures
         self._acks = acks
         # The waits for acknowledgements by connection and ID, each with its last reported counts.
         self._conditions: dict[tuple[Session, int], tuple[WaitCondition, list[int]]] = {}
@@ -74,6 +82,7 @@ class WaiterRegistry(Component):
         -5,
         f"readonly {FLAGS}",
         keys=[keys_counted("RO", 3)],
+        traits="registers_wait",
         since="8.8.0",
         complexity="O(N) for N keys",
         summary="Serves or wakes a router's blocked client when one of its keys has data.",
@@ -86,7 +95,7 @@ class WaiterRegistry(Component):
 
         With WAKE, the node only reports which of the keys has data. With ``AS user proof protocol
         modes``, it executes the command if it can. The keys are then all of the command's, so that
-        no client joins a queue while a transaction is changing one of them.
+        no new client joins a queue while a transaction is changing one of them.
 
         The reply is an array: 1 if there is data for earlier clients only and otherwise 0, followed
         by XREAD's IDs with ``$`` resolved.
@@ -141,9 +150,27 @@ class WaiterRegistry(Component):
         link = queues.hear_from(ctx)
         for wait_id in [integer(word) for word in argv[2:]]:
             self._conditions.pop((ctx, wait_id), None)
+            queues.expected.discard(wait_id)
             waiter = link.waiters.get(wait_id)
             if waiter is not None:
                 queues.cancel(waiter)
+        return OK
+
+    @GROUP.command(
+        "cluster|await_abandon",
+        5,
+        f"loading stale allow_busy {FLAGS}",
+        since="8.8.0",
+        complexity="O(1)",
+        summary="Tells a node that a router's blocked client has left.",
+        syntax="stream:string id:integer last-id:integer",
+        doc_flags=("syscmd",),
+    )
+    def await_abandon(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Stop serving the wait ``id`` of a stream. ``last-id`` is the router's highest so far."""
+        if self._departures is None:
+            raise refuse_unmanaged(self.engine)
+        self._departures.add(argv[2], integer(argv[3]), integer(argv[4]))
         return OK
 
     @GROUP.command(

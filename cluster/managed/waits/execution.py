@@ -9,12 +9,18 @@ from functools import partial
 from sentrio.cluster.managed.waits.messages import FIRST_WAIT_INDEX, send_reply
 from sentrio.cluster.managed.waits.waiter import RemoteWaiter
 from sentrio.cluster.transactions.protocol.locks import LockTable, key_lock
-from sentrio.cluster.transactions.protocol.state import TransactionPart
-from sentrio.cluster.transactions.shard.in_place import InPlaceWrites
 from sentrio.cluster.transactions.shard.scratch import make_session
 from sentrio.node.engine.admission import check_rights
 from sentrio.node.engine.engine import Engine
-from sentrio.node.engine.guards import STAGE_MEMORY, STAGE_PAUSE, STAGE_REPLICA, STAGE_SHUTDOWN
+from sentrio.node.engine.guards import (
+    STAGE_MEMORY,
+    STAGE_MIGRATION,
+    STAGE_PAUSE,
+    STAGE_REPLICA,
+    STAGE_ROUTE,
+    STAGE_SHUTDOWN,
+    STAGE_SYNC,
+)
 from sentrio.node.engine.impersonation import Impersonation
 from sentrio.node.engine.meter import OVERSIZED, is_oversized
 from sentrio.node.engine.proxies import CROWDED
@@ -30,7 +36,7 @@ class WaitExecutor:
     The methods return the encoded reply, b"" if the command has found nothing, or None if it may
     not run now. The router then sends it as an ordinary request, which can wait or be redirected.
 
-    ``log_record`` logs the result of :func:`make_record`.
+    ``log_record`` logs a completion record: a stream's name, an index, and the reply.
     """
 
     def __init__(
@@ -38,14 +44,12 @@ class WaitExecutor:
         engine: Engine,
         tracking: Tracking,
         locks: LockTable,
-        in_place: InPlaceWrites,
         log_record: Callable[[list[bytes]], None],
     ) -> None:
         self.log_record = log_record
         self._engine = engine
         self._tracking = tracking
         self._locks = locks
-        self._in_place = in_place
         self._session = make_session(engine)
 
     def list_locked(self, keys: list[bytes], is_write: bool) -> list[bytes]:
@@ -58,35 +62,40 @@ class WaitExecutor:
     def run(self, waiter: RemoteWaiter, argv: list[bytes]) -> bytes | None:
         """Execute a request on unlocked keys, and send the reply.
 
-        The changes and the completion record are logged atomically. If there is a reply, the client
-        stays claimed, and the caller must remove it from its queues.
+        The changes and the completion record are logged atomically, and with the running commit if
+        there is one. If there is a reply, the caller must remove the client from its queues.
         """
-        waiter.is_claimed = True  # an eviction or the command itself may serve the queue again
+        waiter.is_running = True  # an eviction or the command itself may serve the queue again
         wire: bytes | None = None
-        if self._ask_guards(waiter, argv, STAGE_SHUTDOWN, STAGE_PAUSE) is None:
-            propagation = self._engine.propagation
+        propagation = self._engine.propagation
+        if propagation.in_unit:
+            if self._may_join_commit(waiter, argv):
+                wire = self._deliver(waiter, argv)
+        elif self._ask_guards(waiter, argv, STAGE_SHUTDOWN, STAGE_PAUSE) is None:
             propagation.begin_unit()
             try:
-                wire = self._call(waiter, argv, None)
-                if wire:
-                    send_reply(waiter.link.session, waiter.id, wire)
-                    if waiter.is_write:
-                        self.log_record(make_record(waiter, wire))
-                propagation.settle_background()
+                wire = self._deliver(waiter, argv)
             finally:
                 propagation.end_unit()
-        waiter.is_claimed = bool(wire)
+        waiter.is_running = False
         return wire
 
-    def run_in_transaction(
-        self, waiter: RemoteWaiter, argv: list[bytes], part: TransactionPart
-    ) -> bytes | None:
-        """Execute a request as a step of the transaction that has locked its keys."""
-        waiter.is_claimed = True
-        wire: bytes | None = None
-        if self._ask_guards(waiter, argv, STAGE_MEMORY, STAGE_REPLICA) is None:
-            wire = self._call(waiter, argv, part)
-        waiter.is_claimed = bool(wire)
+    def _may_join_commit(self, waiter: RemoteWaiter, argv: list[bytes]) -> bool:
+        # The check of memory could evict a key that the commit has yet to change. A pause lets the
+        # commit change its own keys, but no others.
+        last = STAGE_PAUSE if len(waiter.arguments.keys) > 1 else STAGE_MIGRATION
+        return (
+            self._ask_guards(waiter, argv, STAGE_SHUTDOWN, STAGE_ROUTE) is None
+            and self._ask_guards(waiter, argv, STAGE_SYNC, last) is None
+        )
+
+    def _deliver(self, waiter: RemoteWaiter, argv: list[bytes]) -> bytes | None:
+        wire = self._call(waiter, argv)
+        if wire:
+            send_reply(waiter.link.session, waiter.id, wire)
+            if waiter.is_write:
+                self.log_record(_make_record(waiter, wire))
+        self._engine.propagation.settle_background()
         return wire
 
     def is_refused(self, waiter: RemoteWaiter) -> bool:
@@ -103,9 +112,7 @@ class WaitExecutor:
             engine.blocking.cancel(session.blocked)
         return refusal
 
-    def _call(
-        self, waiter: RemoteWaiter, argv: list[bytes], part: TransactionPart | None
-    ) -> bytes | None:
+    def _call(self, waiter: RemoteWaiter, argv: list[bytes]) -> bytes | None:
         engine, session, link = self._engine, self._session, waiter.link.session
         reply = self._act_as(waiter, argv)
         if reply is None:
@@ -113,7 +120,7 @@ class WaitExecutor:
             gated, touches_keys = engine.gated, keyspace.touches_keys
             engine.gated, keyspace.touches_keys = session, not session.gate & GATE_NO_TOUCH
             try:
-                reply = self._call_handler(waiter, argv, part)
+                reply = self._call_handler(waiter, argv)
             finally:
                 engine.gated, keyspace.touches_keys = gated, touches_keys
         if reply is CROWDED:
@@ -141,20 +148,15 @@ class WaitExecutor:
         denial = check_rights(session, waiter.command, argv, b"toplevel")
         return None if denial is None else Error(b"NOPERM " + denial.explain(session.user.name))
 
-    def _call_handler(
-        self, waiter: RemoteWaiter, argv: list[bytes], part: TransactionPart | None
-    ) -> Reply:
+    def _call_handler(self, waiter: RemoteWaiter, argv: list[bytes]) -> Reply:
         engine, session, command = self._engine, self._session, waiter.command
-        if part is not None:
-            return self._in_place.write(part, session, command, argv)
         if waiter.is_write:
             return engine.call(session, command, argv)
         read = partial(engine.call, session, command, argv)
         return engine.offloading.run_step(waiter.link.session, session, command, argv, read, False)
 
 
-def make_record(waiter: RemoteWaiter, wire: bytes) -> list[bytes]:
-    """Return the completion record of a wait: its stream's name, its index, and the reply."""
+def _make_record(waiter: RemoteWaiter, wire: bytes) -> list[bytes]:
     stream = waiter.link.session.stream
     assert stream is not None
     index = b"%d" % (FIRST_WAIT_INDEX + waiter.id)

@@ -20,6 +20,7 @@ from typing import Final
 
 from sentrio.cluster.managed.waits.execution import WaitExecutor
 from sentrio.cluster.managed.waits.messages import MAX_SILENCE_NS, report
+from sentrio.cluster.managed.waits.pushes import RemainingChanges
 from sentrio.cluster.managed.waits.waiter import QueueName, RemoteWaiter, RouterLink
 from sentrio.cluster.protocol.state import State
 from sentrio.node.engine.blocking_arguments import CONSUMER_GROUP, LIST, SORTED_SET, STREAM
@@ -88,8 +89,9 @@ class WaitQueue:
         supply = self.measure_supply() - self.reserved - withheld if at < len(waiters) else 0
         while supply > 0 and at < len(waiters):
             waiter = waiters[at][1]
-            if not waiter.is_claimed and waiter.places[self.name][1] <= supply:
-                return waiter
+            if waiter.places[self.name][1] <= supply:
+                if not (waiter.is_running or waiter.is_abandoned):
+                    return waiter
             at += 1
         return None
 
@@ -103,20 +105,31 @@ class WaitQueues:
         self.count = 0  # the clients that are in a queue
         # How many of the commands that this node may execute use each key, in any database.
         self.used_keys: dict[bytes, int] = {}
+        # The IDs of the previous master's waits that a commit needs, until their routers name them.
+        self.expected: set[int] = set()
+        self.on_link: list[Callable[[RouterLink], None]] = []  # called with each new link
         self._engine = engine
         self._executor = executor
         self._state = state
         self._links: dict[Session, RouterLink] = {}
         self._locked: dict[QueueName, None] = {}
+        self._served_keys: dict[tuple[Database, bytes], None] = {}  # by the running commit
         self._checked_ns = 0
 
     # The routers' requests.
 
-    def hear_from(self, session: Session) -> RouterLink:
-        """Note that a router is alive, and return its link."""
+    def ensure_link(self, session: Session) -> RouterLink:
+        """Return the link for a router's connection."""
         link = self._links.get(session)
         if link is None:
             link = self._links[session] = RouterLink(session)
+            for notify in self.on_link:
+                notify(link)
+        return link
+
+    def hear_from(self, session: Session) -> RouterLink:
+        """Note that a router is alive, and return its link."""
+        link = self.ensure_link(session)
         link.silent_ns = 0
         return link
 
@@ -126,6 +139,10 @@ class WaitQueues:
         ``is_new`` means that the command has never run. Return whether the client has to wait
         although a key has enough data.
         """
+        waiter.link.forget_abandoned(waiter.id)
+        # An expected command has run at the previous master, even if its router does not know that.
+        is_new = is_new and waiter.id not in self.expected and not waiter.is_abandoned
+        self.expected.discard(waiter.id)
         earlier = waiter.link.waiters.get(waiter.id)
         if earlier is not None:
             self.remove(earlier)
@@ -160,23 +177,22 @@ class WaitQueues:
         is_outranked = False
         for queue in queues:
             value = _find_value(queue.db, queue.key)
-            if is_new and value is not None and not isinstance(value, TYPES[queue.name[2]]):
+            if self._executor.list_locked([queue.key], False):
+                self._locked[queue.name] = None
+            elif is_new and value is not None and not isinstance(value, TYPES[queue.name[2]]):
                 self._wake(waiter, queue, False)  # as in Redis, only a new command gets WRONGTYPE
             elif queue.measure_supply() >= waiter.places[queue.name][1]:
                 is_outranked = True
                 if waiter.is_write:
                     self.serve(queue.name, None)
                 else:
-                    self._serve_waiter(waiter, queue, None)
+                    self._serve_waiter(waiter, queue, None, None)
             if not waiter.places:
                 return False
         return is_outranked
 
     def cancel(self, waiter: RemoteWaiter) -> None:
-        """Give a wait back to its router, unless a transaction that has claimed it commits."""
-        if waiter.is_claimed:
-            waiter.is_cancelled = True
-            return
+        """Give a wait back to its router."""
         if waiter.places:
             report(waiter.link.session, waiter.id, [])
         self.remove(waiter)
@@ -187,19 +203,18 @@ class WaitQueues:
         """Forget a router's clients. The periodic check passes their reservations on."""
         link = self._links.pop(session, None)
         if link is not None:
-            link.is_closed = True
             for waiter in list(link.waiters.values()):
-                waiter.is_cancelled = True
-                if not waiter.is_claimed:
-                    self.remove(waiter)
+                self.remove(waiter)
 
     # Serving clients.
 
-    def serve(self, name: QueueName, overdue: RouterLink | None) -> None:
+    def serve(
+        self, name: QueueName, overdue: RouterLink | None, remaining: RemainingChanges | None = None
+    ) -> None:
         """Serve as many of a queue's first clients as its unreserved data allow.
 
         The clients of the router ``overdue`` reserve nothing. Otherwise each client of a frozen
-        router would delay the data in turn.
+        router would delay the data in turn. ``remaining`` is given in the middle of a commit.
         """
         queue = self.queues.get(name)
         if queue is None:
@@ -209,22 +224,43 @@ class WaitQueues:
             return
         waiter = queue.find_next(None)
         while waiter is not None:
-            self._serve_waiter(waiter, queue, overdue)
+            self._serve_waiter(waiter, queue, overdue, remaining)
             waiter = queue.find_next(waiter)
 
     def note_commit(self) -> None:
-        """Have the engine serve, after the running commit, the queues whose keys were locked."""
+        """Mark the queues whose keys were locked as ready."""
         while self._locked:
             name = self._locked.popitem()[0]
             name[0].signal_ready(name[1])
 
+    def serve_ready(self, remaining: RemainingChanges | None) -> None:
+        """Serve the queues for which the running commit has brought data so far.
+
+        Their keys stay ready for the clients that block directly, which the engine serves later.
+        """
+        keyspace = self._engine.keyspace
+        while keyspace.ready:
+            ready, keyspace.ready = dict.fromkeys(keyspace.ready), []
+            self._served_keys.update(ready)
+            for name in ready:
+                for queue in list(self.by_key.get(name, [])):
+                    self.serve(queue.name, None, remaining)
+        if remaining is None and self._served_keys:
+            keyspace.ready, self._served_keys = list(self._served_keys), {}
+
     def _serve_waiter(
-        self, waiter: RemoteWaiter, queue: WaitQueue, overdue: RouterLink | None
+        self,
+        waiter: RemoteWaiter,
+        queue: WaitQueue,
+        overdue: RouterLink | None,
+        remaining: RemainingChanges | None,
     ) -> None:
         executor, link = self._executor, waiter.link
         wire: bytes | None = None
         if waiter.may_run_here:
             locked = executor.list_locked(waiter.arguments.keys, waiter.is_write)
+            if remaining is not None and waiter.is_write:
+                locked += remaining.list_conflicts(waiter)
             if queue.key not in locked and (argv := waiter.omit_keys(locked)):
                 wire = executor.run(waiter, argv)
         if wire:

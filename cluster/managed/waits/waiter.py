@@ -21,13 +21,14 @@ class RouterLink:
         self.session = session
         self.waiters: dict[int, RemoteWaiter] = {}
         self.silent_ns = 0
-        self.is_closed = False
+        # The IDs of waits whose clients have left, each with the router's highest ID at the time.
+        self.abandoned: dict[int, int] = {}
 
-    def disconnect(self) -> None:
-        """Close the connection, so that the router fetches its completion records."""
-        self.session.killed = True
-        if self.session.wake is not None:
-            self.session.wake()
+    def forget_abandoned(self, wait_id: int) -> None:
+        """Drop the departures whose cancellations preceded the registration with this ID."""
+        abandoned = self.abandoned
+        while abandoned and abandoned[oldest := next(iter(abandoned))] < wait_id:
+            del abandoned[oldest]
 
     @property
     def is_silent(self) -> bool:
@@ -50,8 +51,7 @@ class RemoteWaiter:
       command has keys on other shards too, so that only the router can execute it.
     - ``places``: for each queue that it is in, the position of the key in the command, and the
       smallest supply that serves it.
-    - ``is_claimed``: its command is running, or has run in a transaction that has not ended.
-    - ``is_cancelled``: its router has cancelled the wait while it was claimed.
+    - ``is_running``: its command is being executed.
     """
 
     def __init__(
@@ -73,8 +73,17 @@ class RemoteWaiter:
         self.is_write = arguments.kind != STREAM
         self.places: dict[QueueName, tuple[int, int]] = {}
         self.reserved_in: QueueName | None = None
-        self.is_claimed = False
-        self.is_cancelled = False
+        self.is_running = False
+
+    @property
+    def is_abandoned(self) -> bool:
+        """True if the client has left, so that its cancellation is on its way."""
+        return self.id in self.link.abandoned
+
+    @property
+    def destinations(self) -> list[bytes]:
+        """The key that a move adds to, or no key."""
+        return self.arguments.keys[len(self.arguments.awaited) :]
 
     @property
     def may_run_here(self) -> bool:
@@ -94,8 +103,7 @@ class RemoteWaiter:
     def omit_keys(self, locked: list[bytes]) -> list[bytes]:
         """Return the request without some keys, or [] if the request needs one of those keys.
 
-        A key that a transaction has locked has no data for the client yet. Had the transaction
-        brought any, it would have claimed the client.
+        A key that a transaction has locked has no data for the client before the commit.
         """
         arguments = self.arguments
         if not locked:

@@ -22,7 +22,7 @@ from sentrio.cluster.router.administration.peers import Peers, find_id_base
 from sentrio.cluster.router.call import Call
 from sentrio.cluster.router.client import Client, Handlers
 from sentrio.cluster.router.planning.scripts import ScriptPlans
-from sentrio.cluster.router.sessions.blocking.registry import GRACE_MS
+from sentrio.cluster.router.sessions.blocking.wait_machine import GRACE_MS
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import NO_NODE

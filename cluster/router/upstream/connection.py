@@ -140,6 +140,8 @@ class PipelinedConnection:
         "_unacknowledged_bytes",
         "_reads_end",
         "_known_receipts",
+        "_last_notice",
+        "_pauses",
         "_identity",
     )
 
@@ -183,6 +185,8 @@ class PipelinedConnection:
         # this connection. Reads may be in flight until this many requests have been answered.
         self._reads_end = 0
         self._known_receipts = 0  # how many of the router's receipts the node has had
+        self._last_notice = 0  # the serial of the last of `target.notices` that it has sent
+        self._pauses = 0  # the calls of `pause` that `resume` has not undone
         self._identity = ROUTER.wire  # as whom the node executes the next request
 
     @property
@@ -236,9 +240,7 @@ class PipelinedConnection:
         argv = [b"CLUSTER", b"COMPLETIONS", b"ACK", b"%d" % self._acknowledged]
         if kept:
             argv += [b"KEEP", *[b"%d" % index for index in kept]]
-        request = Request(argv, 0, True, 0)
-        request.pinned = True
-        return request
+        return _make_pinned(argv)
 
     def _prepare_stream(self) -> None:
         """Put an acknowledgement of the received replies before the queued requests, if it is due.
@@ -315,12 +317,27 @@ class PipelinedConnection:
 
     def _pass_receipts_on(self) -> None:
         receipts = self.transport.receipts
-        request = Request(receipts.make_request(self._known_receipts), 0, True, 0)
-        request.pinned = True
+        self._prepend(_make_pinned(receipts.make_request(self._known_receipts)))
         self._known_receipts = receipts.count
-        self._prepend(request)
 
     # Sending and receiving.
+
+    def pause(self) -> None:
+        """Keep all requests queued until the matching call of :meth:`resume`."""
+        self._pauses += 1
+
+    def resume(self) -> None:
+        """Undo one call of :meth:`pause`."""
+        self._pauses -= 1
+        self.transport.to_flush.append(self)
+
+    def _pass_notices_on(self) -> None:
+        notices = self.target.notices
+        for serial in reversed(notices):
+            if serial <= self._last_notice:
+                break
+            self._prepend(_make_pinned(notices[serial]))
+        self._last_notice = self.target.last_notice
 
     def post(self, request: Request) -> None:
         """Queue a request. It is sent at the next flush, together with other queued requests."""
@@ -349,13 +366,15 @@ class PipelinedConnection:
         wire = self._wire
         if wire is None or self._unsent is not None or not self.queue or self.is_stopped:
             return
-        if self.target.arriving_waits and self._yields_to_waits():
+        if self._pauses or (self.target.arriving_waits and self._yields_to_waits()):
             return
         if self._answered == len(self._sent):
             self.last_read_ns = self.transport.engine.ended_ns
         if self.stream:
             if self._known_receipts != self.transport.receipts.count:
                 self._pass_receipts_on()
+            if self._last_notice != self.target.last_notice:
+                self._pass_notices_on()
             self._prepare_stream()
         data = self._encode_queue()
         self._sent.extend(self.queue)
@@ -535,3 +554,10 @@ class PipelinedConnection:
     def _after_replies(self) -> None:
         """Continue after all replies that have arrived were passed on."""
         raise NotImplementedError
+
+
+def _make_pinned(argv: list[bytes]) -> Request:
+    """Return a request of the connection itself, whose reply is ignored."""
+    request = Request(argv, 0, True, 0)
+    request.pinned = True
+    return request

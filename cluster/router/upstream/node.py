@@ -27,6 +27,8 @@ class UpstreamNode:
         "has_missed_probe",
         "silent_since_ns",
         "arriving_waits",
+        "notices",
+        "last_notice",
     )
 
     def __init__(self, host: str, port: int) -> None:
@@ -41,6 +43,17 @@ class UpstreamNode:
         # The blocked commands that are following their slots to this node. Requests for data are
         # not sent until these commands have arrived, or they would miss the data.
         self.arriving_waits = 0
+        self.notices: dict[int, list[bytes]] = {}  # by serial number, in ascending order
+        self.last_notice = 0
+
+    def add_notice(self, argv: list[bytes]) -> int:
+        """Have each connection for data send a request before its next ones. Return its serial.
+
+        The caller deletes the request from ``notices`` once the node is known to have acted on it.
+        """
+        self.last_notice += 1
+        self.notices[self.last_notice] = argv
+        return self.last_notice
 
     def __repr__(self) -> str:
         return f"{self.host}:{self.port}"

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Final
 from sentrio.cluster.member.slot_moves.dialer import MigrationDialer, Rejected
 from sentrio.cluster.transactions.protocol.locks import (
     Locks,
-    key_lock,
 )
 from sentrio.cluster.transactions.protocol.messages import (
     COMMIT,
     ENDING_INDEX,
     FIRST_STEP,
     GRANTED,
+    IS_ABSENT,
     IS_COMMITTED,
     IS_COMMITTING,
     IS_ELSEWHERE,
@@ -77,6 +77,7 @@ if TYPE_CHECKING:
 # transaction's coordinator is timed out, because its requests may simply be unread.
 STALL_MS: Final = COORDINATOR_TIMEOUT_MS // 2
 MAX_QUESTIONS: Final = 1_000  # the most transactions in one CLUSTER TRANSACTION_STATUS
+COMMIT_DELAYED: Final = b"-TRYAGAIN The new master is waiting for its blocked clients\r\n"
 
 
 class ShardTransactions(TaskComponent):
@@ -137,6 +138,7 @@ class ShardTransactions(TaskComponent):
         self._guard = LockGuard(
             engine, cluster.redirector, self.participant, in_place, self._long_scripts
         )
+        self.wait_checks = self._guard.wait_checks
         self._is_guarding = False
         self._is_loaded = False
         # True while a commit may be running. A transaction may then have released its locks, but
@@ -180,6 +182,9 @@ class ShardTransactions(TaskComponent):
         is_master = self._is_loaded and not self._node.replication.role.is_replica
         if is_master and not participant.is_active:
             participant.begin(self._now())
+            for part in participant.parts.values():
+                for observer in self.workspace.observers:
+                    observer.inherit(part)
             self._expirations.restart()
             if participant.parts or participant.outcomes:
                 self._start_guarding()
@@ -206,6 +211,8 @@ class ShardTransactions(TaskComponent):
         ``obstacle`` is the encoded error that explains why the requested locks are unavailable, or
         b"".
         """
+        if request.ending == COMMIT and self._is_commit_delayed(request.txid):
+            return COMMIT_DELAYED
         if not self._is_guarding:
             self._start_guarding()
         if link.is_proxy and self._may_reply_early(link, request):
@@ -269,6 +276,12 @@ class ShardTransactions(TaskComponent):
             session.marks.next |= ACCESS_WRITE  # it fails if too few replicas are left meanwhile
         return state
 
+    def _is_commit_delayed(self, txid: bytes) -> bool:
+        part = self.participant.parts.get(txid)
+        if part is None or part.link:
+            return False
+        return any(observer.delays_commit(part) for observer in self.workspace.observers)
+
     def summarize_writes(self, part: TransactionPart, limit: int) -> list[bytes]:
         """Return a part's first ``limit`` writes, each as a command's name and one key, if any."""
         writes: list[bytes] = []
@@ -291,15 +304,8 @@ class ShardTransactions(TaskComponent):
 
     # Locks.
 
-    def try_to_lock_key(self, part: TransactionPart, key: bytes, is_exclusive: bool) -> bool:
-        """Add a key to the locks of an open part. Return False if it is taken, or not served."""
-        lock = key_lock(key)
-        if self.participant.locks.held[part.txid].get(lock):
-            return True
-        return self.may_lock({lock: is_exclusive}) and self._try_to_lock(part, lock, is_exclusive)
-
-    def _try_to_lock(self, part: TransactionPart, lock: int, is_exclusive: bool = True) -> bool:
-        table, locks = self.participant.locks, {lock: is_exclusive}
+    def _try_to_lock(self, part: TransactionPart, lock: int) -> bool:
+        table, locks = self.participant.locks, {lock: True}
         if lock not in table.held[part.txid] and self.has_expired_keys(locks, part.time):
             return False
         return table.acquire(part.txid, locks)
@@ -449,7 +455,7 @@ class ShardTransactions(TaskComponent):
         self.workspace.in_place.undo(part.txid)
         self.workspace.transfers.discard(part)
         for observer in self.workspace.observers:
-            observer.discard(part, self.participant.is_active or not part.slots)
+            observer.discard(part)
         self._guard.is_due = True
 
     def append(self, entry: bytes) -> None:
@@ -488,7 +494,8 @@ class ShardTransactions(TaskComponent):
         self._may_be_committing = True
         try:
             for (slot, txid), state in zip(questions, states, strict=False):
-                self.participant.learn(slot, txid, state, self._now())
+                if state == IS_ABSENT or not self._is_commit_delayed(txid):
+                    self.participant.learn(slot, txid, state, self._now())
         finally:
             self._may_be_committing = False
         self._pass_locks_on()

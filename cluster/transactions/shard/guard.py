@@ -3,6 +3,7 @@
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import Enum, auto
 from typing import Final
 
@@ -107,6 +108,8 @@ class LockGuard:
     ) -> None:
         self.waiting: dict[Session, _Reservation] = {}
         self.is_due = False
+        # Each takes a request that registers a wait, and its keys. True lets it pass their locks.
+        self.wait_checks: list[Callable[[list[bytes], list[bytes]], bool]] = []
         self._listings: dict[Session, int] = {}  # the serials of waiting SNAPSHOT commands
         # The coordinators whose next request has let waiting requests go first, as it may once.
         self._yielded: dict[Session, Wait] = {}
@@ -186,6 +189,9 @@ class LockGuard:
             return None
         keys = self._redirector.list_keys(command, argv)
         if keys:
+            if command.traits & traits.REGISTERS_WAIT:
+                if any(check(argv, keys) for check in self.wait_checks):
+                    return None
             return self._find_key_conflict(session, command, keys)
         if command.traits & traits.SNAPSHOT:
             session.marked_requests = 0  # writes have not been kept in order since the mark

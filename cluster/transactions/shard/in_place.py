@@ -39,7 +39,11 @@ EFFECT: Final = b"effect"  # a single-slot command that a write would have logge
 EVENT: Final = b"event"  # a key and an event that a command has emitted
 PUBLICATION: Final = b"message"  # a PUBLISH or SPUBLISH whose reply has already been given
 METADATA: Final = b"metadata"  # the chunks of a revision of the modules' metadata
-COMPLETION: Final = b"completion"  # the recorded reply of a blocked client that the part has served
+BOUNDARY: Final = b"boundary"  # a marker between two requests, where blocked clients are served
+WAITS: Final = b"waits"  # the last marker, with the IDs of the waits that the part has data for
+# The recorded reply of a blocked client. Only the parts of older builds have this kind, because
+# those builds served the client before the prepare.
+COMPLETION: Final = b"completion"
 
 WORD_BYTES: Final = 48  # the memory overhead of each argument
 # If applying a part's changes again has taken more than MIN_REDO_NS, the part may run undisturbed
@@ -54,9 +58,14 @@ def add_change(
     """Append a change to this shard's part of a transaction, and count the change's memory."""
     for word in words:
         part.size += len(word) + WORD_BYTES
-    if kind not in (EFFECT, EVENT, COMPLETION):
+    if kind not in (EFFECT, EVENT, BOUNDARY, WAITS):
         part.needs_commit = True
     part.changes.append([kind, b"%d" % db if db else b"0", b"3" if protocol == 3 else b"2", *words])
+
+
+def add_marker(part: TransactionPart, kind: bytes, text: bytes) -> None:
+    """Append a marker to a part. It is an ECHO, because older builds execute unknown kinds."""
+    add_change(part, kind, 0, 2, [b"ECHO", text])
 
 
 def add_event(part: TransactionPart, event: KeyspaceEvent) -> None:

@@ -13,19 +13,34 @@ from sentrio.node.services.routed_subscribers import CHANNEL
 def list_publications(part: TransactionPart, pubsub: PubSub) -> list[tuple[int, int, bytes, bytes]]:
     """Return the rank, kind, channel and text of each message that the commit will publish."""
     found: list[tuple[int, int, bytes, bytes]] = []
-    events = pubsub.events
     rank = 0
     for at, change in enumerate(part.changes):
         rank = part.ranks.get(at, rank)
         if change[0] == PUBLICATION:
             found.append((rank, find_kind(change[3]), change[4], change[5]))
-        elif change[0] == EVENT and events is not None and pubsub.routed.note_event():
-            db = pubsub.engine.keyspace.databases[int(change[1])]
-            for event in decode_events(db, change[3], change[4:]):
-                if event.event_class & events.event_classes:
-                    for channel, text in events.list_messages(event):
-                        found.append((rank, CHANNEL, channel, text))
+        elif change[0] == EVENT and pubsub.events is not None and pubsub.routed.note_event():
+            for channel, text in _list_event_messages(change, pubsub):
+                found.append((rank, CHANNEL, channel, text))
     return found
+
+
+def has_subscribed_events(part: TransactionPart, first: int, pubsub: PubSub) -> bool:
+    """Return whether a client would get an event among the changes from index ``first`` on."""
+    for change in part.changes[first:]:
+        if change[0] == EVENT:
+            for channel, text in _list_event_messages(change, pubsub):
+                if pubsub.count_receivers([b"PUBLISH", channel, text]):
+                    return True
+    return False
+
+
+def _list_event_messages(change: list[bytes], pubsub: PubSub) -> list[tuple[bytes, bytes]]:
+    events, db = pubsub.events, pubsub.engine.keyspace.databases[int(change[1])]
+    messages: list[tuple[bytes, bytes]] = []
+    for event in decode_events(db, change[3], change[4:]):
+        if events is not None and event.event_class & events.event_classes:
+            messages += events.list_messages(event)
+    return messages
 
 
 def order_changes(part: TransactionPart) -> list[int]:

@@ -57,12 +57,14 @@ from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.events import decode_events
 from sentrio.cluster.transactions.shard.gathered import GatheredCommands
 from sentrio.cluster.transactions.shard.in_place import (
+    BOUNDARY,
     COMPLETION,
     DEFERRED,
     EFFECT,
     EVENT,
     METADATA,
     PUBLICATION,
+    WAITS,
     InPlaceWrites,
     add_change,
 )
@@ -183,13 +185,13 @@ class Workspace:
                 rank = convert_integer(ranks.pop()) if ranks else 0
                 request = rank // RANKS_PER_REQUEST
                 for observer in self.observers:
-                    observer.before_step(part, request, kind, words, not self._is_checked)
+                    observer.before_step(part, request, kind, words)
                 if rank:
                     part.ranks[len(part.changes)] = rank
                 has_deferred = has_deferred or kind == DEFER
                 self._execute_step(part, kind, words, replies, has_deferred)
                 for observer in self.observers:
-                    observer.after_step(part, request)
+                    observer.after_step(part, self._session.db, words, replies)
         finally:
             keyspace.now = now
             self._act_as(self._operator, b"")
@@ -582,7 +584,10 @@ class Workspace:
                 if at < applied and change[0] == EFFECT:
                     db = convert_integer(change[1])
                     engine.propagation.add_to_unit(db, change[3:])
-                elif change[0] != COMPLETION:
+                elif change[0] == BOUNDARY:
+                    for observer in self.observers:
+                        observer.pass_boundary(part, at)
+                elif change[0] not in (WAITS, COMPLETION):
                     self._routed.is_muted = len(part.slots) > 0 and change[0] in (
                         EVENT,
                         PUBLICATION,

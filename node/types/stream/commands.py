@@ -301,7 +301,7 @@ def propagate_acks(ctx: Session, name: bytes, references: ReferencePolicy) -> No
     -5,
     "write denyoom fast",
     keys=[key("RW update", notes="Counts as an update, since trimming deletes entries")],
-    traits="always_writes",
+    traits="always_writes appends",
     since="5.0.0",
     complexity="O(1), and O(N) for N entries that are trimmed.",
     summary="Appends an entry to a stream, which is created if it does not exist.",

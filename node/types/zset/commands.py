@@ -96,6 +96,7 @@ _ADD_OPTIONS: Final = {
     -4,
     "write denyoom fast",
     keys=[key("RW update")],
+    traits="sets_scores",
     since="1.2.0",
     complexity="O(log(N)) for each member, N members in the sorted set.",
     summary="Adds members to a sorted set, or changes their scores. Creates the set if necessary.",

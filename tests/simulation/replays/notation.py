@@ -22,6 +22,7 @@ ABBREVIATIONS: Final = (
     (r"\b[0-9a-f]{14,}([0-9a-f]{6})\b", r"\1"),  # IDs that contain a counter differ at the end
     (r" TRY [\d ]*", " "),  # the numbers of a transaction's locks
     (r" AT 2 .* TOKEN 1 (\d+) .* WRITE \d+", r" TOKEN \1 …"),  # its time, user and other options
+    (r"(AWAIT_KEYS|served) \d+(\d{4})", r"\1 \2"),  # the ID of a wait
     (r"\d{9,}(\d{4})", r"…\1"),  # clocks and tokens
 )
 

@@ -6,7 +6,10 @@ router sends them again when a node gives them back, or when their connection br
 
 A node may have popped an element just before the connection broke. Such a wait is therefore sent
 again only once the shard's completion records show that it was not served.
-`cluster/managed/commands/waiters.py` is the nodes' side.
+
+A push could overtake the cancellation of a client that has left, since they use different
+connections. So until the node has ended such a wait, each connection announces the departure before
+its next request. `cluster/managed/commands/waiters.py` is the nodes' side.
 """
 
 # Compiled by mypyc with -O2.
@@ -15,7 +18,12 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from sentrio.cluster.managed.waits.messages import FIRST_WAIT_INDEX, HEARTBEAT_INTERVAL_NS, SERVED
+from sentrio.cluster.managed.waits.messages import (
+    ABANDON,
+    FIRST_WAIT_INDEX,
+    HEARTBEAT_INTERVAL_NS,
+    SERVED,
+)
 from sentrio.cluster.router.encoded import read_items, read_number, read_text
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import UNCERTAIN
@@ -28,8 +36,6 @@ from sentrio.node.protocol import refusals, retries
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_error
 
-# How long after a client's timeout the router still waits for nodes that have not answered.
-GRACE_MS: Final = 1000
 # How long requests to a slot's new owner wait for the blocked commands of that slot. The former
 # owner may not give those back, or their keys may be locked until a request has been sent.
 MAX_ARRIVAL_NS: Final = 200_000_000
@@ -43,12 +49,15 @@ class Registration(Receiver):
         registry.last_id += 1
         self.id = registry.last_id
         self.slot = slot
-        self.is_recovering = False  # its connection has broken, and it may have been served
+        # The broken connection over which it may have been served, until the records are fetched.
+        self.broken: Upstream | None = None
+        self.is_displaced = False  # it has lost its connection, and no node has queued it since
         self._registry = registry
         self._identity = Identity(ROUTER_LOGIN, 3, db) if db else ROUTER
         self._request: Request | None = None  # the latest request, until it is answered
         self._upstream: Upstream | None = None  # the connection that has answered that request
         self._is_cancelled = False
+        self._notice: tuple[UpstreamNode, int] | None = None  # announces its client's departure
         registry.active[self.id] = self
 
     # What a subclass defines.
@@ -103,8 +112,8 @@ class Registration(Receiver):
         self._registry.postponed.pop(self, None)
         if self._request is not None:
             self._request.cancel()
-        self._request = self._upstream = None
-        self.is_recovering = self._is_cancelled = False
+        self._request = self._upstream = self.broken = None
+        self._is_cancelled = False
 
     def find_upstream(self) -> Upstream | None:
         """Return the connection over which a node may have got the registration."""
@@ -116,7 +125,7 @@ class Registration(Receiver):
 
         Otherwise one of the ``take_...`` methods is called when the node has decided.
         """
-        if self.is_recovering:
+        if self.broken is not None:
             return False
         upstream = self.find_upstream()
         if upstream is None:
@@ -126,15 +135,31 @@ class Registration(Receiver):
             if self._request is not None:
                 self._request.cancel()  # a redirect would lead it away from the cancellation
             self._registry.post(upstream, [*CANCEL, b"%d" % self.id])
-            if self.may_change_data():
-                upstream.flush()  # what the node pops for a client that has left is lost
         return upstream is None
+
+    def abandon(self) -> None:
+        """Tell the node that the client has left, ahead of all requests that are yet to be sent."""
+        upstream = self.broken or self.find_upstream()
+        if upstream is None or not upstream.stream:
+            return
+        upstream.flush()  # a client that has only closed its side may take what is already there
+        numbers = [b"%d" % self.id, b"%d" % self._registry.last_id]
+        serial = upstream.target.add_notice([*ABANDON, upstream.stream, *numbers])
+        self._notice = upstream.target, serial
+        # Other routers' pushes cannot wait, so the notice travels with a cancellation right now.
+        self._is_cancelled = False
+        self.cancel()
+        upstream.flush()
 
     def end(self, is_at_node: bool = True) -> None:
         """Stop waiting. Pass False if the node is known not to have the registration."""
         if self._registry.active.pop(self.id, None) is not None:
-            if is_at_node:
-                self.cancel()
+            if is_at_node and self.cancel() and self.is_displaced:
+                # A new master may be delaying a commit until it hears of this wait.
+                argv = [*CANCEL, b"%d" % self.id]
+                self._registry.send(self._registry.dispatcher.make(argv, self.slot, True))
+            if self._notice is not None:
+                del self._notice[0].notices[self._notice[1]]
             self.detach()
             self._registry.note_arrival(self)
 
@@ -158,6 +183,7 @@ class Registration(Receiver):
         self._request = None
         if wire[0] != ERROR:
             self._upstream = self._registry.find_origin()
+            self.is_displaced = False
         elif wire.startswith(retries.DENIALS):
             wire = encode_error(refusals.ROUTER_LACKS_RIGHTS % wire[1:-2])
         self._registry.note_arrival(self)
@@ -170,7 +196,9 @@ class Registry:
     def __init__(self, dispatcher: Dispatcher, recoveries: Recoveries) -> None:
         self.dispatcher = dispatcher
         self._recoveries = recoveries
-        self.last_id = 0
+        # A successor knows waits only by their IDs, so the IDs of different routers must differ.
+        self.last_id = dispatcher.engine.keyspace.random.randrange(FIRST_WAIT_INDEX // 2)
+        self.abandoned_pops = 0  # the writes that have been executed for clients that had left
         self.active: dict[int, Registration] = {}  # by ID
         self.postponed: dict[Registration, None] = {}
         # The number of blocked clients that wait for a key, by database and key.
@@ -182,6 +210,12 @@ class Registry:
         self._refusing: set[bytes] = set()  # the streams that have refused a cancellation
         self._heartbeat_ns = 0
         dispatcher.slots.on_move.append(self._note_move)
+        dispatcher.on_open.append(self._greet)
+
+    def _greet(self, upstream: Upstream) -> None:
+        """Begin with a heartbeat, so that the node watches for departures from the start."""
+        if upstream.pool is self._pool:
+            self.dispatcher.notify(upstream, CANCEL)
 
     def send(self, request: Request) -> None:
         """Send a registration to the owner of its slot."""
@@ -266,9 +300,10 @@ class Registry:
             upstream = registration.find_upstream()
             if upstream is None or upstream.target is not node:
                 continue
+            registration.is_displaced = registration.may_be_served()
             if upstream.stream and registration.may_change_data():
                 registration.detach()
-                registration.is_recovering = True
+                registration.broken = upstream
                 uncertain.setdefault(upstream, []).append(registration)
             else:
                 registration.note_loss()
@@ -280,7 +315,7 @@ class Registry:
         self, registrations: list[Registration], records: dict[int, bytes], is_complete: bool
     ) -> None:
         for registration in registrations:
-            if registration.is_recovering:
+            if registration.broken is not None:
                 registration.detach()
                 wire = records.get(FIRST_WAIT_INDEX + registration.id)
                 if wire is None and is_complete:

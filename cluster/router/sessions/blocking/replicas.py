@@ -10,7 +10,8 @@ from __future__ import annotations
 
 from sentrio.cluster.router.call import Call
 from sentrio.cluster.router.client import Client
-from sentrio.cluster.router.sessions.blocking.registry import GRACE_MS, Registration, Registry
+from sentrio.cluster.router.sessions.blocking.registry import Registration, Registry
+from sentrio.cluster.router.sessions.blocking.wait_machine import GRACE_MS
 from sentrio.node.engine.blocking import Wait
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import Encoded, Reply

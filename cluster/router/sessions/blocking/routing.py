@@ -5,8 +5,9 @@ from __future__ import annotations
 
 from sentrio.cluster.router.call import NO_SLOT, Call
 from sentrio.cluster.router.client import Client, Handlers
-from sentrio.cluster.router.sessions.blocking.registry import GRACE_MS, Registry
+from sentrio.cluster.router.sessions.blocking.registry import Registry
 from sentrio.cluster.router.sessions.blocking.replicas import ReplicaWaiter
+from sentrio.cluster.router.sessions.blocking.wait_machine import GRACE_MS
 from sentrio.cluster.router.sessions.blocking.waiter import Waiter
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests
 from sentrio.cluster.router.upstream.recovery import Recoveries
