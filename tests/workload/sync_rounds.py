@@ -8,6 +8,7 @@
 - In a cluster, requests over several slots are strictly serializable (:mod:`.shop`), and leave no
   locks or decisions behind.
 - A client's cache keeps no stale value (:mod:`.caching`).
+- No job is lost or delivered twice, although workers time out and leave (:mod:`.jobs`).
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from tests.workload.caching import CachingClient
 from tests.workload.clients import DONE, JOURNAL, LIBRARY, QUEUE, STREAM, Client
 from tests.workload.deployment import TAGS, NotYet, Shard
 from tests.workload.faults import Fault, Round
+from tests.workload.jobs import JobClient, Jobs
 from tests.workload.messages import MessageClient, Messages
 from tests.workload.observations import Observations
 from tests.workload.platform import Broken, Platform
@@ -127,6 +129,11 @@ class SyncWorkload(Workload):
         publishers = [MessageClient(f"pub{number}", deployment, messages, r) for r in routers[:1]]
         listeners = [MessageClient(f"sub{number}", deployment, messages, r) for r in routers[-1:]]
         cache = CachingClient(deployment, self._ledger, self._requests, list(shop.accounts))
+        jobs = Jobs(number)
+        workers = [
+            JobClient(f"job{number}{letter}", deployment, self._ledger, self._requests, jobs, each)
+            for letter, each in zip("abc", routers * 2, strict=False)
+        ]
         is_over = trio.Event()
 
         async def read() -> None:
@@ -147,19 +154,32 @@ class SyncWorkload(Workload):
                 nursery.start_soon(listen)
                 for listener in listeners:
                     nursery.start_soon(listener.listen)
-                await super()._run_round(round, [*clients, *shop_clients, *publishers])
+                await super()._run_round(round, [*clients, *shop_clients, *publishers, *workers])
                 await deployment.insist(messages.check)
                 self.counts["messages"] += len(messages.acknowledged)
                 is_over.set()
                 nursery.cancel_scope.cancel()
         finally:
-            for client in (reader, subscriber, *shop_clients, *publishers, *listeners):
+            for client in (reader, subscriber, *shop_clients, *publishers, *listeners, *workers):
                 await client.close()
         if shop_clients:
             _, counters = await deployment.insist(partial(self._read_shop, shop))
             await deployment.insist(partial(cache.check, counters))
             await cache.close()
-            await self._check_shop(shop, has_lost=self.counts["losses reported"] > losses)
+            has_lost = self.counts["losses reported"] > losses
+            await self._check_shop(shop, has_lost=has_lost)
+            await self._check_jobs(jobs, has_lost=has_lost)
+
+    async def _check_jobs(self, jobs: Jobs, *, has_lost: bool) -> None:
+        """Account for a round's jobs, and delete their keys."""
+        order = partial(self._deployment.order, self._deployment.routers[0])
+        if not has_lost:
+            jobs.check([job for key in jobs.queues for job in await order("LRANGE", key, 0, -1)])
+            self.counts["jobs delivered"] += len(jobs.delivered)
+            self.counts["jobs on their way"] += len(jobs.on_their_way)
+            self.counts["pops in doubt"] += jobs.unknown_pops
+        for key in (*jobs.queues, jobs.counter):
+            await order("DEL", key)
 
     async def _check_shop(self, shop: Shop, *, has_lost: bool) -> None:
         """Check a round's shop, and delete its keys."""
