@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from sentrio.node.engine.reply_marks import ACCESS_MESSAGE, ACCESS_READ, ACCESS_WRITE
 from sentrio.node.replication.sync.protocol.commit import GRANT_MS, LEASE_MS, CommitPoint, Progress
+from sentrio.node.replication.sync.protocol.in_sync_set import InSyncSet
 from sentrio.node.replication.sync.protocol.record import InSyncMember
+from tests.unit.node.replication.sync.protocol.records import BASE
 
 NOW = 1_000
 
@@ -38,6 +41,15 @@ def test_a_lease_that_was_not_requested_does_not_count() -> None:
     assert not commit.covers(10, NOW)
 
 
+def test_only_pushed_messages_pass_without_a_lease() -> None:
+    commit, (b,) = make_commit_point(1)
+    commit.acknowledge(b, 10, NOW)
+    for access in (ACCESS_READ, ACCESS_WRITE, ACCESS_MESSAGE, ACCESS_MESSAGE | ACCESS_READ):
+        assert commit.covers_reply(access, 10, NOW + LEASE_MS - 1)
+        assert commit.covers_reply(access, 10, NOW + LEASE_MS) == (access == ACCESS_MESSAGE)
+        assert not commit.covers_reply(access, 11, NOW)
+
+
 def test_leases_are_requested_at_most_every_50_ms() -> None:
     commit, _ = make_commit_point(1)
     assert [commit.renew(NOW + ms) for ms in (49, 50, 51)] == [False, True, False]
@@ -70,3 +82,13 @@ def test_durability_needs_every_disk_that_is_reported() -> None:
     assert not commit.is_durable(5)
     commit.note_synced(9)
     assert (commit.is_durable(5), commit.is_durable(9)) == (True, False)
+
+
+def test_a_replica_joins_only_with_the_durable_writes_on_its_disk() -> None:
+    in_sync = InSyncSet(BASE, 0, 10, NOW)
+    in_sync.commit.sync_wanted = 8
+    replica = in_sync.connect(InSyncMember("n", "r", "b"), 10, NOW)
+    replica.offset = replica.join_offset = 10
+    for synced in (7, 8):
+        replica.note_synced(synced)
+        assert (replica.member in in_sync.list_wanted()) == (synced == 8)
