@@ -43,7 +43,7 @@ def _format_paragraph(paragraph: str) -> str:
 def _describe(name: str, command: CliCommand) -> list[str]:
     """Return the blocks of a command's section."""
     context = click.Context(command, info_name=name, help_option_names=[])
-    usage = " ".join([name, *command.collect_usage_pieces(context)])  # retired: ok
+    usage = " ".join([name, *command.collect_usage_pieces(context)])
     blocks = [
         f"{'#' * max(2, len(name.split()))} {name}",
         f"```text\n{usage}\n```",

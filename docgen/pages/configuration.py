@@ -82,9 +82,6 @@ startup, the server logs a warning for each one that is not at its default.
 
 """
 
-# Directives whose former name, now an alias, contains a retired word.
-_RENAMED: Final = ("router-timeout",)
-
 
 def _default(directive: Directive) -> str:
     if isinstance(directive, Memory) and isinstance(directive.default, int):
@@ -96,8 +93,6 @@ def _default(directive: Directive) -> str:
 
 def _row(directive: Directive) -> tuple[str, ...]:
     names = "<br>".join(f"`{name}`" for name in (directive.name, *directive.aliases))
-    if directive.name in _RENAMED:
-        names += "<!-- retired: ok -->"
     bounds = directive.bounds()
     kind = directive.kind + (f": {bounds}" if bounds else "")
     mutable = "yes" if directive.mutable else "no"

@@ -74,7 +74,7 @@ class EntryCommand(CliCommand):
 
     def format_usage(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Show ENTRY as optional."""
-        words = self.collect_usage_pieces(ctx)  # retired: ok
+        words = self.collect_usage_pieces(ctx)
         usage = " ".join("[ENTRY]" if word == "ENTRY" else word for word in words)
         formatter.write_usage(ctx.command_path, usage)
 

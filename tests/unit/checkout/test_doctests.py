@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.checkout.files import list_files
 from tests.support.checkout.installation import ROOT
-from tests.tools.vocabulary import list_files
 
 SOURCES = [
     path.relative_to(ROOT)

@@ -14,9 +14,9 @@ from docgen.site.navigation import DOCS, SECTIONS, list_pages, read_menu
 from sentrio import testing
 from sentrio.node.config import make_config
 from sentrio.node.telemetry.catalogue import METRICS, PREFIX
+from tests.support.checkout.files import list_files
 from tests.support.checkout.installation import ROOT
 from tests.support.checkout.pages import list_commands
-from tests.tools.vocabulary import list_files
 
 COMMANDS = list_commands()
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/*/*.md")])
