@@ -136,6 +136,11 @@ REPLICATION: Final[list[Directive]] = [
         INT64_MAX,
         "Bytes of the stream that a replica buffers during such a resync.",
     ),
+    _bool(
+        "rdb-del-sync-files",
+        False,
+        "Delete the snapshot of a full resync if persistence is off. Sentrio always does.",
+    ),
     _bool("repl-mptcp", False, "Use Multipath TCP for the link to the master.", mutable=False),
     Bool(
         "import-mode",

@@ -202,7 +202,6 @@ LINKS: Final[list[Directive]] = [
         "the server exits, or (`resync`, only in Sentrio) a replica drops the link and gets all "
         "data again, after a pause that doubles from 1 second to 5 minutes.",
     ),
-    Bool("rdb-del-sync-files", False, "Delete snapshots that were written only for replication."),
     Text(
         "bind-source-addr",
         "",

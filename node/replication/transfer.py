@@ -3,8 +3,9 @@
 There are three ways (``repl-diskless-load``):
 
 - By a file (``disabled``): the snapshot is written to a file while clients read the old data. Then
-  the file is loaded, and becomes the base of the append-only file, or else ``dbfilename``. If the
-  snapshot of another product cannot be loaded, the old data and the old files remain
+  the file is loaded, and becomes the base of the append-only file, or else ``dbfilename``. Without
+  save points it is deleted instead: nothing would update it, so a restart would bring back deleted
+  keys. If the snapshot of another product cannot be loaded, the old data and the old files remain
   (:mod:`.snapshot_check`).
 - In place (``on-empty-db``, if there are no keys): the snapshot is loaded from the socket.
 - Aside (``swapdb``): the snapshot is loaded from the socket into a second keyspace, which replaces
@@ -182,7 +183,13 @@ class Transfer:
                     "its temp file to avoid any race"
                 )
                 self._child.kill()
-            await (self._load_as_base if is_base else self._load_as_dump)(temp_name)
+            if is_base:
+                await self._load_as_base(temp_name)
+            elif self._config.save_points():
+                await self._load_as_dump(temp_name)
+            else:
+                await self._flush_old_data()
+                await self._load_file(temp_name)
         finally:
             sink.abandon()
             with contextlib.suppress(OSError):
@@ -212,13 +219,6 @@ class Transfer:
             raise TransferError from None
         await self._flush_old_data()
         await self._load_file(name)
-        if self._config.boolean("rdb-del-sync-files") and not self._persists():
-            log.notice(
-                "Removing the RDB file obtained from the master. This replica has persistence "
-                "disabled"
-            )
-            with contextlib.suppress(OSError):
-                files.remove(name)
 
     async def _fill(self, sink: FileWriter, chunk: bytes) -> None:
         """Write the snapshot to the file, and check it. Raises TransferError and PayloadError."""
@@ -269,10 +269,6 @@ class Transfer:
             loader.leave()
             self.loading = False
         return reader
-
-    def _persists(self) -> bool:
-        config = self._config
-        return bool(config.save_points()) or config.boolean("appendonly")
 
     # Loading the snapshot directly from the socket.
 

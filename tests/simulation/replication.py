@@ -106,7 +106,6 @@ class ReplicationWorld:
             "key-load-delay": draw.choice([0, 0, 1000, 20000]),
             "appendonly": draw.choice(["no", "no", "yes"]),
             "appendfsync": draw.choice(["always", "everysec", "no"]),
-            "rdb-del-sync-files": draw.choice(["no", "no", "yes"]),
             "auto-aof-rewrite-min-size": draw.choice(["64mb", "4kb"]),
         }
         if self._durable:

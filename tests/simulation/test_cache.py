@@ -49,6 +49,29 @@ def test_a_cache_comes_back_empty_with_its_slots(is_alone: bool) -> None:
     run_scenario(scenario, *CACHE)
 
 
+@pytest.mark.parametrize(("is_diskless", "is_saved"), [("yes", False), ("no", False), ("no", True)])
+def test_a_restarted_cache_loads_only_a_requested_snapshot(
+    is_diskless: str, is_saved: bool
+) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        await cluster.call(cluster.first[0], "SET", "{b}session", "valid")
+        for node in cluster.first:  # Each of them sends one full resync, and receives one.
+            node.crash(power=False)
+            cluster.repair()
+            await cluster.settle()
+        for node in cluster.first if is_saved else ():
+            await cluster.call(node, "SAVE")
+        assert await cluster.order(cluster.list_roles(cluster.first)[0], "DEL", "{b}session") == 1
+        for node in cluster.first:
+            node.crash(power=False)
+        cluster.repair()
+        await cluster.settle()
+        master = cluster.list_roles(cluster.first)[0]
+        assert await cluster.order(master, "EXISTS", "{b}session") == is_saved
+
+    run_scenario(scenario, *CACHE, f"repl-diskless-sync {is_diskless}")
+
+
 async def list_problems(cluster: TwoShards) -> list[str]:
     master, replica = [
         read_sync_report(parse_info(await cluster.call(node, "INFO", "replication")))

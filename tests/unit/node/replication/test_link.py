@@ -55,7 +55,7 @@ def network() -> Network:
 async def test_a_full_synchronization_and_the_stream(
     network: Network, autojump_clock: trio.testing.MockClock
 ) -> None:
-    async with running(network) as replica:
+    async with running(network, "--save", "60", "1") as replica:
         master = await network.accept()
         assert await master.introduce() == [b"PSYNC", b"?", b"-1"]
         data = snapshot(5)
@@ -594,15 +594,31 @@ async def test_a_failed_part_of_a_transaction_leads_to_a_full_resync(
         assert (replica.offset, replica.counter) == (1000 + len(unit), 2)
 
 
-@pytest.mark.parametrize("how", ["no", "yes", "yes --save 60 1"])
-async def test_rdb_del_sync_files_applies_only_without_persistence(
-    network: Network, autojump_clock: trio.testing.MockClock, how: str
+async def test_a_cache_never_has_the_masters_snapshot_as_its_own(
+    network: Network, autojump_clock: trio.testing.MockClock
 ) -> None:
-    async with running(network, *f"--rdb-del-sync-files {how}".split()) as replica:
-        master = await network.accept()
-        await synchronize(master, 1, 0)
+    """A crash at any moment of the resync must leave nothing that the next start would load."""
+    async with running(network) as replica:
+        while_loading: list[str] = []
+        keyspace = replica.engine.keyspace
+        keyspace.on_snapshot_loaded.append(lambda _: while_loading.extend(list_files()))
+        await synchronize(await network.accept(), 1, 0)
         await until(lambda: replica.link.connected)
-        assert ("dump.rdb" in list_files()) is (how != "yes")
+        assert while_loading
+        assert "dump.rdb" not in while_loading
+        assert (replica.counter, list_files()) == (1, ["log"])
+
+
+async def test_a_full_resync_leaves_the_saved_snapshot_of_a_cache_alone(
+    network: Network, autojump_clock: trio.testing.MockClock
+) -> None:
+    async with running(network) as replica:
+        master = await come_back(network, replica, 1, 0)
+        replica.client("SAVE")
+        saved = read_file("dump.rdb")
+        await send_all_data(master, 2, 100)
+        await until(lambda: replica.counter == 2)
+        assert read_file("dump.rdb") == saved
 
 
 async def test_bad_commands_are_logged_and_protocol_errors_reconnect(

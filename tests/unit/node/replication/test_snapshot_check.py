@@ -47,7 +47,7 @@ async def test_a_refused_snapshot_replaces_nothing(
     autojump_clock: trio.testing.MockClock, how: str, data: bytes, texts: list[str]
 ) -> None:
     network = Network()
-    async with running(network, "--repl-diskless-load", how) as replica:
+    async with running(network, "--repl-diskless-load", how, "--save", "60", "1") as replica:
         master = await come_back(network, replica, 7, 0)
         files = list_files()
         await master.say(offer(data))
