@@ -311,7 +311,7 @@ class Database:
         self.keyspace.pending = True
         self.keyspace.report_deletion(self, request)
         if self.has_observers:
-            self._report_change(key)
+            self._report_change(key, is_automatic=True)
         if self.keyspace.notify_flags & event_class:
             self.keyspace.emit(self, key, event_class, event, request[2:])
         self.delete_if_empty(key, value)
@@ -328,7 +328,7 @@ class Database:
         self.delete(key)
         keyspace.pending = True
         if self.has_observers:
-            self._report_change(key)
+            self._report_change(key, is_automatic=True)
         keyspace.report_deletion(self, [command, key])
         if keyspace.notify_flags & event_class:
             keyspace.emit(self, key, event_class, event)
@@ -560,7 +560,7 @@ class Database:
             self.value_memory += value.memory - value.accounted
             value.accounted = value.memory
         if self.has_observers:
-            self._report_change(key)
+            self._report_change(key, is_automatic=False)
         if keyspace.notify_flags & event_class:
             keyspace.emit(self, key, event_class, event, subkeys)
 
@@ -718,7 +718,7 @@ class Database:
         keyspace = self.keyspace
         self.has_observers = keyspace.lrm or len(keyspace.key_observers) + len(self.watches) > 0
 
-    def _report_change(self, key: bytes) -> None:
+    def _report_change(self, key: bytes, is_automatic: bool) -> None:
         """Update a changed key's modification clock (LRM), fail its watches, notify observers.
 
         The watches are those of WATCH, and each observer is a :class:`KeyspaceObserver`.
@@ -728,7 +728,10 @@ class Database:
         if key in self.watches:
             report_to_watches(self, key, True, key in self.table, False)
         for observer in self.keyspace.key_observers:
-            observer.key_changed(self, key)
+            if is_automatic:
+                observer.key_changed_automatically(self, key)
+            else:
+                observer.key_changed(self, key)
 
     def _update_lrm_clock(self, key: bytes) -> None:
         if key in self.table:

@@ -33,7 +33,7 @@ class KeyspaceObserver:
     Each method is called after the change, within the command that made it, and must not change the
     data. The two most frequent callbacks are made only if these attributes ask for them:
 
-    observes_keys   call :meth:`key_changed` and :meth:`key_changed_quietly`
+    observes_keys   call :meth:`key_changed` and its two variants
     event_classes   call :meth:`event_emitted` for these classes (the bits EVENT_...)
 
     Example::
@@ -58,6 +58,10 @@ class KeyspaceObserver:
 
         Under an undo log, this is called at once, and again if the change is rolled back.
         """
+
+    def key_changed_automatically(self, db: Database, key: bytes) -> None:
+        """Called for an expiry or an eviction, which is not the running command's own change."""
+        self.key_changed(db, key)
 
     def key_changed_quietly(self, db: Database, key: bytes) -> None:
         """Called for a change that WATCH and client-side caches ignore, as in a consumer group."""

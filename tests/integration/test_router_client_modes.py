@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from typing import Final
 
@@ -41,7 +42,8 @@ on_every_path = pytest.mark.parametrize(
 def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     # With these settings, OBJECT FREQ counts every access.
     counting = "--maxmemory-policy allkeys-lfu --lfu-log-factor 0 --lfu-decay-time 0"
-    with make_managed_cluster(request.param, *counting.split(), "--loadmodule", MODULE) as group:
+    directives = [*counting.split(), "--enable-debug-command", "yes", "--loadmodule", MODULE]
+    with make_managed_cluster(request.param, *directives) as group:
         group.form(request.param).directives["loadmodule"] = MODULE  # for the router
         # Otherwise the router may move `a` and `b` to one shard, which invalidates them.
         group.directives["router-colocation"] = "no"
@@ -104,6 +106,42 @@ def test_noloop_hides_the_own_writes(cluster: Cluster, admin: Client, path: str,
         for request in ("SET b 1", "COPY a b REPLACE", "RENAME a b"):
             run(writer, "MGET a b")
             assert not list_invalidated(writer, path % request), request
+
+
+@on_every_path
+@pytest.mark.parametrize("mode", ["NOLOOP", "NOLOOP BCAST"])
+def test_noloop_does_not_hide_the_write_of_a_woken_client(
+    cluster: Cluster, admin: Client, path: str, mode: str
+) -> None:
+    with Client(cluster.router, 3) as writer, Client(cluster.router) as worker:
+        run(admin, "DEL b")
+        worker.send_raw(encode(["BLMOVE", "{b}waiting", "b", "LEFT", "LEFT", 0]))
+        wait_until(lambda: "blocked_clients:1" in str(admin("INFO", "clients")))
+        run(writer, f"CLIENT TRACKING ON {mode}; LLEN b")
+        invalidated = list_invalidated(writer, path % "LPUSH {b}waiting job")
+        assert worker.read() == b"job"
+        assert invalidated | list_invalidated(writer) == {b"b"}
+
+
+@on_every_path
+@pytest.mark.parametrize("mode", ["NOLOOP", "NOLOOP BCAST"])
+@pytest.mark.parametrize("expiry", ["PEXPIRE b 100", "HPEXPIRE b 100 FIELDS 1 old"])
+def test_noloop_does_not_hide_an_expiry(
+    cluster: Cluster, admin: Client, path: str, mode: str, expiry: str
+) -> None:
+    def set_active_expiry(is_on: bool) -> None:
+        for node in cluster.nodes:
+            node.call("DEBUG", "SET-ACTIVE-EXPIRE", int(is_on))
+
+    with Client(cluster.router, 3) as reader:
+        set_active_expiry(False)
+        run(admin, "DEL b; HSET b old 1 lasting 2")
+        run(reader, f"CLIENT TRACKING ON {mode}; MULTI; {expiry}; HGET b old; EXEC")
+        deadline = time.time() + 0.101
+        wait_until(lambda: time.time() > deadline)
+        invalidated = list_invalidated(reader, path % "HGET b old")
+        set_active_expiry(True)  # A read in a transaction may leave the deletion for later.
+        wait_until(lambda: invalidated | list_invalidated(reader) == {b"b"})
 
 
 @on_every_path

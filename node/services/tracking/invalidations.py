@@ -121,7 +121,7 @@ class Invalidations(KeyspaceObserver):
         for _ in range(MAX_EVICTED_KEYS):
             if not self.limit or len(self.keys) <= self.limit:
                 return
-            self._invalidate(self.keys.draw(self._engine.keyspace.random), True)
+            self._invalidate(self.keys.draw(self._engine.keyspace.random), None)
 
     # Invalidating keys that have changed.
 
@@ -142,23 +142,23 @@ class Invalidations(KeyspaceObserver):
                 self.send(tracker, None)
 
     def key_changed(self, db: Database, key: bytes) -> None:
+        session = self._engine.gated
+        self._note_change(key, None if session is None else session.tracker)
+
+    def key_changed_automatically(self, db: Database, key: bytes) -> None:
+        # The running client knows nothing of this change, so NOLOOP does not apply.
+        self._note_change(key, None)
+
+    def _note_change(self, key: bytes, writer: TrackingClient | None) -> None:
         """Invalidate a key for its readers, and queue it for the matching BCAST prefixes."""
         if len(self.prefixes) and not key.startswith(STAGED_PREFIX):
-            self.queue_broadcast(key, self._find_writer())
+            self.queue_broadcast(key, writer)
         if len(self.router_prefixes) and not key.startswith(STAGED_PREFIX):
             matches = self.router_prefixes.match(key)
             for router in {each: None for prefix in matches for each in prefix.followers}:
-                _report(router, MATCHED, self._identify_writer(), key)
+                _report(router, MATCHED, b"" if writer is None else writer.client, key)
         if len(self.keys):
-            self._invalidate(key, False)
-
-    def _find_writer(self) -> TrackingClient | None:
-        session = self._engine.gated
-        return None if session is None else session.tracker
-
-    def _identify_writer(self) -> bytes:
-        writer = self._find_writer()
-        return b"" if writer is None else writer.client
+            self._invalidate(key, writer)
 
     def queue_broadcast(self, key: bytes, writer: TrackingClient | None) -> None:
         """Include a changed key in the next :meth:`broadcast`, if it has a tracked prefix."""
@@ -191,23 +191,22 @@ class Invalidations(KeyspaceObserver):
         cluster = self._engine.cluster
         for key in keys:
             if cluster is not None and cluster.is_foreign(key):
-                self._invalidate(key, True)
+                self._invalidate(key, None)
         if not self._cursor:
             self.rounds -= 1
 
-    def _invalidate(self, key: bytes, always: bool) -> None:
-        """Send an invalidation to the readers of ``key``. ``always`` overrides NOLOOP."""
+    def _invalidate(self, key: bytes, writer: TrackingClient | None) -> None:
+        """Send an invalidation to the readers of ``key``, except a ``writer`` with NOLOOP."""
         readers = self.keys.take(key)
         if readers is None:
             return
         content = b"*1\r\n$%d\r\n%b\r\n" % (len(key), key)
         for tracker in readers:
-            session = tracker.session
-            if session is None or tracker.mode in (TRACK_NOTHING, TRACK_PREFIXES):
+            if tracker.session is None or tracker.mode in (TRACK_NOTHING, TRACK_PREFIXES):
                 continue
             if tracker.mode == TRACK_FOR_ROUTER:
-                _report(tracker, CHANGED, b"" if always else self._identify_writer(), key)
-            elif always or not tracker.noloop or session.running is None:
+                _report(tracker, CHANGED, b"" if writer is None else writer.client, key)
+            elif tracker is not writer or not tracker.noloop:
                 self.send(tracker, content)
 
     def broadcast(self) -> None:

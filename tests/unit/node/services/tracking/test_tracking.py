@@ -211,6 +211,57 @@ def test_noloop(server: LocalServer) -> None:
     assert read_all(client) == [changed(b"key")]
 
 
+in_both_modes = pytest.mark.parametrize("mode", ["NOLOOP", "NOLOOP BCAST"])
+
+
+def list_pushes(server: LocalServer, client: LocalClient, requests: str) -> list[Push]:
+    for request in requests.split(";"):
+        client.send(*request.split())
+    end_batch(server)
+    return [each for each in read_all(client) if isinstance(each, Push)]
+
+
+@in_both_modes
+@pytest.mark.parametrize("expiry", ["PEXPIRE key 100", "HPEXPIRE key 100 FIELDS 1 old"])
+@pytest.mark.parametrize(
+    "requests",
+    [
+        "HGET key old",
+        "HINCRBY key old 1",
+        "MULTI; HGETALL key; EXEC",
+        "EVAL return(redis.call('HGET',KEYS[1],'old')) 1 key",
+    ],
+)
+def test_noloop_does_not_hide_an_expiry(
+    server: LocalServer, mode: str, expiry: str, requests: str
+) -> None:
+    other = server.connect()
+    other("HSET", "key", "old", 1, "lasting", 2)
+    other(*expiry.split())
+    client = track(server, *mode.split())
+    client("HGETALL", "key")
+    server.clock.ns += 200_000_000
+    server.engine.refresh()  # Unlike `advance`, this leaves the deletion to the next command.
+    assert list_pushes(server, client, requests) == [changed(b"key")]
+
+
+@in_both_modes
+def test_noloop_does_not_hide_an_eviction(server: LocalServer, mode: str) -> None:
+    server.connect()("SET", "key", 1)
+    client = track(server, *mode.split())
+    client("GET", "key")
+    requests = "CONFIG SET maxmemory-policy allkeys-lru maxmemory 1; SET other 1"
+    assert list_pushes(server, client, requests) == [changed(b"key")]
+
+
+@in_both_modes
+def test_noloop_does_not_hide_the_write_of_a_woken_client(server: LocalServer, mode: str) -> None:
+    server.connect().send("BLMOVE", "waiting", "active", "LEFT", "LEFT", 0)
+    client = track(server, *mode.replace("BCAST", "BCAST PREFIX active").split())
+    client("LLEN", "active")
+    assert list_pushes(server, client, "LPUSH waiting job") == [changed(b"active")]
+
+
 def test_client_caching_with_optin_and_optout(server: LocalServer) -> None:
     choosy, other = track(server, "OPTIN"), server.connect()
     for argv in (["GET", "a"], ["CLIENT", "CACHING", "YES"], ["CLIENT", "ID"], ["GET", "b"]):
