@@ -86,6 +86,7 @@ class ReplyBatch:
         promises.count -= 1
         if not promises.count:
             promises.request_size = 0
+            promises.is_held = False
             if promises.on_all_fulfilled is not None:
                 promises.on_all_fulfilled()
         if not self.missing or session.killed:
@@ -102,6 +103,7 @@ class Promises:
         "is_routed",
         "count",
         "request_size",
+        "is_held",
         "reply_size",
         "received",
         "on_all_fulfilled",
@@ -115,6 +117,7 @@ class Promises:
         self.is_routed = is_routed  # whether a router forwards the client's requests
         self.count = 0  # the number of reserved replies that have not arrived yet
         self.request_size = 0  # bytes read from the client since `count` was last 0
+        self.is_held = False  # since then, a request has had to wait for a pause or an outage
         self.reply_size = 0  # bytes of the fulfilled replies in all batches
         self.received = 0  # total bytes of all replies ever fulfilled
         # Called when `count` has become 0.

@@ -57,6 +57,7 @@ class Connection:
         "has_quota",
         "has_hung_up",
         "unparsed",
+        "read_ahead",
         "ignores_input",
         "input_ended",
         "input_ended_ms",
@@ -101,6 +102,9 @@ class Connection:
         self.has_hung_up = False  # it closed its side while throttled, and gets no quota again
         # On a router: data that followed a login, and are parsed once a node has answered it.
         self.unparsed = b""
+        # On a router: input that was read while throttled (`ReadAhead`). It is never empty. The
+        # poller cannot report it, so the connection stays throttled between reads until it is gone.
+        self.read_ahead: bytearray | None = None
         self.ignores_input = False  # further requests are read, but not executed
         self.input_ended = False  # the client has closed its side, or the connection is broken
         self.input_ended_ms = 0  # when the end of the input was noticed, by the wall clock
@@ -121,6 +125,17 @@ class Connection:
             return True
         delay_ms = self.input_ended_ms - self.session.last_read_ms
         return self.input_ended and (self.session.is_proxy or delay_ms > MAX_HALF_CLOSE_DELAY_MS)
+
+    @property
+    def is_paused(self) -> bool:
+        """True if a pause of this server holds the client's next request."""
+        wait = self.session.blocked
+        return wait is not None and wait.is_paused
+
+    @property
+    def read_ahead_size(self) -> int:
+        """The number of bytes in ``read_ahead``."""
+        return 0 if self.read_ahead is None else len(self.read_ahead)
 
     @property
     def has_held_output(self) -> bool:
@@ -214,10 +229,10 @@ class Connection:
         self.update_query_size()
 
     def update_query_size(self) -> None:
-        """Update the session's query buffer sizes from the parser and the backlog."""
+        """Update the session's query buffer sizes from the input that has not been executed."""
         argument = self.parser.argument
         self.session.query_reserved = 0 if argument is None else argument.missing
-        self.session.query_size = self.parser.size + self.backlog_size
+        self.session.query_size = self.parser.size + self.backlog_size + self.read_ahead_size
 
 
 def _size_of(argv: list[bytes]) -> int:

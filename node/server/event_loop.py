@@ -24,6 +24,7 @@ well.
 A router can read requests faster than its nodes answer them, so it applies *backpressure*. Clients
 with much unanswered input divide a budget into equal *quotas*, and input beyond a quota stays in
 the kernel. A client waits only for its own replies, so stuck requests never stop another client.
+While its writes are held, more of its input is read, but not parsed (:mod:`.read_ahead`).
 
 A connection is closed only when its work is done. Requests that a client sent before it closed its
 side are executed unless CLIENT PAUSE or a similar pause holds them, and replies are sent as long as
@@ -52,6 +53,7 @@ from sentrio.node.server.barriers import Barriers
 from sentrio.node.server.confirmer import Confirmer
 from sentrio.node.server.connection import Connection, ConnectionOwner
 from sentrio.node.server.limits import MIN_LINK_INPUT_BYTES, ConnectionLimits, NetworkStatistics
+from sentrio.node.server.read_ahead import ReadAhead
 from sentrio.node.server.read_handlers import ReadHandlers
 from sentrio.node.system.network import Network
 from sentrio.node.system.poller import HANGUP, READABLE, WRITABLE
@@ -167,6 +169,7 @@ class EventLoop(ConnectionOwner):
         self._quota_bytes = MAX_FORWARDED_BYTES  # for each of them
         # Throttled clients that are below their quota again, in the order in which they are read.
         self._resumable: dict[Connection, None] = {}
+        self.read_ahead = ReadAhead()
 
         # Work of the current turn.
         self._serving = False  # a batch is running, and will flush `pending`
@@ -580,31 +583,25 @@ class EventLoop(ConnectionOwner):
             return
         if session.is_congested or connection.is_throttled:
             self._throttle(connection)
+            if self.read_ahead.wants_input(connection):
+                self._read_ahead(connection)
             return
         if connection.has_quota and self._is_saturated(connection):
             self._throttle(connection)
             return
         if connection.backlog and session.blocked is None:
             return  # the backlog must be executed first
-        size = READ_SIZE if session.stream is None else ROUTER_READ_SIZE
-        if parser.unauthenticated:
-            size = UNAUTHENTICATED_READ_SIZE
-        elif parser.argument is not None or parser.size >= READ_SIZE:
-            # Do not read beyond the large argument, or the requests after it would share its
-            # buffer.
-            size = max(READ_SIZE, min(parser.missing_bytes, LARGE_READ_SIZE))
-            if parser.size + size > self.engine.meter.large_request:
-                session.set_gate(GATE_LARGE, True)
-        elif parser.sends_large:
-            size = FIRST_READ_SIZE
-        elif size > self._quota_bytes:
-            size = max(self._quota_bytes, parser.size)
+        size = self._prepare_read(connection)
         data = b""
         argument = parser.argument
-        if argument is not None and not connection.wire.can_fill:
+        was_read_ahead = connection.read_ahead is not None
+        if argument is not None and (was_read_ahead or not connection.wire.can_fill):
             argument = None
         try:
-            if argument is None:
+            if was_read_ahead:
+                data = self.read_ahead.take(connection, size)
+                size = len(data)
+            elif argument is None:
                 data = connection.wire.receive(size)
                 size = len(data)
             else:
@@ -620,12 +617,8 @@ class EventLoop(ConnectionOwner):
             return
         if session.closing or connection.ignores_input or parser.error is not None:
             return  # the client will be disconnected once the replies are sent
-        statistics = self.statistics
-        statistics.input += size
-        if session.gate & GATE_IMPORT:
-            statistics.imported += size
-        statistics.reads += 1
-        session.active = session.last_read_ms = self.engine.keyspace.now
+        if not was_read_ahead:
+            self._count_read(session, size)
         promises = session.promises
         if promises is not None:
             if promises.is_routed and connection.is_at_rest:
@@ -667,6 +660,52 @@ class EventLoop(ConnectionOwner):
         if size == FIRST_READ_SIZE and argument is None and parser.argument is not None:
             if connection.wire.can_fill and not requests:
                 self._receive(connection)  # the rest has probably arrived with the beginning
+
+    def _prepare_read(self, connection: Connection) -> int:
+        """Return the size of the next read, and set GATE_LARGE if it may end a large request."""
+        parser, session = connection.parser, connection.session
+        size = READ_SIZE if session.stream is None else ROUTER_READ_SIZE
+        if parser.unauthenticated:
+            size = UNAUTHENTICATED_READ_SIZE
+        elif parser.argument is not None or parser.size >= READ_SIZE:
+            # Do not read beyond the large argument, or the requests after it would share its
+            # buffer.
+            size = max(READ_SIZE, min(parser.missing_bytes, LARGE_READ_SIZE))
+            if parser.size + size > self.engine.meter.large_request:
+                session.set_gate(GATE_LARGE, True)
+        elif parser.sends_large:
+            size = FIRST_READ_SIZE
+        elif size > self._quota_bytes:
+            size = max(self._quota_bytes, parser.size)
+        return size
+
+    def _count_read(self, session: Session, size: int) -> None:
+        statistics = self.statistics
+        statistics.input += size
+        if session.gate & GATE_IMPORT:
+            statistics.imported += size
+        statistics.reads += 1
+        session.active = session.last_read_ms = self.engine.keyspace.now
+
+    def _read_ahead(self, connection: Connection) -> None:
+        """Read from a throttled client whose writes are held, to see whether it has left."""
+        try:
+            size = self.read_ahead.fill(connection)
+        except (BlockingIOError, InterruptedError):
+            return
+        except OSError:
+            self._discard_output(connection)
+            size = 0
+        if size:
+            self._count_read(connection.session, size)
+            return
+        data, parser = self.read_ahead.take_all(connection), connection.parser
+        # The request that was held may be on its way to a node again. If it runs, so must the rest.
+        if data and not (connection.is_paused or connection.ignores_input) and parser.error is None:
+            requests = parser.feed(data)
+            connection.pipeline_length += len(requests)
+            connection.add_to_backlog(requests)
+        self._end_input(connection)
 
     def _is_saturated(self, connection: Connection) -> bool:
         """Return whether reading from a client must pause, to apply backpressure.
@@ -718,6 +757,8 @@ class EventLoop(ConnectionOwner):
             try:
                 self._unthrottle(connection)
                 self._receive(connection)
+                if connection.read_ahead is not None:
+                    self._throttle(connection)
             except Exception:
                 self._drop_after_bug(connection)
             if self.runnable:
@@ -731,7 +772,7 @@ class EventLoop(ConnectionOwner):
         """
         connection.has_hung_up = True
         self._set_quota(connection, False)
-        if not connection.unparsed:
+        if not connection.unparsed and connection.read_ahead is None:
             self._unthrottle(connection)
 
     def _throttle(self, connection: Connection) -> None:
@@ -743,6 +784,7 @@ class EventLoop(ConnectionOwner):
     def _unthrottle(self, connection: Connection) -> None:
         """Read from a client again, beginning with what was left unparsed."""
         connection.is_throttled = False
+        self.read_ahead.stop_waiting(connection)
         if not connection.input_ended:
             self._watch(connection, connection.watched | READABLE)
         data = connection.unparsed
@@ -807,12 +849,15 @@ class EventLoop(ConnectionOwner):
     def _watch(self, connection: Connection, events: int) -> None:
         """Make the poller report only ``events``. With 0 it reports nothing, not even errors.
 
-        A throttled client is never watched for input. If it has a quota, it is watched for HANGUP.
+        A throttled client is watched for input only to read ahead. Otherwise, if it has a quota,
+        it is watched for HANGUP.
         """
         events &= ~HANGUP
         if connection.is_throttled:
             events &= ~READABLE
-            if connection.has_quota:
+            if self.read_ahead.wants_input(connection):
+                events |= READABLE
+            elif connection.has_quota:
                 events |= HANGUP
         if events == connection.watched:
             return
@@ -940,7 +985,8 @@ class EventLoop(ConnectionOwner):
             return
         connection.update_query_size()
         session = connection.session
-        size = session.query_size + session.queued_memory
+        # A client is not to blame for the input that the router chose to read ahead.
+        size = session.query_size - connection.read_ahead_size + session.queued_memory
         if size > self.limits.query_buffer and not session.modes.is_restoring:
             if session.modes.is_link and size <= MIN_LINK_INPUT_BYTES:
                 return
@@ -987,11 +1033,12 @@ class EventLoop(ConnectionOwner):
                 if session.is_congested and not connection.unsent and session.no_pending_replies:
                     session.is_congested = False
                 if connection.is_throttled and not connection.closed:
-                    if not self._is_saturated(connection):
-                        if connection.has_quota:
-                            self._resumable[connection] = None
-                        else:
-                            self._unthrottle(connection)
+                    if self._is_saturated(connection):
+                        self._watch(connection, connection.watched)  # starts or stops reading ahead
+                    elif connection.has_quota or connection.read_ahead is not None:
+                        self._resumable[connection] = None
+                    else:
+                        self._unthrottle(connection)
                 elif connection.has_quota and session.no_pending_replies and not connection.backlog:
                     self._set_quota(connection, False)
                 if session.killed or (
@@ -1218,6 +1265,8 @@ class EventLoop(ConnectionOwner):
         self._half_closed.pop(connection, None)
         self._preferred.pop(connection.fd, None)
         self._set_quota(connection, False)
+        self._resumable.pop(connection, None)
+        self.read_ahead.take_all(connection)
         self._watch(connection, 0)
         connection.close_socket()
         connection.backlog.clear()

@@ -9,9 +9,11 @@ import trio
 
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.server.event_loop import MAX_FORWARDED_BYTES, READ_SIZE, EventLoop
+from sentrio.node.server.read_ahead import MAX_CLIENT_BYTES, MAX_TOTAL_BYTES
 from tests.simulation.everything import Helper
 from tests.simulation.routed import KEY, Pipeline, Scene, play
 from tests.workload.clients import Link
+from tests.workload.deployment import SERVICE
 
 CLIENTS: Final = 64
 VALUE: Final = bytes(8000)
@@ -35,7 +37,7 @@ async def connect(scene: Scene) -> Link:
 
 
 async def exhaust_budget(scene: Scene, fault: str) -> list[Link]:
-    """Return clients whose WRITES are stuck at the first shard, and have been read in part."""
+    """Return clients whose WRITES are stuck at the first shard, and have been parsed in part."""
     links = [await connect(scene) for _ in range(CLIENTS)]
     if fault == "dead":
         scene.replica.crash(power=False)
@@ -50,11 +52,12 @@ async def exhaust_budget(scene: Scene, fault: str) -> list[Link]:
     return links
 
 
-def test_input_beyond_the_budget_is_read_later() -> None:
+def test_input_beyond_the_budget_is_parsed_later() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         statistics = get_loop(scene).statistics
         links = await exhaust_budget(scene, "paused")
-        assert statistics.input < MAX_FORWARDED_BYTES + CLIENTS * READ_SIZE
+        parsed = statistics.input - get_loop(scene).read_ahead.size
+        assert parsed < MAX_FORWARDED_BYTES + CLIENTS * READ_SIZE
         await scene.cluster.call(scene.master, "CLIENT", "UNPAUSE")
         for link in links:
             assert [await link.read() for _ in WRITES] == [b"OK"] * len(WRITES)
@@ -103,5 +106,122 @@ def test_paused_writes_are_dropped_if_their_throttled_client_leaves() -> None:
         await scene.cluster.call(scene.master, "CLIENT", "UNPAUSE")
         await scene.cluster.wait_until(lambda: len(get_loop(scene).connections) == 1)
         assert await client.call("EXISTS", KEY) == 0
+
+    play(scenario)
+
+
+# Pipelines that exceed both a quota and the buffers of a socket, while writes are held.
+
+with_every_hold = pytest.mark.parametrize("hold", ["router", "node", "outage"])
+
+
+async def hold_writes(scene: Scene, hold: str) -> None:
+    if hold == "outage":
+        scene.replica.crash(power=False)
+        scene.kill()
+    else:
+        server = scene.router if hold == "router" else scene.master
+        await scene.cluster.call(server, "CLIENT", "PAUSE", 600_000, "WRITE")
+
+
+async def release_writes(scene: Scene) -> None:
+    scene.cluster.repair()
+    for server in (scene.master, scene.router):
+        await scene.cluster.order(server, "CLIENT", "UNPAUSE")
+    await scene.cluster.order(scene.router, "SET", "{b}resumed", 1)
+
+
+async def send_and_leave(link: Link, pipeline: Pipeline) -> None:
+    """Act like the kernel after a close: deliver the remaining data, and only then the end."""
+    await link.send(pipeline)
+    await link.stream.aclose()
+
+
+async def offer(links: list[Link], pipeline: Pipeline) -> None:
+    """Send as much of a pipeline on each connection as the router takes."""
+    with trio.move_on_after(3):
+        async with trio.open_nursery() as nursery:
+            for link in links:
+                nursery.start_soon(link.send, pipeline)
+
+
+@with_every_hold
+@pytest.mark.parametrize(
+    "writes",
+    [
+        [("SET", KEY, VALUE)],
+        [("MSET", KEY, VALUE, HEALTHY_KEY, 1)],
+        [("MULTI",), ("SET", KEY, VALUE), ("EXEC",)],
+        [("SET", KEY, VALUE), ("SET", HEALTHY_KEY, 1)],
+    ],
+    ids=["plain", "two shards", "transaction", "alternating"],
+)
+def test_nothing_of_a_large_abandoned_pipeline_runs(hold: str, writes: Pipeline) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        links = [await connect(scene) for _ in range(4)]
+        await hold_writes(scene, hold)
+        async with trio.open_nursery() as nursery:
+            for link in links:
+                nursery.start_soon(send_and_leave, link, [*writes] * 120)
+            await trio.sleep(3)
+            await release_writes(scene)
+        await scene.cluster.wait_until(lambda: len(get_loop(scene).connections) == 1)
+        assert await client.call("EXISTS", KEY, HEALTHY_KEY) == 0
+        assert get_loop(scene).read_ahead.size == 0
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("down_after_ms", [1000, 3000, 10_000])
+def test_a_pipeline_abandoned_at_a_hanging_master_is_not_resent(down_after_ms: int) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        links = [await connect(scene) for _ in range(4)]
+        option = ("down-after-milliseconds", down_after_ms)
+        await scene.cluster.call(scene.cluster.sentinel, "SENTINEL", "SET", SERVICE, *option)
+        scene.master.freeze(True)
+        async with trio.open_nursery() as nursery:
+            for link in links:
+                nursery.start_soon(send_and_leave, link, [*WRITES] * 15)
+                await trio.sleep(down_after_ms / 1000 * 0.3)
+        await scene.cluster.wait_until(lambda: len(get_loop(scene).connections) == 1)
+        assert await client.call("EXISTS", KEY) == 0
+
+    play(scenario)
+
+
+@with_every_hold
+def test_a_pipeline_that_was_read_ahead_runs_in_order(hold: str) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        links = [await connect(scene) for _ in range(4)]
+        values = [b"%d" % at * (100_000 if at % 20 == 19 else 1000) for at in range(60)]
+        await hold_writes(scene, hold)
+        for number, link in enumerate(links):
+            with trio.fail_after(3):
+                await link.send([("SET", f"{{b}}{number}", value, "GET") for value in values])
+        assert get_loop(scene).read_ahead.size > 0
+        await release_writes(scene)
+        for link in links:
+            assert [await link.read() for _ in values] == [None, *values[:-1]]
+        assert get_loop(scene).read_ahead.size == 0
+
+    play(scenario)
+
+
+def test_reading_ahead_is_limited_for_each_client_and_for_all() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        loop = get_loop(scene)
+        links = [await connect(scene) for _ in range(40)]
+        await hold_writes(scene, "router")
+        await offer(links[:8], [*WRITES] * 24)
+        assert loop.statistics.input == pytest.approx(8 * MAX_CLIENT_BYTES, rel=0.02)
+        await offer(links[8:], [*WRITES] * 24)
+        assert loop.read_ahead.size == MAX_TOTAL_BYTES
+        sessions = [each.session for each in loop.connections.values()]
+        assert sum(session.query_size for session in sessions) > MAX_TOTAL_BYTES
+
+        # The memory of a client that is gone goes to those that had to wait.
+        largest = max(sessions, key=lambda session: session.query_size)
+        assert await client.call("CLIENT", "KILL", "ID", largest.id) == 1
+        await scene.cluster.wait_until(lambda: loop.read_ahead.size == MAX_TOTAL_BYTES)
 
     play(scenario)

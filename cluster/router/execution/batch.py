@@ -491,6 +491,7 @@ class TransactionBatch(ScheduledBatch):
             return TIMED_OUT if is_late and waited_ns > MIN_CONFLICT_TIMEOUT_NS else b""
         if dispatcher.slots.refusal:
             return dispatcher.slots.refusal
+        job.request.note_held()
         connection = client.connection
         if (connection.input_ended or connection.closed) and waited_ns > HEARTBEAT_AGE_NS:
             # The client has closed its connection. It has probably timed out and will resend the

@@ -148,7 +148,8 @@ class Dispatcher(PoolDriver):
                 if hold.due or request.pinned:
                     self.delay(pool, request, UNBOUND, hold.is_outage)
                 else:
-                    request.retry.is_stalled |= hold.is_outage
+                    if hold.is_outage:
+                        request.note_stall()
                     hold.requests.append(request)
                 return
         target = self.slots.owners[request.slot]
@@ -268,7 +269,12 @@ class Dispatcher(PoolDriver):
             self._delayed.append(hold)
             self.retry_needed.set()
         if is_outage:
-            hold.is_outage = request.retry.is_stalled = True
+            hold.is_outage = True
+            request.note_stall()
+        else:
+            # A silent master may be replaced right after it is declared failed, which would leave
+            # no time to read ahead.
+            request.note_held()
         hold.requests.append(request)
         self.slots.refresh_soon()
 
@@ -380,6 +386,11 @@ class Dispatcher(PoolDriver):
     def _hold_moved(self, former: UpstreamNode, slots: set[int]) -> None:
         """Hold the requests for moved slots until their former owner has answered earlier ones."""
         for pool in list(self.pools):
+            if former.silent_since_ns:
+                # The silence was an outage, even if the node was not yet flagged as failed.
+                for slot in slots.intersection(pool.holds):
+                    for request in pool.holds[slot].requests:
+                        request.note_stall()
             upstream = pool.upstreams.get(former)
             if upstream is None:
                 continue

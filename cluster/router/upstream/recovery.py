@@ -231,9 +231,9 @@ class Recovery(RecordFetch):
             if not hold.is_outage:
                 hold.is_outage = True
                 for request in hold.requests:
-                    request.retry.is_stalled = True
+                    request.note_stall()
         for _, request in self._sent:
-            request.retry.is_stalled = True
+            request.note_stall()
 
     def _end(self, floor: int | None, records: dict[int, bytes], is_same_server: bool) -> None:
         """Answer or resend each request, according to the replies that the shard has recorded."""

@@ -272,9 +272,21 @@ class Request:
         self.retry.is_cancelled = True
         return self.connection is None
 
+    def note_held(self) -> None:
+        """Have the event loop read ahead, so that it notices if the request's client leaves."""
+        sender = self.sender
+        if sender is not None and not sender.is_held:
+            sender.is_held = True
+            sender.connection.wake()
+
+    def note_stall(self) -> None:
+        """Note a wait for an outage or a pause. The request is dropped if its client leaves."""
+        self.retry.is_stalled = True
+        self.note_held()
+
     def note_pause(self) -> None:
         """Note a wait for CLIENT PAUSE. As in Redis, it has no deadline, but needs its client."""
-        self.retry.is_stalled = True
+        self.note_stall()
         self.retry.failed_ns = self.retry.deadline = 0
 
     def may_fake_errors(self, table: CommandTable) -> bool:

@@ -258,6 +258,9 @@ class ConnectionSupervisor:
         # replaced. Otherwise the answer would have to wait for a failover, and the transaction
         # would keep its locks all that time.
         has_suspect_steps = is_suspect and target not in self._slots.owners
+        if was_silent and target not in self._slots.owners:
+            for request in upstream.list_unexecuted():
+                request.note_stall()
         must_ask = False
         index = upstream.received - 1
         uncertain: list[Request] = []

@@ -61,6 +61,9 @@ class Watchdog:
                     is_waiting = upstream.is_busy or pool.awaits_pushes
                     if is_waiting and now_ns - upstream.last_read_ns > PROBE_INTERVAL_NS:
                         suspects.add(target)
+                        # By the time a successor serves, it is too late to see who has left.
+                        for request in upstream.list_unexecuted():
+                            request.note_held()
         for target in sorted(suspects - self._asking, key=lambda each: (each.host, each.port)):
             self._asking.add(target)
             self._start(partial(self._probe, target))

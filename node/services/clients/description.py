@@ -78,7 +78,7 @@ def _write(out: BytesWriter, session: Session, loop: EventLoop, argv: list[bytes
     if connection is not None and connection.session is session:
         connection.update_query_size()
         parser = connection.parser
-        query = parser.unparsed + connection.backlog_size
+        query = parser.unparsed + connection.backlog_size + connection.read_ahead_size
         arguments = parser.arguments
         if arguments:
             parsed = sum(map(len, arguments))
