@@ -23,6 +23,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.replication.sync.protocol.timing import DECISION_TIMEOUT_MS
 from tests.plugins.suites import long
 from tests.simulation.everything import Node
 from tests.simulation.move_steps import (
@@ -150,6 +151,34 @@ def test_an_empty_master_without_a_file_waits_for_its_replica() -> None:
     run_scenario(scenario, "appendonly no", "save 3600 1", split=SLOTS)
 
 
+def test_a_shard_forgets_the_home_of_a_slot_that_has_left() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        source, target = cluster.first[0], cluster.second[0]
+        shard, home = get_machine(source).shard, get_machine(target).myself.shard
+        shard.homes = {str(SLOT): home, str(SLOT + 1): home}
+        await move_by_hand(cluster, source, target, "atomic")
+        await cluster.verify()
+        assert shard.homes == {str(SLOT + 1): home}
+
+    run_scenario(scenario)
+
+
+def test_a_replica_expects_colocated_slots_until_they_arrive_or_are_overdue() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        moves = get_machine(cluster.second[1]).slot_moves
+        move = slot_moves.SlotMove("move", False, [(SLOT, SLOT)], "source", "target")
+        move.cause, move.updated = slot_moves.COLOCATION, 5000
+        moves.all.append(move)
+        for move.state in (slot_moves.OBSERVED, slot_moves.SUCCESS):
+            assert moves.any_observed == (move.state == slot_moves.OBSERVED)
+            assert moves.may_gain_colocated_slots(move.updated + 1)
+        assert not moves.may_gain_colocated_slots(move.updated + DECISION_TIMEOUT_MS)
+        move.slots = 1 << (SLOTS - 1)  # which the shard already has
+        assert not moves.may_gain_colocated_slots(move.updated + 1)
+
+    run_scenario(scenario)
+
+
 # Grants that stay undecided.
 
 
@@ -194,7 +223,6 @@ async def lose_shard(cluster: TwoShards, step: str, victims: list[Process]) -> N
     await cluster.wait_until(struck.is_set)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("step", ["taken", long("granting")])
 def test_grant_stays_undecided_until_the_target_shard_returns(step: str) -> None:
     async def scenario(cluster: TwoShards) -> None:

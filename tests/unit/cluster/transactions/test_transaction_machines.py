@@ -21,7 +21,7 @@ from sentrio.cluster.transactions.protocol.locks import (
     intention_lock,
     key_lock,
 )
-from sentrio.cluster.transactions.protocol.participant import MAX_OPEN_MS
+from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS, MAX_OPEN_MS
 from sentrio.cluster.transactions.protocol.steps import Round
 from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import encode_request
@@ -101,13 +101,15 @@ def world() -> CrossSlotWorld:
     return CrossSlotWorld(1, None)
 
 
-def send(shard: Shard, mode: bytes, ending: bytes, slots: Sequence[int] = ()) -> bytes:
+def send(
+    shard: Shard, mode: bytes, ending: bytes, slots: Sequence[int] = (), link: int = 1
+) -> bytes:
     """Return the status of a request of the transaction "t". The first one appends to slot 0."""
     argv = m.make_request(b"t", mode, {} if mode == m.MORE else {0: True}, ending, [*slots], True)
     if mode != m.MORE:
         m.add_step(argv, m.TOKEN, [b"%d" % shard.participant.token])
         m.add_step(argv, m.WRITE, [b"RPUSH", b"0", b"t"])
-    status = shard.participant.receive(m.TransactionRequest(argv), 1, 0, [])
+    status = shard.participant.receive(m.TransactionRequest(argv), link, 0, [])
     shard.replicate()
     return status
 
@@ -128,6 +130,40 @@ def test_only_a_prepared_part_survives(world: CrossSlotWorld, event: str) -> Non
         assert shard.participant.is_using(1) == (status == m.DONE)
         assert send(shard, m.MORE, m.COMMIT, [0]) == status
     assert shard.lists[0] == (b"t",)
+
+
+def test_a_part_outlives_the_connections_of_other_coordinators(world: CrossSlotWorld) -> None:
+    shard = world.owners[0]
+    send(shard, m.TRY, m.KEEP, link=2)
+    for other in (1, 3):
+        shard.participant.disconnect(other)
+    assert send(shard, m.MORE, m.COMMIT, [0], link=2) == m.DONE
+
+
+def test_a_transaction_that_has_queued_for_its_locks_can_take_them(world: CrossSlotWorld) -> None:
+    shard = world.owners[0]
+    argv = m.make_request(b"t", m.WAIT, {0: True}, m.KEEP, [], True)
+    assert shard.participant.receive(m.TransactionRequest(argv), 1, 0, []) == m.READY
+    assert send(shard, m.TRY, m.KEEP) == m.DONE
+
+
+def test_a_successor_resolves_a_part_without_waiting_for_its_coordinator(
+    world: CrossSlotWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shard, questions = world.owners[0], []
+    send(shard, m.TRY, m.PREPARE, [0, 1])
+    shard.fail_over()
+    monkeypatch.setattr(shard, "ask", lambda *question: questions.append(question))
+    shard.participant.tick(world.now_ms)
+    assert len(questions) == 1
+
+
+def test_a_participant_sleeps_until_it_has_to_ask_about_an_outcome(world: CrossSlotWorld) -> None:
+    shard = world.owners[0]
+    send(shard, m.TRY, m.PREPARE, [0, 1])
+    send(shard, m.MORE, m.COMMIT, [0])
+    since = shard.participant.outcomes[b"t"].since
+    assert shard.participant.idle_time(since + 10) == COORDINATOR_TIMEOUT_MS - 10
 
 
 @pytest.mark.parametrize("last", [0, 3], ids=["own", "other"])
@@ -170,6 +206,30 @@ def test_the_records_of_builds_with_a_deciding_shard_are_resolved(
         shard.fail_over()
     resolve(world)
     assert world.owners[0].lists[0] == (b"t",) * is_decided
+
+
+def test_the_replies_of_a_resolved_part_wait_for_a_late_coordinator(world: CrossSlotWorld) -> None:
+    shard = world.owners[0]
+    argv = m.make_request(b"t", m.TRY, {0: True}, m.PREPARE, [0, 1], True)
+    m.add_step(argv, m.TOKEN, [b"%d" % shard.participant.token])
+    m.add_step(argv, m.DEFER, [b"RPUSH", b"0", b"t"])
+    shard.participant.receive(m.TransactionRequest(argv), 1, 0, [])
+    shard.participant.learn(1, b"t", m.IS_COMMITTED, 0)
+    shard.replicate()
+    shard.fail_over()
+    for slot in (0, 1):
+        shard.participant.learn(slot, b"t", m.IS_COMMITTED, world.now_ms)
+    shard.participant.tick(world.now_ms)
+    replies: list[bytes] = []
+    commit = m.TransactionRequest(m.make_request(b"t", m.MORE, {}, m.COMMIT, [0], True))
+    assert shard.participant.receive(commit, 1, world.now_ms, replies) == m.DONE
+    assert replies == [b":0\r\n"]
+
+
+@pytest.mark.parametrize("record", [b"end", b"end t more", b"outcome t"])
+def test_a_malformed_record_is_refused(world: CrossSlotWorld, record: bytes) -> None:
+    with pytest.raises(ValueError, match="unknown or incomplete"):
+        world.owners[0].participant.replay(encode_request(record.split()), 0)
 
 
 def resolve(world: CrossSlotWorld) -> None:
@@ -248,3 +308,25 @@ def test_a_lost_reply_leaves_the_outcome_to_the_shards(
     assert attempt.abort() == []
     resolve(world)
     assert [world.owners[slot].lists[slot] for slot in (0, 1)] == [(b"t",) * has_arrived] * 2
+
+
+def answer_write(attempt: Coordinator, status: bytes, clock: int, reply: bytes) -> None:
+    """Send one write for slot 0, and answer it in place of the shard."""
+    attempt.lock(0, True)
+    for (message,) in attempt.run([attempt.make(m.WRITE, [b"RPUSH", b"0", b"t"], 0)]):
+        message.reply = m.encode_response(status, 1, clock, [reply])
+
+
+def test_a_refused_write_needs_no_commit(world: CrossSlotWorld) -> None:
+    attempt = begin(world)
+    with pytest.raises(m.StepRefused):
+        answer_write(attempt, m.REFUSED, world.clock, b"-OOM\r\n")
+    assert [message.argv[6] for message in next(attempt.commit())] == [m.RELEASE]
+
+
+def test_a_node_counts_as_skewed_only_until_its_clock_is_corrected(world: CrossSlotWorld) -> None:
+    router = Router(world, 1)
+    for skew, skewed in ((m.MAX_CLOCK_SKEW_MS + 1, {world.owners[0]}), (0, set())):
+        attempt = Coordinator(CONTEXT, router, b"t", KnownLocks())
+        answer_write(attempt, m.DONE, world.clock + skew, b":1\r\n")
+        assert router.skewed == skewed

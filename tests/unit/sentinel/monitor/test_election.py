@@ -54,6 +54,8 @@ def test_voter_delays_its_own_failover() -> None:
     stage.run(20_000)
     assert not stage.master.has(FAILOVER_IN_PROGRESS)
     assert stage.logged[-1].startswith("Next failover delay")
+    announced_ms = int(stage.logged[-1].split()[-2])
+    assert announced_ms == pytest.approx(2 * stage.master.options.failover_timeout, abs=2000)
     for _ in range(30):
         stage.run(1000)
         stage.agree()

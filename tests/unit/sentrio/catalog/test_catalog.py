@@ -10,7 +10,7 @@ import pytest
 
 from sentrio.catalog.acceptor import CatalogAcceptor
 from sentrio.catalog.contents import MAX_RECENT_BATCHES, Catalog
-from sentrio.catalog.follower import CatalogFollower
+from sentrio.catalog.follower import BACKOFF_MS_PER_NODE, CatalogFollower
 from sentrio.catalog.messages import CatalogRequest, CatalogResponse
 from sentrio.catalog.topology import (
     CatalogTopology,
@@ -216,3 +216,11 @@ def test_a_catalog_is_lost_only_with_its_voters(answering: tuple[str, ...], is_l
     answer(VOTERS, 1_000)
     answer(answering, 10_000)
     assert follower.is_lost == is_lost
+
+
+def test_each_contender_lengthens_the_backoff() -> None:
+    follower, limits = CatalogFollower("id", A, lambda *_: None, Random(1)), []
+    for follower.contenders in (1, 101):
+        follower.advance(None, 1000, 0)
+        limits.append(follower._proposer.backoff)
+    assert limits[1] - limits[0] == 100 * BACKOFF_MS_PER_NODE

@@ -101,6 +101,19 @@ def test_a_sentinel_with_a_new_id_does_not_count() -> None:
     assert a.proposer.list_voters() == ("new", "v2", "v3")
 
 
+@pytest.mark.parametrize(
+    ("configured", "replaced", "is_lost"),
+    [("123", "1", False), ("123", "12", True), ("12", "1", True), ("1", "", False)],
+)
+def test_the_voters_are_lost_once_new_ids_leave_no_majority(
+    configured: str, replaced: str, is_lost: bool
+) -> None:
+    a = Candidate("a", make_acceptors() | {each: Acceptor(f"new{each}") for each in replaced})
+    a.proposer.sentinels = tuple(configured)
+    a.ask(configured)
+    assert a.proposer.has_lost_voters() == is_lost
+
+
 def test_one_sentinel_at_two_addresses_counts_once() -> None:
     acceptors = make_acceptors()
     acceptors["2"] = acceptors["1"]
@@ -130,6 +143,7 @@ def test_reports_are_kept_by_shard_while_their_nodes_are_in_contact() -> None:
     acceptor, other = Acceptor("v1"), replace(REPORT, run="other")
     acceptor.handle(VoteRequest("cache", None, REPORT), NOW)
     assert acceptor.handle(VoteRequest("queue", None, other), NOW).reports == (other,)
+    assert acceptor.list_reports("cache", NOW) == (REPORT,)
     acceptor.disconnect("other")
     assert acceptor.list_reports("queue", NOW) == ()
     assert acceptor.list_reports("cache", NOW + REPORT_VALIDITY_MS - 1) == (REPORT,)

@@ -34,6 +34,19 @@ def test_a_former_member_is_not_promoted_although_it_takes_itself_for_one() -> N
     assert remedy in shard["b"].log_lines[-1]
 
 
+def test_a_promotion_waits_five_seconds_for_the_sentinels_and_then_blames_them() -> None:
+    shard = Scenario.start_in_sync("ab")
+    shard.isolate(*SENTINELS)
+    shard.run(20)
+    shard["b"].promote()
+    shard.run(4)
+    assert not shard["b"].machine.has_promotion_failed
+    shard.run(2)
+    (failure,) = (line for line in shard["b"].log_lines if "The promotion has failed" in line)
+    assert "0 of the 3 sentinels" in failure
+    assert "and 2 must" in failure
+
+
 def test_a_deposed_master_acknowledges_nothing() -> None:
     shard = Scenario.start_in_sync("ab")
     shard.cut("a", SENTINELS)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from sentrio.node.replication.sync.protocol.state import SavedState
 from tests.simulation.in_sync.storage import ALWAYS, EVERY_SECOND, Disk
 from tests.unit.node.replication.sync.protocol.scenario import SENTINELS, Scenario
 
@@ -258,3 +259,11 @@ def test_a_node_remembers_its_listed_run_through_many_crashes() -> None:
         shard["a"].kill()
         shard.restart("a")
     assert shard.run(1) == ["record a"]
+
+
+def test_files_have_the_epoch_of_their_own_replication_id() -> None:
+    """After all members have crashed, this epoch decides whose data are the newest."""
+    state = SavedState("node")
+    state.note_history("old", 3)
+    state.note_history("new", 7)
+    assert [state.find_epoch(each) for each in ("old", "new", "foreign")] == [3, 7, 0]
