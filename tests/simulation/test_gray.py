@@ -42,6 +42,11 @@ def test_a_successors_last_acknowledgement_does_not_remove_it() -> None:
 
 
 @pytest.mark.long
+def test_pauses_of_half_a_second_count_in_full() -> None:
+    run_gray(1798946511000, None)
+
+
+@pytest.mark.long
 @pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("fault", "part", "name", "complaint"),

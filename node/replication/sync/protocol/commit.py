@@ -46,6 +46,7 @@ class Progress:
         "target_lease",
         "target_synced",
         "target_at",
+        "uncounted_delay",
     )
 
     def __init__(self, member: InSyncMember, offset: int, now: int) -> None:
@@ -78,6 +79,9 @@ class Progress:
         self.target_lease = 0
         self.target_synced = -1
         self.target_at = now
+        # How long it has since been slower than the others. This counts towards a probation, in
+        # full, once the delay is long enough to count at all.
+        self.uncounted_delay = 0
 
     def note_synced(self, offset: int) -> None:
         """Record the offset that is on the replica's disk, or UNLIMITED."""

@@ -164,10 +164,12 @@ class InSyncSet:
         is_at_fault = progress.is_connected and progress.target_at > self.replaying_until
         if is_at_fault and progress.is_required and progress.is_eligible:
             probation = self._probations.setdefault(progress.member.node, Probation())
+            progress.uncounted_delay += elapsed
             if progress.is_lagging:
                 probation.strike(timeout, now)
             elif delay > timeout // MIN_DELAY_DIVISOR:
-                probation.add_delay(elapsed, timeout, now)
+                probation.add_delay(progress.uncounted_delay, timeout, now)
+                progress.uncounted_delay = 0
 
     def _has_reached_target(self, progress: Progress, now: int) -> bool:
         return (
@@ -192,6 +194,7 @@ class InSyncSet:
         # A replica's disk counts as late only if the master's is faster, since they may share one.
         progress.target_synced = min(self.commit.sync_wanted, self.commit.synced)
         progress.target_at = now
+        progress.uncounted_delay = 0
 
     def _may_join(self, progress: Progress) -> bool:
         """Return whether a replica has, in memory and on disk, what was confirmed without it."""

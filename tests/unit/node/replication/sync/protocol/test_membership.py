@@ -226,7 +226,7 @@ def count_stalled_ticks(shard: Scenario, pause_ticks: int, run_ticks: int) -> in
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("pause_ticks", "run_ticks"), [(16, 4), (12, 30), (8, 2), (5, 2)])
+@pytest.mark.parametrize(("pause_ticks", "run_ticks"), [(16, 4), (12, 30), (8, 2), (5, 2), (4, 2)])
 def test_a_replica_that_pauses_again_and_again_rarely_stops_the_shard(
     pause_ticks: int, run_ticks: int
 ) -> None:
