@@ -6,6 +6,7 @@ import pytest
 
 from sentrio.node.replication.sync.protocol.messages import Report
 from sentrio.node.replication.sync.protocol.recovery import choose_successor
+from sentrio.node.replication.sync.protocol.state import SavedState
 from tests.simulation.in_sync.storage import ALWAYS, EVERY_SECOND, Disk
 from tests.unit.node.replication.sync.protocol.scenario import SENTINELS, Scenario
 
@@ -268,3 +269,11 @@ def test_the_log_of_the_newest_epoch_beats_a_longer_one() -> None:
     longer = Report(record.members[0].node, "a", record.epoch, False, log_epoch=1, offset=90)
     newer = Report(record.members[1].node, "b", record.epoch, False, log_epoch=2, offset=80)
     assert choose_successor(record, [longer, newer]) is newer
+
+
+def test_files_have_the_epoch_of_their_own_replication_id() -> None:
+    """After all members have crashed, this epoch decides whose data are the newest."""
+    state = SavedState("node")
+    state.note_history("old", 3)
+    state.note_history("new", 7)
+    assert [state.find_epoch(each) for each in ("old", "new", "foreign")] == [3, 7, 0]
