@@ -31,9 +31,12 @@ async def start_other_router(scene: Scene) -> Process:
 
 @asynccontextmanager
 async def stall_transaction(
-    scene: Scene, client: AsyncConnection, pipeline: str
+    scene: Scene, client: AsyncConnection, pipeline: str, seconds: float = 0.1
 ) -> AsyncIterator[None]:
-    """Keep a transaction undecided for the first shard, by freezing the second shard's replica."""
+    """Keep a transaction undecided for the first shard, by freezing the second shard's replica.
+
+    The block begins ``seconds`` after the pipeline was sent.
+    """
 
     async def run() -> None:
         replies = await client.pipeline(parse(pipeline))
@@ -42,7 +45,7 @@ async def stall_transaction(
     scene.cluster.second[1].freeze(True)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(run)
-        await trio.sleep(0.1)
+        await trio.sleep(seconds)
         assert get_participant(scene.replica).prepared
         yield
         scene.cluster.second[1].freeze(False)
@@ -71,13 +74,17 @@ class Workers:
     async def add(self, request: str, count: int = 1, router: Process | None = None) -> None:
         """Let clients send a request in turn. Semicolons separate it from earlier ones."""
         for _ in range(count):
-            client = self._stack.enter_context(self._scene.connect(router))
-            *setup, last = parse(request)
-            await client.pipeline([*setup, ["PING"]])
-            self._nursery.start_soon(self._call, self._count, client, last)
-            self._count += 1
+            await self.start(request, router)
             await trio.sleep(0.05)
         await trio.sleep(SETTLE_SECONDS)
+
+    async def start(self, request: str, router: Process | None) -> None:
+        """Like :meth:`add` for one client, without waiting for the request to arrive."""
+        client = self._stack.enter_context(self._scene.connect(router))
+        *setup, last = parse(request)
+        await client.pipeline([*setup, ["PING"]])
+        self._nursery.start_soon(self._call, self._count, client, last)
+        self._count += 1
 
     async def disconnect(self, *numbers: int) -> None:
         """Close these clients' connections, and wait until the router has seen that."""

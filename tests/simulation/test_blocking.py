@@ -134,7 +134,8 @@ def test_a_client_keeps_its_place_if_its_element_is_taken_away() -> None:
     play_with_workers(scenario)
 
 
-def test_unblocking_a_client_loses_no_element_that_is_on_its_way() -> None:
+@pytest.mark.parametrize("keys", [["{b}jobs"], ["{b}jobs", "{a}low"]], ids=["delegated", "attempt"])
+def test_unblocking_a_client_loses_no_element_that_is_on_its_way(keys: list[str]) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         async def unblock(client_id: int) -> None:
             await trio.sleep(SETTLE_SECONDS)
@@ -146,7 +147,7 @@ def test_unblocking_a_client_loses_no_element_that_is_on_its_way() -> None:
             scene.master.freeze(True)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(unblock, client_id)
-                assert await worker.call("BRPOP", "{b}jobs", 0) == [b"{b}jobs", b"job"]
+                assert await worker.call("BRPOP", *keys, 0) == [b"{b}jobs", b"job"]
 
     play(scenario)
 

@@ -82,15 +82,15 @@ def test_a_busy_node_handles_the_departures_at_any_router_first() -> None:
 @pytest.mark.parametrize("leaver", [0, 1], ids=["queued", "postponed"])
 def test_a_departure_does_not_wait_behind_a_postponed_request(leaver: int) -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
-        scene.replica.freeze(True)  # otherwise it would replace the paused master
+        scene.simulation.set_latency(0.0002)
         await send(client, WARM_UP)
-        await workers.add(POP)
-        with scene.connect(scene.master) as direct:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(direct.pipeline, parse(f"CLIENT PAUSE 600 ALL; {PUSH} job"))
-                await trio.sleep(STEP_SECONDS)
-                await workers.add(POP)
-                await workers.disconnect(leaver)
+        other = await start_other_router(scene)
+        await workers.add(POP, 1, other)
+        # The second worker's command waits at the transaction's lock, for up to 50 ms.
+        async with stall_transaction(scene, client, TRANSACTION.replace("job", "job job"), 0.01):
+            await workers.start(POP, other)
+            await trio.sleep(0.005)
+            await workers.disconnect(leaver)
         await send(client)
         assert workers.replies == {1 - leaver: JOB}
         assert await client.call("LLEN", "{b}q") == 1
