@@ -6,8 +6,10 @@ from __future__ import annotations
 import contextlib
 import socket
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
+from sentrio.node.engine.callbacks import ClientCallback
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import RequestParser
 from sentrio.node.system.wire import SecureWire, SocketWire, Wire
@@ -49,6 +51,7 @@ class Connection:
         "parser",
         "backlog",
         "backlog_size",
+        "on_backlog",
         "pipeline_length",
         "unsent",
         "is_pending",
@@ -57,6 +60,7 @@ class Connection:
         "has_quota",
         "has_hung_up",
         "unparsed",
+        "read_ahead",
         "ignores_input",
         "input_ended",
         "input_ended_ms",
@@ -88,6 +92,8 @@ class Connection:
         # blocked, nothing more is read until they have been executed.
         self.backlog: deque[list[bytes]] = deque()
         self.backlog_size = 0  # bytes
+        # Gets a look at the requests that join the backlog, and must execute none of them.
+        self.on_backlog: ClientCallback[Callable[[list[list[bytes]]], None]] = None
         # The number of requests in the client's current pipeline. The count restarts when input
         # arrives while all earlier requests are answered (`is_at_rest`). Only routers use it.
         self.pipeline_length = 0
@@ -101,6 +107,9 @@ class Connection:
         self.has_hung_up = False  # it closed its side while throttled, and gets no quota again
         # On a router: data that followed a login, and are parsed once a node has answered it.
         self.unparsed = b""
+        # On a router: input that was read while throttled (`ReadAhead`). It is never empty. The
+        # poller cannot report it, so the connection stays throttled between reads until it is gone.
+        self.read_ahead: bytearray | None = None
         self.ignores_input = False  # further requests are read, but not executed
         self.input_ended = False  # the client has closed its side, or the connection is broken
         self.input_ended_ms = 0  # when the end of the input was noticed, by the wall clock
@@ -121,6 +130,17 @@ class Connection:
             return True
         delay_ms = self.input_ended_ms - self.session.last_read_ms
         return self.input_ended and (self.session.is_proxy or delay_ms > MAX_HALF_CLOSE_DELAY_MS)
+
+    @property
+    def is_paused(self) -> bool:
+        """True if a pause of this server holds the client's next request."""
+        wait = self.session.blocked
+        return wait is not None and wait.is_paused
+
+    @property
+    def read_ahead_size(self) -> int:
+        """The number of bytes in ``read_ahead``."""
+        return 0 if self.read_ahead is None else len(self.read_ahead)
 
     @property
     def has_held_output(self) -> bool:
@@ -193,6 +213,8 @@ class Connection:
 
     def add_to_backlog(self, requests: list[list[bytes]]) -> None:
         """Queue requests that cannot be executed yet."""
+        if self.on_backlog is not None:
+            self.on_backlog(requests)
         for argv in requests:
             self.backlog.append(argv)
             self.backlog_size += _size_of(argv)
@@ -214,10 +236,10 @@ class Connection:
         self.update_query_size()
 
     def update_query_size(self) -> None:
-        """Update the session's query buffer sizes from the parser and the backlog."""
+        """Update the session's query buffer sizes from the input that has not been executed."""
         argument = self.parser.argument
         self.session.query_reserved = 0 if argument is None else argument.missing
-        self.session.query_size = self.parser.size + self.backlog_size
+        self.session.query_size = self.parser.size + self.backlog_size + self.read_ahead_size
 
 
 def _size_of(argv: list[bytes]) -> int:

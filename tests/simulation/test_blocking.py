@@ -24,9 +24,9 @@ from tests.simulation.blocked_clients import (
     play_with_workers,
     read_counter,
     send,
+    start_other_router,
 )
 from tests.simulation.routed import Scene, count_calls, play
-from tests.workload.platform import Process
 
 POP: Final = "BRPOP {a}urgent {b}jobs {a}low 0"
 PUSH: Final = "LPUSH {b}jobs job"
@@ -134,7 +134,8 @@ def test_a_client_keeps_its_place_if_its_element_is_taken_away() -> None:
     play_with_workers(scenario)
 
 
-def test_unblocking_a_client_loses_no_element_that_is_on_its_way() -> None:
+@pytest.mark.parametrize("keys", [["{b}jobs"], ["{b}jobs", "{a}low"]], ids=["delegated", "attempt"])
+def test_unblocking_a_client_loses_no_element_that_is_on_its_way(keys: list[str]) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         async def unblock(client_id: int) -> None:
             await trio.sleep(SETTLE_SECONDS)
@@ -146,7 +147,7 @@ def test_unblocking_a_client_loses_no_element_that_is_on_its_way() -> None:
             scene.master.freeze(True)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(unblock, client_id)
-                assert await worker.call("BRPOP", "{b}jobs", 0) == [b"{b}jobs", b"job"]
+                assert await worker.call("BRPOP", *keys, 0) == [b"{b}jobs", b"job"]
 
     play(scenario)
 
@@ -295,12 +296,6 @@ def test_users_and_databases_share_no_rights_and_no_elements() -> None:
         assert workers.replies[0] == [b"{b}jobs", b"job"]
 
     play_with_workers(scenario, "cluster-databases 2")
-
-
-async def start_other_router(scene: Scene) -> Process:
-    other = scene.cluster.start_router("other")
-    await scene.cluster.order(other, "PING")
-    return other
 
 
 @pytest.mark.parametrize(

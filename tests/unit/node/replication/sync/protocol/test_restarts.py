@@ -6,6 +6,7 @@ import pytest
 
 from sentrio.node.replication.sync.protocol.messages import Report
 from sentrio.node.replication.sync.protocol.recovery import choose_successor
+from sentrio.node.replication.sync.protocol.state import SavedState
 from tests.simulation.in_sync.storage import ALWAYS, EVERY_SECOND, Disk
 from tests.unit.node.replication.sync.protocol.scenario import SENTINELS, Scenario
 
@@ -286,3 +287,11 @@ def test_a_damaged_node_is_not_promoted_even_in_a_shard_without_members() -> Non
     assert machine.may_be_promoted
     machine.state.note_damage("The log is damaged.")
     assert not machine.may_be_promoted
+
+
+def test_files_have_the_epoch_of_their_own_replication_id() -> None:
+    """After all members have crashed, this epoch decides whose data are the newest."""
+    state = SavedState("node")
+    state.note_history("old", 3)
+    state.note_history("new", 7)
+    assert [state.find_epoch(each) for each in ("old", "new", "foreign")] == [3, 7, 0]
