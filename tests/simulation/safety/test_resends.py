@@ -160,3 +160,23 @@ def test_a_read_is_not_repeated_after_a_later_write_of_its_client() -> None:
         assert read != b"later"
 
     play(scenario)
+
+
+@pytest.mark.interpreted
+def test_a_worker_is_told_if_the_record_of_its_job_was_dropped(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(completions, "MAX_STREAM_BYTES", 4096)
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def push() -> None:
+            await trio.sleep(0.1)
+            scene.lose_replies()
+            await scene.cluster.call(scene.master, "RPUSH", "b", b"x" * 4096, "second")
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(push)
+            (reply,) = await scene.send_and_kill(client, [("BLPOP", "b", 0)])
+        assert reply != [b"b", b"second"], "the first job has vanished"
+
+    play(scenario)

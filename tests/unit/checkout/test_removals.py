@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from pathlib import Path
 from typing import Final
 
 import pytest
 
+from tests.removals.package_copy import Inconclusive, PackageCopy
 from tests.removals.rules import read_rules
 from tests.support.checkout.installation import ROOT
 
@@ -33,3 +35,15 @@ def test_a_patch_ignores_line_breaks_but_must_match_exactly_once() -> None:
     for source in ("a or b", "a and b, a and b"):
         with pytest.raises(ValueError, match="instead of once"):
             rule.remove_from(source)
+
+
+@pytest.mark.long
+def test_a_removal_is_noticed_by_a_client_and_not_by_an_assertion_or_a_crash(
+    tmp_path: Path,
+) -> None:
+    package = PackageCopy(tmp_path)
+    (rule,) = (each for each in RULES if each.name == "accepted-value")
+    assert "lacks the writes" in package.run_without(rule)
+    with pytest.raises(Inconclusive):
+        package.run_without(replace(rule, patch=[[rule.patch[0][0], "undefined"]]))
+    assert package.run_tests([rule.test]) == ""
