@@ -335,6 +335,7 @@ def test_a_refused_write_needs_no_commit(world: CrossSlotWorld) -> None:
 
 
 def test_a_node_counts_as_skewed_only_until_its_clock_is_corrected(world: CrossSlotWorld) -> None:
+    world.timeline.advance(world.timeline.now + 10)
     router = Router(world, 1)
     for skew, skewed in ((m.MAX_CLOCK_SKEW_MS + 1, {world.owners[0]}), (0, set())):
         attempt = Coordinator(CONTEXT, router, b"t", KnownLocks())
