@@ -179,6 +179,7 @@ def test_a_successor_delivers_the_pop_that_an_older_build_has_prepared() -> None
         await send(client, WARM_UP)
         await workers.add(POP)
         assert isinstance(scene.router, Helper)
+        assert scene.router.server is not None
         router = find_component(scene.router.server.engine.components, Router)
         (registration,) = router.blocking.registry.active.values()
         upstream = registration.find_upstream()
