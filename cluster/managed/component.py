@@ -17,6 +17,7 @@ from sentrio.cluster.transactions.shard.component import ShardTransactions
 from sentrio.node.client.address import Address
 from sentrio.node.composition import NodeComponents
 from sentrio.node.engine.proxies import HELLO_CHANNEL
+from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.server.server import Server
 
 
@@ -29,6 +30,7 @@ class ManagedCluster(ClusterMode):
     def __init__(self, server: Server, node: NodeComponents) -> None:
         super().__init__(server, node)
         self.sync.on_promotion.append(self._take_over)
+        node.replication.master_side.acknowledgements.on_progress.append(self._note_confirmation)
         self.announce_shard()
 
     def _explain_wrong_kind(self, state: State) -> str:
@@ -60,6 +62,13 @@ class ManagedCluster(ClusterMode):
 
     def _may_start_election(self) -> bool:
         return False
+
+    def has_unconfirmed_writes(self) -> bool:
+        return any(replies.access & ACCESS_WRITE for replies in self.sync.replies.held)
+
+    def _note_confirmation(self) -> None:
+        if self.machine.manual_failover.has_successor:
+            self.settle()
 
     def publish(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
         # The sentinels subscribe at every master, so their hellos need not cross the bus.

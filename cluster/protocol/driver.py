@@ -80,6 +80,10 @@ class ClusterDriver:
         """
         return False
 
+    def has_unconfirmed_writes(self) -> bool:
+        """Return whether the reply to a write is waiting for the in-sync replicas."""
+        return False
+
     def is_ahead_of_master(self) -> bool:
         """Return whether the master has restarted and lost data that this replica still has."""
         return False

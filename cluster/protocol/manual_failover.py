@@ -1,8 +1,8 @@
 """Manual failover (CLUSTER FAILOVER), which loses no acknowledged write.
 
 1. The replica asks its master to pause (MFSTART).
-2. The master pauses its clients' writes, lets a running script end, and sends its replication
-   offset.
+2. The master pauses its clients' writes, lets a running script end and its replicas confirm the
+   last writes, and sends its replication offset.
 3. When the replica is connected and has reached that offset, it asks for its promotion: by an
    election in a plain cluster, and through the sentinels in a managed one.
 4. The replica takes over the slots. The old master becomes its replica and ends the pause, and the
@@ -129,6 +129,8 @@ class ManualFailover:
         machine = self._machine
         if self._successor is None or self._is_offset_final or machine.driver.is_busy():
             return
+        if machine.driver.has_unconfirmed_writes():
+            return  # the replica's last acknowledgement could be lost when it closes its link
         self._is_offset_final = True
         machine.ping(self._successor.link, message.PING)
 

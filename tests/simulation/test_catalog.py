@@ -26,6 +26,7 @@ from sentrio.node.consensus.votes import Vote
 from sentrio.node.protocol.slots import SLOTS
 from tests.simulation.everything import Simulation
 from tests.simulation.routed import Scene
+from tests.simulation.safety.faults import HeldTraffic
 from tests.simulation.sparse_bus import OTHER_KEY, SPARSE, await_catalog, drop_links
 from tests.simulation.two_shards import (
     SLOT,
@@ -534,6 +535,22 @@ def test_a_planned_failover_redirects_the_clients_of_a_node() -> None:
             with pytest.raises(ErrorReply, match=f"MOVED {SLOT} {heir.host}"):
                 await one.call("SET", STILL_KEYS[0], 1)
             assert await one.call("CLIENT", "ID") == client_id
+
+    run_scenario(scenario)
+
+
+def test_a_planned_failover_lets_the_master_confirm_its_last_write() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        old, heir = cluster.first
+        acknowledgements = HeldTraffic([heir], [old], b"ACK")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cluster.call, old, "SET", STILL_KEYS[0], STILL_KEYS[0])
+            await trio.sleep(0.02)
+            await cluster.call(heir, "CLUSTER", "FAILOVER")
+            await trio.sleep(0.05)
+            acknowledgements.release()
+        await trio.sleep(0.02)
+        assert is_recorded(heir)
 
     run_scenario(scenario)
 
