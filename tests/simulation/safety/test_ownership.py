@@ -63,7 +63,6 @@ async def move_until(
 def test_a_source_that_is_cut_off_from_the_new_owner_does_not_serve(event: str) -> None:
     async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
         source, target = cluster.first[0], cluster.second[0]
-        stall_disks(*cluster.first if event == "power-cut" else ())
         if event != "none":
             HeldTraffic(cluster.first, [cluster.sentinel], CATALOG)
         await move_until(cluster, "taking", partial(separate, cluster.first, cluster.second))
@@ -80,6 +79,7 @@ def test_a_source_that_is_cut_off_from_the_new_owner_does_not_serve(event: str) 
             cut_power(*cluster.first)
             for node in cluster.first:
                 node.start()
+            await cluster.wait_until(lambda: any(map(is_recorded, cluster.first)))
         for _ in range(6):
             for node in cluster.first:
                 await ledger.read(node)
