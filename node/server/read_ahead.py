@@ -24,8 +24,13 @@ class ReadAhead:
 
     def __init__(self) -> None:
         self.size = 0  # the bytes in all buffers
+        self._max_size = MAX_TOTAL_BYTES
         # The clients that have input, and are not polled for it until the budget has room again.
         self._waiting: dict[Connection, None] = {}
+
+    def limit_memory(self, size: int) -> None:
+        """Leave half of `maxmemory-clients` to other uses. ``size`` is 0 without that limit."""
+        self._max_size = min(size // 2, MAX_TOTAL_BYTES) if size else MAX_TOTAL_BYTES
 
     def wants_input(self, connection: Connection) -> bool:
         """Return whether a throttled client's socket should be read."""
@@ -36,7 +41,7 @@ class ReadAhead:
 
         Raises OSError, and BlockingIOError if there is no input or the budget is used up.
         """
-        size = min(READ_SIZE, _find_room(connection), MAX_TOTAL_BYTES - self.size)
+        size = min(READ_SIZE, _find_room(connection), self._max_size - self.size)
         if size <= 0:
             self._waiting[connection] = None
             raise BlockingIOError

@@ -189,6 +189,35 @@ def test_a_pipeline_abandoned_at_a_hanging_master_is_not_resent(down_after_ms: i
     play(scenario)
 
 
+@pytest.mark.parametrize("down_after_ms", [1000, 3000])
+def test_abandoned_transactions_do_not_run_after_queueing_in_an_outage(down_after_ms: int) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        links = [await connect(scene) for _ in range(6)]
+        option = ("down-after-milliseconds", down_after_ms)
+        await scene.cluster.call(scene.cluster.sentinel, "SENTINEL", "SET", SERVICE, *option)
+        await client.call("MSET", "{b}other", 0, HEALTHY_KEY, 0)
+        scene.master.freeze(True)
+        async with trio.open_nursery() as nursery:
+            for link in links:
+                writes = [("MSET", KEY, VALUE, HEALTHY_KEY, 1)] * 60
+                nursery.start_soon(send_and_leave, link, writes)
+        await scene.cluster.wait_until(lambda: len(get_loop(scene).connections) == 1)
+        assert await client.call("EXISTS", KEY) == 0
+
+    play(scenario)
+
+
+def test_reading_ahead_gets_no_client_evicted() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("CONFIG", "SET", "maxmemory-clients", "8mb")
+        links = [await connect(scene) for _ in range(12)]
+        await hold_writes(scene, "router")
+        await offer(links, [*WRITES] * 24)
+        assert b"evicted_clients:0" in await client.call("INFO", "stats")
+
+    play(scenario)
+
+
 @with_every_hold
 def test_a_pipeline_that_was_read_ahead_runs_in_order(hold: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:

@@ -15,12 +15,16 @@ from sentrio.cluster.router.execution.scheduler import MAX_HOLD_NS, QueueEntry, 
 from sentrio.cluster.router.planning.planner import Planner
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import DROPPED
+from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Callback, Request
+from sentrio.cluster.transactions.protocol.locks import SLOT_MASK
 from sentrio.node.engine.command import Command
 
 # How often a job may join another batch after its batch has failed and was dissolved (see
 # `batch.py`). After that, the job runs alone, since it may be the job that makes the batches fail.
 MAX_REGROUPINGS: Final = 2
+# A batch of this age may be waiting for a failed master, so its clients may give up.
+STUCK_NS: Final = 250_000_000
 
 
 class Coordination(BatchDriver):
@@ -44,10 +48,18 @@ class Coordination(BatchDriver):
         self._scheduler = Scheduler()
         dispatcher.on_distribute.append(self._distribute)
         dispatcher.on_flush.append(self._flush)
+        dispatcher.slots.on_move.append(self._drop_abandoned)
 
     def count_jobs(self) -> int:
         """Return how many jobs are running or queued. A queued pipeline counts as one."""
-        return self._scheduler.count_waiting() + sum([len(each.jobs) for each in self.batches])
+        return len(self._list_jobs())
+
+    def _list_jobs(self) -> list[Job]:
+        jobs = [job for batch in self.batches for job in batch.jobs]
+        for entry in self._scheduler.list_waiting():
+            assert isinstance(entry, JobPipeline)
+            jobs.append(entry.jobs[0])
+        return jobs
 
     def submit(
         self, client: Client, command: Command, argv: list[bytes], on_end: Callable[[bytes], None]
@@ -64,6 +76,12 @@ class Coordination(BatchDriver):
         """Keep long transactions alive, time out waits for locks, and start an overdue batch."""
         for batch in self.batches:
             batch.tick(now_ns)
+            if now_ns - batch.created_ns >= STUCK_NS:
+                for job in batch.jobs:
+                    job.request.note_held()
+                for entry in batch.held:
+                    assert isinstance(entry, JobPipeline)
+                    entry.jobs[0].request.note_held()
             if now_ns - batch.created_ns >= MAX_HOLD_NS:
                 for entry in batch.held:
                     # Start the deadline now, because other stuck batches may hold the entry again.
@@ -72,6 +90,23 @@ class Coordination(BatchDriver):
         self._scheduler.tick(now_ns)
         self.masters.tick(now_ns)
         self.dispatcher.flush()
+
+    def _drop_abandoned(self, former: UpstreamNode, slots: set[int]) -> None:
+        """Drop the jobs that have waited for a new master, if their clients have left meanwhile.
+
+        Such a job may only have queued behind others, so that no attempt of its own has failed.
+        """
+        if former in self.dispatcher.slots.owners:
+            return  # the slots have merely moved
+        jobs = self._list_jobs()
+        if not any(lock & SLOT_MASK in slots for job in jobs for lock in job.find_locks()):
+            return
+        for job in jobs:
+            client = job.client
+            if client.is_held and (client.connection.input_ended or client.connection.closed):
+                job.cancel()
+                if not client.dropped:
+                    client.drop_from(job.request)
 
     def note_out_of_turn(self, jobs: list[Job]) -> None:
         self._factory.cautious.note_out_of_turn(jobs)

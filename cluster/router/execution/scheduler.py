@@ -132,10 +132,10 @@ class Scheduler:
         """Whether :meth:`take` may return anything."""
         return len(self._queue) > 0 or len(self._throttled) > 0
 
-    def count_waiting(self) -> int:
-        """Return how many entries are not yet TAKEN."""
+    def list_waiting(self) -> list[QueueEntry]:
+        """Return the entries that are not yet TAKEN."""
         waiting = [*self._throttled.values(), *[batch.held for batch in self.batches]]
-        return len(self._queue) + sum([len(entries) for entries in waiting])
+        return [*self._queue, *[entry for entries in waiting for entry in entries]]
 
     def add(self, entry: QueueEntry) -> None:
         """Queue a new entry."""

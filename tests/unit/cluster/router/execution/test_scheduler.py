@@ -135,7 +135,7 @@ class TranscriptPlayer:
             self.scheduler.start(batch, taken)
             output.append("start " + "".join(map(str, taken)))
         waiting = [f"{entry} {entry.state}" for entry in self.entries if entry.state != TAKEN]
-        assert self.scheduler.count_waiting() == len(waiting)
+        assert len(self.scheduler.list_waiting()) == len(waiting)
         return ", ".join(output + waiting)
 
     def _apply(self, verb: str, word: str, *rest: str) -> list[str]:
