@@ -122,6 +122,36 @@ def test_a_pop_that_the_node_has_not_read_takes_no_later_job(pop: str, pipeline:
     play_with_workers(scenario)
 
 
+def test_a_departure_does_not_hold_up_the_commit_that_its_pop_waits_for() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        scene.simulation.set_latency(0.0002)
+        await send(client, WARM_UP)
+        async with stall_transaction(scene, client, "MULTI; SET {a}x 1; DEL {b}q; EXEC", 0.01):
+            await workers.start("BLPOP {b}q {a}q 0", None)
+            await trio.sleep(0.005)
+            await workers.disconnect(0)
+        with trio.fail_after(STEP_SECONDS):
+            await client.call("GET", "{b}page")
+
+    play_with_workers(scenario)
+
+
+def test_the_requests_behind_the_pop_of_a_departed_worker_take_no_later_job() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        with scene.connect() as worker:
+            with trio.move_on_after(1):
+                await worker.pipeline(parse(f"{POP}; LPOP {{b}}q"))
+            scene.master.freeze(True)
+        await trio.sleep(STEP_SECONDS)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send, client, PUSH)
+            await trio.sleep(STEP_SECONDS)
+            scene.master.freeze(False)
+        assert await client.call("LLEN", "{b}q") == 1
+
+    play_with_workers(scenario)
+
+
 @pytest.mark.parametrize("fails_over", [False, True])
 def test_a_job_that_was_already_on_its_way_is_counted(fails_over: bool) -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:

@@ -196,6 +196,31 @@ def test_a_successor_delivers_the_pop_that_an_older_build_has_prepared() -> None
     play_with_workers(scenario)
 
 
+@pytest.mark.parametrize(
+    ("requests", "pipeline", "last"),
+    [
+        (["BLPOP {b}q {c}q 0"], f"MULTI; INCR {{a}}x; RPUSH {{c}}q low; {PUSH}; EXEC; "
+         "LPOP {b}q", None),
+        (["BLPOP {c}q 0", POP], f"{PUSH}; MULTI; INCR {{a}}x; RPOPLPUSH {{c}}q {{a}}q; "
+         "DEL {b}q; EXEC", [2, None, 0]),
+        (["BLMOVE {b}q {b}x LEFT LEFT 0", MOVE], f"{PUSH}; LLEN {{c}}taken", 1),
+    ],
+    ids=["two keys with data", "steps out of order", "a move that fails"],
+)  # fmt: skip
+def test_a_batch_is_split_if_its_pops_are_hard_to_foresee(
+    requests: list[str], pipeline: str, last: Reply
+) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await send(client, WARM_UP)
+        for request in requests:
+            await workers.add(request)
+        assert (await client.pipeline(parse(BATCH % pipeline)))[-2] == last
+        await send(client)
+        assert workers.replies[len(requests) - 1] in (JOB, b"job")
+
+    play_with_workers(scenario)
+
+
 def test_a_batch_sees_the_end_of_a_chain_of_moves() -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         await workers.add(MOVE)

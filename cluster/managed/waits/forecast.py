@@ -9,13 +9,15 @@ from __future__ import annotations
 from sentrio.cluster.managed.waits.queues import WaitQueue, WaitQueues
 from sentrio.cluster.managed.waits.waiter import RemoteWaiter
 from sentrio.node.keyspace.database import Database
+from sentrio.node.types.list.value import List
 
 
 class Forecast:
     """What the requests of a batch so far mean for blocked clients.
 
-    - ``request``: the highest position in the batch of a request that has used a client's key.
+    - ``request``: the position in the batch of the last request that has used a client's key.
     - ``is_out_of_order``: an earlier request has used such a key after a later one.
+    - ``is_vague``: a client may take from another key than the one that woke it, or may fail.
     - ``has_boundary``: the commit must serve clients between two requests.
     - ``waiters``: the clients that will be served.
     - ``popped``: the keys that they will take elements from. Later requests may only push to these.
@@ -26,6 +28,7 @@ class Forecast:
     def __init__(self, queues: WaitQueues) -> None:
         self.request = 0
         self.is_out_of_order = False
+        self.is_vague = False
         self.has_boundary = False
         self.waiters: dict[RemoteWaiter, None] = {}
         self.popped: set[bytes] = set()
@@ -67,7 +70,17 @@ class Forecast:
                 count = min(waiter.arguments.demand, queue.measure_supply() - surplus)
                 self._surplus[queue] = surplus + count
             if waiter.may_run_here:
+                self.is_vague |= waiter.is_write and not self._is_simple(waiter, queue)
                 self._add(waiter, queue.key, count)
+
+    def _is_simple(self, waiter: RemoteWaiter, queue: WaitQueue) -> bool:
+        """Return whether a write is certain to take its elements from this queue alone."""
+        for name in waiter.places:
+            other = self._queues.queues[name]
+            if other is not queue and other.measure_supply() > self._surplus.get(other, 0):
+                return False
+        values = [waiter.db.stored(key) for key in waiter.destinations]
+        return all(value is None or isinstance(value, List) for value in values)
 
     def _add(self, waiter: RemoteWaiter, key: bytes, count: int) -> None:
         self.waiters[waiter] = None

@@ -10,7 +10,8 @@ request that pushes. The rules:
    one, and serves clients at each *boundary* between two.
 3. **No request sees an element that Redis would have delivered.** A later push may share the batch,
    and its count assumes that the waiting clients stay. Any other later use of the key refuses the
-   batch, whose requests then start again separately. So do steps that come out of order.
+   batch, whose requests then start again separately. So do steps that come out of order, and any
+   use of a client's key after a pop that the :mod:`.forecast` cannot work out.
 4. **No lock covers a client's other keys.** So if it has any, the transaction is acknowledged only
    after the commit.
 5. **A successor lets the waits return before it commits.** The prepared part names them, and the
@@ -111,7 +112,7 @@ class TransactionWaits(PartObserver):
         if not keys and not uses_any:
             return
         forecast = self._begin_request(part, request)
-        if uses_any and (forecast.popped or forecast.closed):
+        if forecast.is_vague or (uses_any and (forecast.popped or forecast.closed)):
             raise StepRefused(NEEDS_SEPARATION)
         for key in keys:
             if key in forecast.closed or (key in forecast.popped and not pushes):
@@ -163,12 +164,12 @@ class TransactionWaits(PartObserver):
         self._serving.add(part.txid)
 
     def _begin_request(self, part: TransactionPart, request: int) -> Forecast:
-        """Note that a request uses a client's key. If it is a later one, end the earlier ones."""
+        """Note that a request uses a client's key. If it is another request, end the last one."""
         forecast = self._forecasts.get(part.txid)
         if forecast is None:
             forecast = self._forecasts[part.txid] = Forecast(self._queues)
         forecast.is_out_of_order |= request < forecast.request
-        if request > forecast.request:
+        if request != forecast.request:
             forecast.request = request
             self._end_request(part, forecast)
             if forecast.waiters:

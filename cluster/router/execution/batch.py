@@ -54,6 +54,7 @@ from sentrio.cluster.transactions.protocol.locks import Locks
 from sentrio.cluster.transactions.protocol.messages import (
     FIRST_REPLY,
     MAX_CLOCK_SKEW_MS,
+    MODE_INDEX,
     QUEUED,
     READY,
     RELEASE,
@@ -509,6 +510,11 @@ class TransactionBatch(ScheduledBatch):
     # Sending an attempt's messages.
 
     def _send(self, message: Message) -> None:
+        if self.masters.holds and message.argv[MODE_INDEX : MODE_INDEX + 1] == [TRY]:
+            for node, waiting in self.masters.holds.values():
+                if node is message.node:
+                    waiting.append(partial(self._send, message))
+                    return
         delivery = _Delivery(self, message)
         if message.delivery == PINNED:
             self.masters.post(message.node, message.argv, delivery)

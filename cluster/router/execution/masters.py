@@ -58,6 +58,8 @@ class Masters(CoordinatorDriver):
         self.reads = ReadHistory()
         self._waits: dict[tuple[bytes, str], _LockWait] = {}  # by attempt ID and the node's run ID
         self.commits: Round = []
+        # For each request that :meth:`hold_new` has named: its node, and what waits for its reply.
+        self.holds: dict[Request, tuple[object, list[Callable[[], None]]]] = {}
         self._heartbeats: dict[object, None] = {}
         self._cleanup = OutcomeCleanup(dispatcher)
         self._secret = b"%024x" % dispatcher.engine.keyspace.random.getrandbits(96)
@@ -133,6 +135,19 @@ class Masters(CoordinatorDriver):
         self.send_commits()
         assert isinstance(node, UpstreamNode)
         self.dispatcher.notify(self.pool.open(node), argv, receiver)
+
+    def hold_new(self, node: object, request: Request) -> None:
+        """Let no transaction begin at a node, until :meth:`end_hold` is called for ``request``.
+
+        Running transactions go on, because the request may be waiting for their locks.
+        """
+        self.holds[request] = node, []
+
+    def end_hold(self, request: Request) -> None:
+        """Send what has waited for a request, if anything."""
+        if request in self.holds:
+            for send in self.holds.pop(request)[1]:
+                send()
 
     def send_heartbeat(self, node: object) -> None:
         """Have the next tick send a node a heartbeat: a TRANSACTION_FORGET without IDs."""

@@ -141,7 +141,6 @@ class PipelinedConnection:
         "_reads_end",
         "_known_receipts",
         "_last_notice",
-        "_pauses",
         "_identity",
     )
 
@@ -186,7 +185,6 @@ class PipelinedConnection:
         self._reads_end = 0
         self._known_receipts = 0  # how many of the router's receipts the node has had
         self._last_notice = 0  # the serial of the last of `target.notices` that it has sent
-        self._pauses = 0  # the calls of `pause` that `resume` has not undone
         self._identity = ROUTER.wire  # as whom the node executes the next request
 
     @property
@@ -322,15 +320,6 @@ class PipelinedConnection:
 
     # Sending and receiving.
 
-    def pause(self) -> None:
-        """Keep all requests queued until the matching call of :meth:`resume`."""
-        self._pauses += 1
-
-    def resume(self) -> None:
-        """Undo one call of :meth:`pause`."""
-        self._pauses -= 1
-        self.transport.to_flush.append(self)
-
     def _pass_notices_on(self) -> None:
         notices = self.target.notices
         for serial in reversed(notices):
@@ -366,7 +355,7 @@ class PipelinedConnection:
         wire = self._wire
         if wire is None or self._unsent is not None or not self.queue or self.is_stopped:
             return
-        if self._pauses or (self.target.arriving_waits and self._yields_to_waits()):
+        if self.target.arriving_waits and self._yields_to_waits():
             return
         if self._answered == len(self._sent):
             self.last_read_ns = self.transport.engine.ended_ns

@@ -32,6 +32,7 @@ from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Upstream
 from sentrio.cluster.router.upstream.recovery import Recoveries
 from sentrio.cluster.router.upstream.request import Callback, Receiver, Request
+from sentrio.node.engine.blocking import Wait
 from sentrio.node.protocol import refusals, retries
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_error
@@ -39,6 +40,7 @@ from sentrio.node.protocol.resp import encode_error
 # How long requests to a slot's new owner wait for the blocked commands of that slot. The former
 # owner may not give those back, or their keys may be locked until a request has been sent.
 MAX_ARRIVAL_NS: Final = 200_000_000
+WARNING_INTERVAL_NS: Final = 1_000_000_000
 CANCEL: Final = [b"CLUSTER", b"AWAIT_CANCEL"]  # without IDs, it is a heartbeat
 
 
@@ -209,6 +211,7 @@ class Registry:
         self._arriving: dict[Registration, tuple[UpstreamNode, int]] = {}
         self._refusing: set[bytes] = set()  # the streams that have refused a cancellation
         self._heartbeat_ns = 0
+        self._next_warning_ns = 0
         dispatcher.slots.on_move.append(self._note_move)
         dispatcher.on_open.append(self._greet)
 
@@ -231,6 +234,19 @@ class Registry:
     def _check_reply(self, stream: bytes, wire: bytes) -> None:
         if stream and wire[0] == ERROR:
             self._refusing.add(stream)
+
+    def count_abandoned(self, wait: Wait) -> None:
+        """Count a write that was executed for a client that had left, and log one a second."""
+        engine = self.dispatcher.engine
+        self.abandoned_pops += 1
+        if engine.ended_ns >= self._next_warning_ns:
+            self._next_warning_ns = engine.ended_ns + WARNING_INTERVAL_NS
+            address = wait.session.socket.address.decode(errors="replace")
+            engine.log.warning(
+                f"The client at {address} left while the reply to its "
+                f"{wait.command.name.upper().decode()} was on its way, and may not have received "
+                f"it ({self.abandoned_pops} so far). BLMOVE and XREADGROUP keep such elements."
+            )
 
     def find_origin(self) -> Upstream:
         """Return the connection whose reply is being handled."""

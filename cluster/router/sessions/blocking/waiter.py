@@ -111,7 +111,6 @@ class Waiter(WaitDriver):
         # The attempt in progress is either a request to one node, or a transaction.
         self._request: Request | None = None
         self._job: Job | None = None
-        self._paused: Upstream | None = None  # waits for `_request`, whose client has left
         self._unblocked_reply: Reply = NULL_ARRAY
         self._is_unblocked = False
         # The machine refers to this object, so it is dropped at its end to break the cycle.
@@ -207,11 +206,10 @@ class Waiter(WaitDriver):
         self._job = self._coordination.submit(self._client, self._wait.command, argv, on_end)
 
     def _end_attempt(self, argv: list[bytes], wire: bytes) -> None:
+        if self._request is not None:
+            self._coordination.masters.end_hold(self._request)
         self._request = None
         self._job = None
-        if self._paused is not None:
-            self._paused.resume()
-            self._paused = None
         machine = self._machine
         if machine is None:
             return
@@ -234,19 +232,12 @@ class Waiter(WaitDriver):
                 registration.abandon()
         # Ordinary requests follow an attempt on its connection, but transactions have their own.
         # An attempt that is itself a transaction has locked its keys, or can still be cancelled.
-        upstream = None if self._request is None else self._request.connection
-        if isinstance(upstream, Upstream):
-            self._paused = self._coordination.masters.pool.open(upstream.target)
-            self._paused.pause()
+        request = self._request
+        if request is not None and isinstance(request.connection, Upstream):
+            self._coordination.masters.hold_new(request.connection.target, request)
 
     def report_loss(self) -> None:
-        self._registry.abandoned_pops += 1
-        name = self._wait.command.name.upper().decode()
-        address = self._client.session.socket.address.decode(errors="replace")
-        self._engine.log.warning(
-            f"The client at {address} left while the reply to its {name} was on its way, and may "
-            "not have received it. BLMOVE and XREADGROUP keep such elements for another client."
-        )
+        self._registry.count_abandoned(self._wait)
 
     def set_timer(self, delay_ms: int) -> None:
         self._engine.blocking.resume_after(self._wait, delay_ms, self._expire)
@@ -269,7 +260,12 @@ class Waiter(WaitDriver):
                 awaited[self.db, key] = count
 
     def _unblock(self, reply: Reply) -> None:
-        if self._client.connection.input_ended:
+        connection = self._client.connection
+        if connection.input_ended:
+            if connection.is_abandoned:
+                # As in Redis, the requests behind the command are dropped. They would run only
+                # after the node has decided, and could then take a job that was pushed later.
+                connection.clear_backlog()
             self.machine.leave()
         elif self.machine.state != STOPPING:
             self._unblocked_reply = reply
