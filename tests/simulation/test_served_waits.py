@@ -199,10 +199,10 @@ def test_a_successor_delivers_the_pop_that_an_older_build_has_prepared() -> None
 @pytest.mark.parametrize(
     ("requests", "pipeline", "last"),
     [
-        (["BLPOP {b}q {c}q 0"], f"MULTI; INCR {{a}}x; RPUSH {{c}}q low; {PUSH}; EXEC; "
-         "LPOP {b}q", None),
-        (["BLPOP {c}q 0", POP], f"{PUSH}; MULTI; INCR {{a}}x; RPOPLPUSH {{c}}q {{a}}q; "
-         "DEL {b}q; EXEC", [2, None, 0]),
+        (["BLPOP {b}q {c}q 0"], (f"MULTI; INCR {{a}}x; RPUSH {{c}}q low; {PUSH}; EXEC; "
+         "LPOP {b}q"), None),
+        (["BLPOP {c}q 0", POP], (f"{PUSH}; MULTI; INCR {{a}}x; RPOPLPUSH {{c}}q {{a}}q; "
+         "DEL {b}q; EXEC"), [2, None, 0]),
         (["BLMOVE {b}q {b}x LEFT LEFT 0", MOVE], f"{PUSH}; LLEN {{c}}taken", 1),
     ],
     ids=["two keys with data", "steps out of order", "a move that fails"],
@@ -217,6 +217,20 @@ def test_a_batch_is_split_if_its_pops_are_hard_to_foresee(
         assert (await client.pipeline(parse(BATCH % pipeline)))[-2] == last
         await send(client)
         assert workers.replies[len(requests) - 1] in (JOB, b"job")
+
+    play_with_workers(scenario)
+
+
+def test_queues_are_served_in_the_order_of_the_pushes_although_one_has_run_early() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
+        await workers.add(POP)
+        await workers.add("BLMOVE {c}q {b}q LEFT LEFT 0")
+        # The router needs to look at `{c}q` for the move, so it sends the second push first.
+        await client.pipeline(
+            parse(f"MULTI; {PUSH}; RPUSH {{c}}q 2; RPOPLPUSH {{a}}q {{c}}q; EXEC")
+        )
+        await send(client)
+        assert workers.replies == {0: JOB, 1: b"2"}
 
     play_with_workers(scenario)
 

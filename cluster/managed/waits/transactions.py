@@ -217,6 +217,7 @@ class TransactionWaits(PartObserver):
             remaining = RemainingChanges(self._engine.table, part, self._queues.used_keys)
             self._remaining[part.txid] = remaining
         remaining.position = at
+        self._sort_ready(part, at)
         self._queues.serve_ready(remaining)
 
     def commit(self, part: TransactionPart) -> None:
@@ -225,7 +226,30 @@ class TransactionWaits(PartObserver):
             if change[0] == COMPLETION:
                 self._executor.log_record(change[3:])
         self._queues.note_commit()
+        self._sort_ready(part, len(part.changes))
         self._queues.serve_ready(None)
+
+    def _sort_ready(self, part: TransactionPart, end: int) -> None:
+        """Order the ready keys by the ranks of their first writes since the last boundary.
+
+        The router may have reordered those writes. Only clients with several keys can tell.
+        """
+        ready = self._engine.keyspace.ready
+        if len(ready) < 2 or not part.needs_commit:
+            return
+        start = end
+        while start and part.changes[start - 1][0] != BOUNDARY:
+            start -= 1
+        first: dict[bytes, int] = {}
+        rank = 0
+        for at in range(start, end):
+            rank = part.ranks.get(at, rank)
+            if part.changes[at][0] == EFFECT:
+                argv = part.changes[at][3:]
+                command = self._engine.table.find_logged(argv)
+                for key in list_keys(command, argv) if type(command) is Command else []:
+                    first.setdefault(key, rank)
+        ready.sort(key=lambda name: first.get(name[1], 0))
 
     def discard(self, part: TransactionPart) -> None:
         self._forecasts.pop(part.txid, None)
