@@ -53,6 +53,7 @@ from tests.support.operator.backups import (
     running_tool,
     wait_for_tool,
 )
+from tests.support.operator.fsyncs import SyncedFiles
 
 
 @pytest.fixture
@@ -278,3 +279,18 @@ def test_a_backup_that_fails_after_its_downloads_leaves_no_files(
     monkeypatch.setattr(saving, "replace_file", fail_to_flush)
     expect(back_up(node, tmp_path), 1, "Input/output error")
     assert list(tmp_path.iterdir()) == []
+
+
+def test_the_snapshots_are_on_disk_before_the_manifest(
+    node: ServerProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def check_and_replace(path: str, content: bytes, mode: int) -> None:
+        unsynced.append(files.list_unsynced(tmp_path))
+        replace_file(path, content, mode)
+
+    files = SyncedFiles(monkeypatch)
+    unsynced: list[list[str]] = []
+    monkeypatch.setattr(saving, "replace_file", check_and_replace)
+    expect(back_up(node, tmp_path, "--no-users"))
+    assert unsynced == [[]]
+    assert files.list_unsynced(tmp_path) == []

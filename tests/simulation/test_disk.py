@@ -8,7 +8,7 @@ from base64 import b64encode
 
 import pytest
 
-from sentrio.node.system.replacement import NOTICE, read_file, replace_file
+from sentrio.node.system.replacement import NOTICE, read_file, replace_file, restore_file
 from tests.simulation.disk import SECTOR, Disk, DiskFiles, PowerCut
 
 HOME = "/home"
@@ -209,3 +209,18 @@ def test_a_file_that_cannot_be_replaced_keeps_its_content() -> None:
     last_flush = (False, b"newer\n")
     assert outcomes.count(last_flush) == 1
     assert set(outcomes) == {(False, b"old\n"), last_flush, (True, b"newer\n")}
+
+
+def test_the_repair_of_an_interrupted_replacement_survives_a_power_cut() -> None:
+    for step in range(20):
+        disk, files = open_disk(0)
+        descriptor = files.create("file")
+        files.write_all(descriptor, b"old\n")
+        files.fsync(descriptor)
+        files.sync_folder("")
+        disk.mounts.add("file")
+        replace_until(disk, 0, step, PowerCut(), b"newer\n")
+        disk.lose_unsynced()
+        content = restore_file("file", files)
+        disk.lose_unsynced()
+        assert files.read_all("file") == content

@@ -85,7 +85,7 @@ def test_a_result_is_complete_or_an_error() -> None:
         cluster.cut_off(cluster.second[0])
         assert await cluster.route(coordinator, "SPAN.KEYS") == KEYS
         cluster.second[1].crash(power=False)
-        assert (await cluster.route(coordinator, "SPAN.KEYS")).code == "CLUSTERDOWN"
+        assert str(await cluster.route(coordinator, "SPAN.KEYS")).startswith("CLUSTERDOWN")
 
     play(scenario)
 

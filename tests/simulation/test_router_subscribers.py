@@ -352,3 +352,16 @@ def test_the_first_subscription_is_confirmed_if_a_tick_opens_the_feeds() -> None
             await scene.connect(scene.near, ("SUBSCRIBE", "news"))
 
     play(scenario)
+
+
+def test_a_subscriber_is_disconnected_if_its_router_cannot_reach_a_new_master() -> None:
+    async def scenario(scene: Scene) -> None:
+        await scene.connect(scene.far, ("SUBSCRIBE", "other"))
+        scene.cluster.platform.isolate(scene.far.host, [scene.replica.host], from_clients=False)
+        await trio.sleep(5)
+        subscriber = await scene.connect(scene.far, ("SUBSCRIBE", "news"))
+        await scene.hand_over()
+        await scene.cluster.call(scene.replica, "PUBLISH", "news", "missed")
+        await expect_disconnection(subscriber, 10)
+
+    play(scenario)

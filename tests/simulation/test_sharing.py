@@ -21,7 +21,7 @@ from sentrio.cluster.managed.protocol.definitions import (
 )
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.errors import ErrorReply, Unreachable
 from tests.simulation.routed import KEY, Scene
 from tests.simulation.sparse_bus import OTHER_KEY, SPARSE, await_catalog, drop_links
 from tests.simulation.two_shards import TwoShards, get_machine, is_recorded, run_scenario
@@ -123,7 +123,7 @@ def test_a_change_that_the_sentinels_miss_is_unconfirmed_and_completed(kind: str
         definitions = get_machine(scene.master).catalog.definitions
         crash = partial(scene.cluster.sentinel.crash, power=False)
         scene.cluster.when(scene.master, lambda: bool(definitions.proposals), crash)
-        assert (await send(client, *CHANGES[kind][0])).code == "UNCONFIRMED"
+        assert str(await send(client, *CHANGES[kind][0])).startswith("UNCONFIRMED")
         scene.cluster.sentinel.start()
         await await_everywhere(scene, kind)
 
@@ -231,7 +231,7 @@ def test_a_node_that_starts_serves_no_data_before_it_has_the_users() -> None:
             process.crash(power=False)
         cluster.repair()
         await trio.sleep(1)
-        assert "users come first" in (await cluster.route(scene.replica, "DBSIZE")).text
+        assert "users come first" in str(await cluster.route(scene.replica, "DBSIZE"))
         cluster.sentinel.start()
         await cluster.order(scene.replica, "DBSIZE")
         assert await has(scene, scene.replica, "user")
@@ -431,5 +431,28 @@ def test_a_denied_script_cannot_be_run_by_its_digest() -> None:
         for request in (("EVAL", SCRIPT, 1, KEY), ("SCRIPT", "LOAD", SCRIPT)):
             await client.pipeline([("MULTI",), request, ("EXEC",)])
         assert (await send(client, "EVALSHA", DIGEST, 1, KEY)).code == "NOSCRIPT"
+
+    play(scenario)
+
+
+def test_a_node_that_starts_ends_a_login_with_outdated_rights() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        cluster = scene.cluster
+        extend_config(scene.replica, ["user app on >old +@all ~*"])
+        scene.replica.crash(power=False)
+        cluster.repair()
+        await cluster.settle()
+        await client.call("ACL", "SETUSER", "app", "on", ">new", "+@all", "~*")
+        await trio.sleep(2)
+        for process in (scene.replica, cluster.sentinel):
+            process.crash(power=False)
+        cluster.repair()
+        await trio.sleep(1)
+        with scene.connect(scene.replica) as intruder:
+            await intruder.call("AUTH", "app", "old")
+            cluster.sentinel.start()
+            await cluster.settle()
+            with pytest.raises(Unreachable):
+                await intruder.pipeline([("DBSIZE",)])
 
     play(scenario)

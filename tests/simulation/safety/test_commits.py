@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import closing, suppress
 from functools import partial
 from typing import Final
 
 import pytest
 import trio
 
+from sentrio.cluster.operator.archive.positions import PositionReader
+from sentrio.cluster.operator.backup.attempts import Unavailable
+from sentrio.cluster.operator.backup.servers import Servers
+from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.transactions.protocol.messages import KEEP, TRY, make_request
+from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
 from tests.simulation.everything import Node
@@ -389,5 +395,22 @@ def test_a_router_does_not_repeat_a_transfer_that_may_be_committed() -> None:
             cut_power(*cluster.second)
             cluster.repair()
         await bank.verify()
+
+    play_transfers(scenario)
+
+
+def test_no_restore_point_is_read_while_a_transfer_is_half_committed() -> None:
+    async def scenario(scene: Scene, bank: TwoAccounts) -> None:
+        HeldTraffic([scene.router], [scene.master], COMMIT)
+        await bank.transfer(0.1)
+        entry = Address(scene.master.host, scene.simulation.port)
+        with closing(
+            NodePool(scene.simulation.connector, entry, scene.cluster.credentials, 5)
+        ) as pool:
+            masters = await (await Servers.connect(pool)).find_masters()
+            assert get_participant(scene.master).prepared
+            with suppress(Unavailable):
+                await PositionReader(pool, 1, lambda: 0).read(masters)
+                assert not get_participant(scene.master).prepared, "a part is only prepared"
 
     play_transfers(scenario)

@@ -111,3 +111,23 @@ def test_an_empty_master_does_not_start_over_while_a_sentinel_may_remember_the_s
         await shard.read(a)
 
     play(scenario, names="a")
+
+
+def test_acceptances_of_different_proposals_make_no_majority() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        first, second, third = shard.sentinels
+        separate([b], [a, first])
+        hide_decision(shard, a)
+        hide_decision(shard, b)
+        proposals = HeldTraffic([a], [second, third], PROPOSAL)
+        acceptance = HeldTraffic([first], [a], b'"accepted":{')
+        await acceptance.wait()
+        separate([a], [second])
+        await shard.promote(b)
+        assert await shard.write(b)
+        proposals.release()
+        await trio.sleep(0.05)
+        acceptance.release()
+        await shard.read(a)
+
+    play(scenario)

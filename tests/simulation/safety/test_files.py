@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import errno
+import os
+from itertools import count
+
 import pytest
 import trio
 
+from tests.simulation.disk import DiskFiles
 from tests.simulation.everything import Node
 from tests.simulation.safety.faults import (
     STALL_SECONDS,
@@ -13,7 +18,9 @@ from tests.simulation.safety.faults import (
     cut_power,
     stall_disks,
 )
+from tests.simulation.safety.ledger import KEY
 from tests.simulation.safety.one_shard import OneShard, play
+from tests.workload.platform import Broken
 
 
 async def restart(shard: OneShard, node: Node) -> None:
@@ -166,3 +173,158 @@ def test_a_damaged_value_is_not_served(place: str) -> None:
         assert await shard.order(b, "GET", "state") == b"intact"
 
     play(scenario)
+
+
+def find_name(node: Node, suffix: str) -> str:
+    (name,) = (name for name in node.disk.names if name.endswith(suffix))
+    return name
+
+
+def test_the_log_of_a_killed_process_survives_once_it_is_loaded() -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        a.stall_disk(1, blocks_writes=False)
+        assert await shard.write(a)
+        a.crash(power=False)
+        await trio.sleep(2)
+        a.start()
+        await shard.verify(a)
+        await restart(shard, a)
+
+    play(scenario, names="a", sentinels=0)
+
+
+def test_a_log_that_is_turned_off_survives() -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        stall_disks(a)
+        assert await shard.write(a)
+        await shard.order(a, "CONFIG", "SET", "appendonly", "no")
+        await restart(shard, a)
+
+    play(scenario, names="a", sentinels=0)
+
+
+def close_log_unsynced(node: Node) -> None:
+    """Make a node continue its log in a new file, while the fsync of the old one fails."""
+
+    def fail(_files: DiskFiles, _descriptor: int) -> None:
+        patch.undo()
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(DiskFiles, "fdatasync", fail)
+        node.command("BGREWRITEAOF")
+    node.kill_child()
+
+
+@pytest.mark.parametrize("occasion", ["background", "shutdown"])
+def test_a_closed_file_of_the_log_is_synced_again(occasion: str) -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        assert await shard.write(a)
+        close_log_unsynced(a)
+        if occasion == "shutdown":
+            stall_disks(a)
+            a.terminate()
+        await trio.sleep(2)
+        await restart(shard, a)
+
+    play(scenario, "appendfsync no", names="a", sentinels=0)
+
+
+def test_a_member_reports_a_failed_fsync_of_the_file_that_it_closes() -> None:
+    async def scenario(shard: OneShard, a: Node, _b: Node) -> None:
+        assert await shard.write(a)
+        stall_disks(a)
+        close_log_unsynced(a)
+        assert b"aof_last_write_status:err" in await shard.order(a, "INFO", "persistence")
+
+    play(scenario, "appendfsync no")
+
+
+def test_a_log_that_is_shortened_after_a_shutdown_and_a_power_cut_is_not_served() -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        log = a.disk.names[find_name(a, "incr.aof")]
+        length = len(log.content)
+        assert await shard.write(a)
+        await shard.stop(a)
+        a.disk.fail_power()
+        log.resize(length)
+        a.start()
+        await trio.sleep(2)
+        await shard.read(a)
+
+    with pytest.raises(Broken, match="the data cannot be loaded"):
+        play(scenario, names="a", sentinels=0)
+
+
+def test_a_manifest_that_has_lost_a_line_is_not_believed() -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        await shard.stop(a)
+        manifest = a.disk.names[find_name(a, ".manifest")]
+        lines = manifest.content.splitlines(keepends=True)
+        manifest.content = bytearray().join(line for line in lines if b"incr" not in line)
+        a.start()
+        await shard.verify(a)
+
+    play(scenario, names="a", sentinels=0)
+
+
+@pytest.mark.parametrize("end", ["torn", "cut-batch"])
+def test_the_repair_of_a_log_is_on_disk_once_it_is_loaded(
+    end: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        assert await attempt(a, ("INCR", "first"), ("DECR", "second"))
+        a.crash(power=False)
+        log = a.disk.names[find_name(a, "incr.aof")]
+        log.resize(log.content.rindex(b"*2") + (5 if end == "torn" else 0))
+        log.flush()
+        damaged = log.flushed
+
+        def cut_once_loaded(message: str) -> None:
+            if message.startswith("DB loaded from append only file"):
+                cut_power(a)
+
+        monkeypatch.setattr(a, "_hear_log", cut_once_loaded)
+        a.start()
+        await trio.sleep(1)
+        assert not a.is_running
+        assert log.content != damaged, "the repair is undone"
+
+    play(scenario, "appendfsync no", names="a", sentinels=0)
+
+
+def test_the_single_file_of_redis_6_survives_a_power_cut_at_each_step_of_its_move() -> None:
+    async def scenario(shard: OneShard, _a: Node) -> None:
+        for step in count(1):
+            node = shard.add_node(f"n{step}")
+            files, folder = node.open_disk()
+            descriptor = files.create("appendonly.aof")
+            files.write_all(
+                descriptor,
+                b"*3\r\n$5\r\nRPUSH\r\n$%d\r\n%b\r\n$1\r\n1\r\n" % (len(KEY), KEY.encode()),
+            )
+            files.fsync(descriptor)
+            files.sync_folder(folder)
+            node.crash_at(step, lambda: None)
+            await trio.sleep(0.1)
+            has_started = node.is_running
+            await restart(shard, node)
+            cut_power(node)
+            if has_started:
+                assert "appendonly.aof" not in node.disk.names, "the old file is back"
+                return
+
+    play(scenario, names="a", sentinels=0)
+
+
+def test_a_replica_keeps_the_offset_of_its_full_resync() -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        master = f"replicaof {a.host} {shard.simulation.port}"
+        replica = shard.add_node("b", master, "appendfsync no", "repl-diskless-load disabled")
+        await shard.wait_for(replica, "master_link_status", "up")
+        cut_power(replica)
+        replica.start()
+        await shard.wait_for(replica, "master_link_status", "up")
+        assert b"sync_full:1" in await shard.order(a, "INFO", "stats")
+
+    play(scenario, names="a", sentinels=0)

@@ -537,10 +537,14 @@ async def monitor(shard: OneShard, master: Node) -> Process:
     return sentinel
 
 
-def test_an_asynchronous_replica_does_not_copy_a_master_that_has_restarted_empty() -> None:
+@pytest.mark.parametrize("power", [False, True], ids=["crash", "power-cut"])
+def test_an_asynchronous_replica_does_not_copy_a_master_that_has_restarted_empty(
+    power: bool,
+) -> None:
     async def scenario(shard: OneShard, a: Node, b: Node) -> None:
         await monitor(shard, a)
-        a.crash(power=False)
+        a.crash(power=power)
+        shard.simulation.reset(a.host, b.host)
         a.start()
         await shard.verify(a, b)
         await trio.sleep(3)
@@ -569,5 +573,35 @@ def test_a_planned_failover_of_an_asynchronous_master_loses_nothing() -> None:
         await trio.sleep(0.5)
         stream.release()
         await shard.verify(b)
+
+    play(scenario, sentinels=0)
+
+
+def test_an_asynchronous_master_acknowledges_no_write_once_a_failover_has_begun() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        stream = HeldTraffic([a], [b])
+        await shard.order(a, "INCR", "other")  # FORCE gives up this write, but no later one
+        stream.is_catching = False
+        target = ("TO", b.host, shard.simulation.port)
+        await shard.order(a, "FAILOVER", *target, "TIMEOUT", 500, "FORCE")
+        await shard.write(a)
+        await shard.verify(b)
+
+    play(scenario, sentinels=0)
+
+
+def test_a_sentinel_leaves_a_foreign_master_at_a_replicas_address_alone() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        sentinel = await monitor(shard, a)
+        separate([b], [a, sentinel])
+        lose_data(b)
+        b.start()
+        await shard.promote(b)
+        await shard.order(b, "SET", "foreign", 1)
+        replica = shard.add_node("c", f"replicaof {b.host} {shard.simulation.port}")
+        await shard.wait_for(replica, "master_link_status", "up")
+        shard.simulation.heal()
+        await trio.sleep(25)
+        assert await shard.order(b, "GET", "foreign") == b"1"
 
     play(scenario, sentinels=0)

@@ -180,3 +180,42 @@ def test_a_worker_is_told_if_the_record_of_its_job_was_dropped(
         assert reply != [b"b", b"second"], "the first job has vanished"
 
     play(scenario)
+
+
+@pytest.mark.interpreted
+def test_a_write_whose_stream_was_evicted_and_goes_on_is_not_repeated(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(completions, "MAX_TABLE_BYTES", 16384)
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("SET", "{b}large", b"x" * 16384)
+        scene.lose_replies()
+        late = ("SET", "{b}other", b"x" * 200_000)  # too large to arrive with the others
+        await scene.send_and_kill(client, [("INCR", "b"), ("GETDEL", "{b}large"), late])
+        assert await client.call("GET", "b") == b"1", "the INCR has run twice"
+
+    play(scenario)
+
+
+@pytest.mark.interpreted
+def test_a_write_whose_record_was_dropped_before_a_snapshot_is_not_repeated(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(completions, "MAX_STREAM_BYTES", 4096)
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("SET", "{b}large", b"x" * 4096)
+        scene.lose_replies()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(client.pipeline, [("INCR", "b"), ("GETDEL", "{b}large")])
+            await trio.sleep(0.1)
+            for node in scene.cluster.first:
+                await scene.cluster.order(node, "BGREWRITEAOF")
+            await trio.sleep(0.5)
+            scene.kill()
+            scene.replica.crash(power=False)
+            scene.cluster.repair()
+        assert await client.call("GET", "b") == b"1", "the INCR has run twice"
+
+    play(scenario, "appendfsync always")

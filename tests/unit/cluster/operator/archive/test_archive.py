@@ -128,7 +128,7 @@ def test_the_retention_keeps_what_its_restore_points_need(retention: int, count:
 
 
 def test_unrestorable_restore_points_do_not_expire_older_objects() -> None:
-    inventory = SegmentInventory(map(str, [*SEGMENTS[:3], SegmentName(6, "a", 5, 9000, 9000)]))
+    inventory = SegmentInventory(map(str, [*SEGMENTS[:3], SegmentName(6, "a", 5, 9000, 9500)]))
     assert inventory.find_floor(1) == 1
 
 
