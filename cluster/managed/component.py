@@ -30,7 +30,6 @@ class ManagedCluster(ClusterMode):
     def __init__(self, server: Server, node: NodeComponents) -> None:
         super().__init__(server, node)
         self.sync.on_promotion.append(self._take_over)
-        node.replication.master_side.acknowledgements.on_progress.append(self._note_confirmation)
         self.announce_shard()
 
     def _explain_wrong_kind(self, state: State) -> str:
@@ -66,9 +65,14 @@ class ManagedCluster(ClusterMode):
     def has_unconfirmed_writes(self) -> bool:
         return any(replies.access & ACCESS_WRITE for replies in self.sync.replies.held)
 
-    def _note_confirmation(self) -> None:
-        if self.machine.manual_failover.has_successor:
-            self.settle()
+    def pause_writes(self, until: int) -> None:
+        super().pause_writes(until)
+        # The failover goes on with the last acknowledgement, instead of at the next tick.
+        self._replication.master_side.acknowledgements.ack_listeners[self.settle] = None
+
+    def resume_writes(self) -> None:
+        self._replication.master_side.acknowledgements.ack_listeners.pop(self.settle, None)
+        super().resume_writes()
 
     def publish(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
         # The sentinels subscribe at every master, so their hellos need not cross the bus.

@@ -9,7 +9,7 @@ import pytest
 
 from sentrio.cluster.managed.waits.queues import MAX_RESERVATION_NS
 from sentrio.node.protocol.slots import key_slot
-from tests.support.clients.wire import Push, Reply
+from tests.support.clients.wire import OK, Push, Reply
 from tests.support.engine.cluster_node import MINE, LocalNode
 from tests.support.engine.inprocess import LocalClient, read_all
 
@@ -41,6 +41,14 @@ def test_elements_wake_the_clients_that_have_waited_longest(node: LocalNode) -> 
     node.connect()("RPUSH", MINE, "a", "b")
     assert [read_reports(one), read_reports(other)] == [[[3, 0]], [[2, 0]]]
     assert node.info("clients")["blocked_clients"] == "1"
+
+
+def test_a_departure_from_another_stream_leaves_a_wait_alone(node: LocalNode) -> None:
+    router, other = node.connect(), node.connect()
+    register(router, 1)
+    assert other("CLUSTER", "AWAIT_ABANDON", "closed", 1, 1) == OK
+    other("RPUSH", MINE, "a")
+    assert read_reports(router) == [[1, 0]]
 
 
 @pytest.mark.parametrize("end", ["removed", "disconnected", "overdue"])
