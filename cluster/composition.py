@@ -18,6 +18,7 @@ from sentrio.cluster.managed.commands.routers import RouterRegistry
 from sentrio.cluster.managed.commands.sessions import SessionCommands
 from sentrio.cluster.managed.commands.settings import SettingsCommand
 from sentrio.cluster.managed.commands.transactions import TransactionCommands
+from sentrio.cluster.managed.commands.users import ClusterUserCommands
 from sentrio.cluster.managed.commands.waiters import WaiterRegistry
 from sentrio.cluster.member.commands.changes import ClusterCommands
 from sentrio.cluster.member.commands.debugging import BusDebugging
@@ -28,6 +29,7 @@ from sentrio.cluster.member.commands.slot_stats import SlotStatsCommand
 from sentrio.cluster.member.commands.slots import SlotCommands
 from sentrio.cluster.member.restrictions import refuse_without_cluster
 from sentrio.node.config import ConfigFileError
+from sentrio.node.config.logins import is_managed_node
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.interception import Interception
@@ -51,7 +53,7 @@ def install_cluster(server: Server, node: NodeComponents) -> list[Component]:
         BusDebugging(node.debugging, None)
         return [*_list_cluster_commands(engine, node), *_list_managed_commands(engine, node)]
     # The imports are here, so that a node spends no memory on the modules that it does not use.
-    if config.values("sync-sentinels"):
+    if is_managed_node(config):
         from sentrio.cluster.managed.composition import install_managed
 
         return install_managed(server, node)
@@ -75,11 +77,12 @@ def _list_cluster_commands(engine: Engine, node: NodeComponents) -> list[Compone
 
 def _list_managed_commands(engine: Engine, node: NodeComponents) -> list[Component]:
     return [
-        CatalogCommands(engine, None),
+        CatalogCommands(engine, None, None),
         CompletionCommands(engine, None, None),
         SessionCommands(engine, node.tracking, None),
         CoverageCommand(engine, None),
         SettingsCommand(engine, None),
+        ClusterUserCommands(engine, None, None),
         FeedCommand(engine, None),
         OptimisticReadCommand(engine, None),
         RouterRegistry(engine, None),

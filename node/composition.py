@@ -34,7 +34,7 @@ from sentrio.node.scrub.small_files import add_sealed_file
 from sentrio.node.server.server import Server
 from sentrio.node.services.access.commands import AccessControl
 from sentrio.node.services.access.control import ControlProtection
-from sentrio.node.services.access.rotation import CredentialRotation
+from sentrio.node.services.access.rotation import SecretRotation
 from sentrio.node.services.admin.certificates import CertificateRenewal
 from sentrio.node.services.admin.configuration import Configuration
 from sentrio.node.services.admin.introspection import Introspection
@@ -133,7 +133,7 @@ def compose(
         components, node = _make_components(server, make_child(server), exit_process)
         components.append(SlowReads(server, start_read_child))
         further = () if extend is None else extend(server, node)
-        rotation = CredentialRotation(server)
+        rotation = SecretRotation(server)
         add_sealed_file(node.scrub, rotation.path, COMMENT_SEAL, rotation.save, rotation.has_record)
         return [*components, *further, rotation]
 

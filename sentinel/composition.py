@@ -24,6 +24,7 @@ from sentrio.node.system.checksums import COMMENT_SEAL
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.telemetry.telemetry import Telemetry
 from sentrio.sentinel.cluster_commands import MonitoredClusterCommands
+from sentrio.sentinel.cluster_users import ClusterUsers
 from sentrio.sentinel.commands import SentinelCommands
 from sentrio.sentinel.driver import SentinelDriver
 from sentrio.sentinel.options import OptionCommands
@@ -121,9 +122,10 @@ def compose(
             votes,
             Restriction(server.engine),
             # This must come after Restriction, so that ACL rules name only commands that exist.
-            AccessControl(server, connections),
+            access := AccessControl(server, connections),
             ControlProtection(server.engine),
             rotation,
+            ClusterUsers(driver, access),  # after the rotation, which may set the secret
         ]
 
     return Server(config, log, clock, network, build, files, seed)

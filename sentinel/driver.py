@@ -19,13 +19,13 @@ from __future__ import annotations
 import contextlib
 import os
 import traceback
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.node.config.logins import find_control_secret
+from sentrio.node.config.logins import find_control_secret, find_secret
 from sentrio.node.config.syntax import encode
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.session import Session
@@ -92,6 +92,7 @@ class SentinelDriver(Component):
         # must not be sent before the state is saved.
         self._voters: list[Session] = []
         self.resolver = HostResolver()
+        self.on_settle: list[Callable[[], None]] = []  # called after each event of the machine
         timings = Timings()
         self.scripts = ScriptQueue(timings, self._emit_script_event)
         random = self.engine.keyspace.random
@@ -107,8 +108,7 @@ class SentinelDriver(Component):
         state.port = self._config.integer("port")
         if state.uses_tls and self._config.integer("tls-port"):
             state.port = self._config.integer("tls-port")
-        state.requirepass = self._config.raw_bytes("requirepass").decode("utf-8", "replace")
-        state.control_secret = find_control_secret(self._config)
+        self.read_credentials()
         self.connections = OutboundConnections(
             server.tls.to_masters, self._log, self.now, self.settle
         )
@@ -141,6 +141,15 @@ class SentinelDriver(Component):
         else:
             self._log.warning(f"Failed to resolve hostname '{host}'")
         return ip
+
+    def read_credentials(self) -> None:
+        """Pass the configured password and secret to the state machine."""
+        state, config = self.state, self._config
+        state.requirepass = config.raw_bytes("requirepass").decode("utf-8", "replace")
+        state.control_secret, state.cluster_secret = (
+            find_control_secret(config),
+            find_secret(config),
+        )
 
     def save_now(self) -> None:
         """Save the state, so that it is on disk when this returns. Raises OSError."""
@@ -299,6 +308,8 @@ class SentinelDriver(Component):
 
         Must be called after each event that was passed to the state machine.
         """
+        for notify in self.on_settle:
+            notify()
         self._hold_unsaved()
         if self._planned and self.machine.deadline != self._planned:
             self._planned = self.machine.deadline

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET, SECRET
 from sentrio.node.config.syntax import decode, encode
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
@@ -126,7 +127,7 @@ class OptionCommands(Component):
         end = 3  # the index in argv after the last option that was set successfully
         try:
             while args.remaining():
-                self._set_one(subject, args)
+                self._set_one(ctx, subject, args)
                 end = args.position
         finally:
             if end > 3:
@@ -138,7 +139,9 @@ class OptionCommands(Component):
                 save(self._driver)
         return OK
 
-    def _set_one(self, subject: Master | MonitoredCluster, args: ArgumentCursor) -> None:
+    def _set_one(
+        self, ctx: Session, subject: Master | MonitoredCluster, args: ArgumentCursor
+    ) -> None:
         """Take one option with its values, and set it. Raises ReplyError."""
         targets = [subject.options]
         if isinstance(subject, MonitoredCluster):
@@ -146,6 +149,7 @@ class OptionCommands(Component):
         name = decode(args.take())
         option = SYNONYMS.get(name.lower(), name.lower())
         if option == "rename-command" and args.remaining() >= 2:
+            _require_secret(ctx, option)  # another command in place of AUTH could store the secret
             old, new = decode(args.take()), decode(args.take())
             if not old or not new:
                 raise _bad_value("", name, "SET")
@@ -211,20 +215,23 @@ class OptionCommands(Component):
         """Return a map of options for GET. For SET, set all options or none, and return OK."""
         kind = argv[2].lower()
         if kind == b"get":
-            return self._get_options(argv[3:])
+            return self._get_options(ctx, argv[3:])
         if kind == b"set" and len(argv) > 4:
-            return self._set_options(argv)
+            return self._set_options(ctx, argv)
         raise ReplyError(CONFIG_USAGE)
 
-    def _get_options(self, patterns: Sequence[bytes]) -> Reply:
+    def _get_options(self, ctx: Session, patterns: Sequence[bytes]) -> Reply:
         found: dict[str, Reply] = {}
         for glob in patterns:
             for name, show in self._getters.items():
                 if name not in found and pattern.matches(glob, name.encode(), nocase=True):
                     found[name] = encode(str(show()))
+        password = encode(self._machine.state.sentinel_pass)
+        if ctx.lacks_secret(SECRET) and self.engine.users.operator.accepts(password):
+            found.pop("sentinel-pass", None)
         return Map([part for name, value in found.items() for part in (name.encode(), value)])
 
-    def _set_options(self, argv: list[bytes]) -> Reply:
+    def _set_options(self, ctx: Session, argv: list[bytes]) -> Reply:
         wanted: dict[str, str] = {}
         args = ArgumentCursor(argv, 3)
         while args.remaining():
@@ -240,6 +247,8 @@ class OptionCommands(Component):
             value = decode(args.take())
             if option == "sentinel-pass":
                 args.redact()
+            if option.startswith("announce-"):
+                _require_secret(ctx, option)  # other sentinels log in at the announced address
             detail = _validate(option, value)
             if detail is not None:
                 refusal = f"ERR Invalid value '{value}' to SENTINEL CONFIG SET '{name}'{detail}"
@@ -324,6 +333,12 @@ class OptionCommands(Component):
             setattr(timings, name.lower().replace("-", "_"), number)
         self._driver.settle()
         return OK
+
+
+def _require_secret(session: Session, option: str) -> None:
+    """Raise ReplyError if this sentinel has a cluster secret, and the client lacks it."""
+    if session.lacks_secret(SECRET):
+        raise ReplyError(NEEDS_CLUSTER_SECRET % encode(f"The option '{option}'"))
 
 
 def _validate(option: str, value: str) -> str | None:

@@ -1,12 +1,10 @@
-"""Applies a rotation of the password or cluster secret to a sentinel's outgoing logins."""
+"""Applies a rotation of the cluster secret to a sentinel's outgoing logins."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sentrio.node.config.credentials import SECRET
-from sentrio.node.config.logins import find_control_secret
-from sentrio.node.services.access.rotation import DEFAULT_NAMES, CredentialRotation
+from sentrio.node.services.access.rotation import DEFAULT_NAMES, SecretRotation
 
 if TYPE_CHECKING:
     from sentrio.node.config.credentials import CredentialChange
@@ -15,8 +13,8 @@ if TYPE_CHECKING:
     from sentrio.sentinel.monitor.state import MonitorOptions
 
 
-class SentinelRotation(CredentialRotation):
-    """Credential rotation for a sentinel, which also updates `auth-pass` and `sentinel-pass`.
+class SentinelRotation(SecretRotation):
+    """The rotation at a sentinel, which also updates `auth-pass` and `sentinel-pass`.
 
     Open connections to servers and other sentinels are kept, since they stay authenticated.
     """
@@ -32,23 +30,17 @@ class SentinelRotation(CredentialRotation):
         return [each for each in options if each.auth_user in DEFAULT_NAMES]
 
     def shows_values(self) -> bool:
-        # CREDENTIALS must not reveal passwords or cluster secrets here. A sentinel's clients may
+        # CREDENTIALS must not reveal the cluster secret here. A sentinel's clients may
         # need no password, or a different password than the nodes' clients.
         return False
 
-    def list_logins(self) -> list[str]:
-        state = self._driver.state
-        to_peers = [state.sentinel_pass] if state.sentinel_user in DEFAULT_NAMES else []
-        return [*(options.auth_pass for options in self._list_options()), *to_peers]
-
-    def renew_logins(self, kind: str, change: CredentialChange) -> None:
+    def renew_logins(self, change: CredentialChange) -> None:
         state, config = self._driver.state, self.engine.config
-        state.requirepass = config.raw_bytes("requirepass").decode("utf-8", "replace")
-        state.control_secret = find_control_secret(config)
+        self._driver.read_credentials()
 
         def renew(value: str) -> str:
-            is_password = kind == SECRET and value == state.requirepass
-            return value if is_password else change.renew(value)
+            # A password that was also the secret stays as it is.
+            return value if value == config.text("requirepass") else change.renew(value)
 
         for options in self._list_options():
             options.auth_pass = renew(options.auth_pass)

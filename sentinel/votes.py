@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.catalog.acceptor import CatalogAcceptor
 from sentrio.catalog.messages import CatalogRequest, CatalogResponse
-from sentrio.node.config.logins import find_control_secret
+from sentrio.node.acl.control import SERVERS
 from sentrio.node.config.syntax import decode as decode_text
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
@@ -84,7 +84,11 @@ class VoteCommands(Component):
         self._save_vote(ctx)
         masters = driver.state.masters.values()
         runaway = next((each.runaway for each in masters if each.sync_shard == request.shard), None)
-        return encode(replace(response, runaway=runaway))
+        catalogs = driver.state.catalogs.values()
+        versions = [
+            each.users.version for each in catalogs if request.shard in each.topology.shards
+        ]
+        return encode(replace(response, runaway=runaway, users_version=max(versions, default=0)))
 
     @GROUP.command(
         "sentinel|sync-stall",
@@ -152,11 +156,13 @@ class VoteCommands(Component):
         down = driver.machine.process_catalog_request(request, has_changed, driver.now())
         reports = acceptor.exchange_reports(request, driver.now())
         self._save_vote(ctx)
-        is_open = self.engine.users.default.is_open and not find_control_secret(self.engine.config)
+        users = self.engine.users
+        is_open = users.default.is_open and users.reserved_from > SERVERS
+        has_secret = bool(driver.state.cluster_secret) and ctx.user is users.operator
         voter = self._acceptor.voter
         return encode(
             CatalogResponse(
-                request.catalog, voter, vote, down, reports, is_open, request.unverified
+                request.catalog, voter, vote, down, reports, is_open, request.unverified, has_secret
             )
         )
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+from sentrio.catalog.users import UserList
 from sentrio.cluster.managed.catalog_changes import CatalogChanges
 from sentrio.cluster.managed.feeds.component import MessageFeeds
 from sentrio.cluster.managed.held_messages import HeldMessages
@@ -28,6 +31,7 @@ class ManagedCluster(ClusterMode):
     changes: CatalogChanges
 
     def __init__(self, server: Server, node: NodeComponents) -> None:
+        self.on_settle: list[Callable[[], None]] = []  # called after each event of the machine
         super().__init__(server, node)
         self.sync.on_promotion.append(self._take_over)
         self.announce_shard()
@@ -95,6 +99,7 @@ class ManagedCluster(ClusterMode):
             ("cluster_catalog_definition_bytes", catalog.definitions.size),
             ("cluster_catalog_sharing", self.sharing.scope),
             ("cluster_catalog_pending", int(self.sharing.is_pending)),
+            ("cluster_users_version", UserList(catalog.definitions).version),
             (SUSPENSION_FIELD, ",".join(suspension.list_reasons(self.now()))),
             *self.transactions.describe_in_doubt(),
         ]
@@ -109,6 +114,8 @@ class ManagedCluster(ClusterMode):
         super().settle()
         self.feeds.report_status()
         self.announce_shard()
+        for notify in self.on_settle:
+            notify()
 
     def announce_shard(self) -> None:
         """Tell synchronous replication the shard's ID, and whether the shard needs a record."""

@@ -15,6 +15,7 @@ from sentrio.cluster.managed.commands.scans import RoutedScans
 from sentrio.cluster.managed.commands.sessions import SessionCommands
 from sentrio.cluster.managed.commands.settings import SettingsCommand
 from sentrio.cluster.managed.commands.transactions import TransactionCommands
+from sentrio.cluster.managed.commands.users import ClusterUserCommands
 from sentrio.cluster.managed.commands.waiters import WaiterRegistry
 from sentrio.cluster.managed.completion_log import CompletionLog
 from sentrio.cluster.managed.component import ManagedCluster
@@ -25,6 +26,9 @@ from sentrio.cluster.managed.open_slots import OpenSlots
 from sentrio.cluster.managed.sent_keys import SentKeys
 from sentrio.cluster.managed.sharing.libraries import SharedLibraries
 from sentrio.cluster.managed.sharing.settings import SharedSettings
+from sentrio.cluster.managed.sharing.user_commands import UserCommands
+from sentrio.cluster.managed.sharing.user_peers import UserPeers
+from sentrio.cluster.managed.sharing.users import SharedUsers
 from sentrio.cluster.managed.slot_returns import SlotReturns
 from sentrio.cluster.managed.timings import MIN_REPORTED_NS, report_timing
 from sentrio.cluster.managed.waits.departures import Departures
@@ -52,13 +56,18 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
     )
     shards = ClusterShards(server, cluster, node.modules)
     open_slots = OpenSlots(server, cluster, node.key_transfers)
+    routers = RouterRegistry(engine, cluster)
+    settings = SharedSettings(server, cluster.state, cluster.sharing, cluster.changes, node.scrub)
+    users = SharedUsers(server, cluster, node.access, settings, routers)
+    peers = UserPeers(server, cluster, routers)
+    user_commands = UserCommands(cluster, node.access, settings, users, peers)
     return [
         *shared,
         cluster.shard_log,
         cluster.changes,
         completions,
         cluster.messages,
-        CatalogCommands(engine, cluster),
+        CatalogCommands(engine, cluster, users),
         cluster.transactions,
         SentKeys(engine, cluster, node.key_transfers, cluster.departing, node.pubsub.routed),
         open_slots,
@@ -69,14 +78,15 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         CoverageCommand(engine, cluster),
         RoutedScans(engine, cluster),
         cluster.sharing,
-        SharedSettings(
-            server, cluster.state, cluster.sharing, cluster.changes, node.access, node.scrub
-        ),
+        settings,
+        users,
+        user_commands,
+        ClusterUserCommands(engine, cluster, (users, user_commands)),
         SharedLibraries(cluster.state, cluster.sharing, node.functions),
         SettingsCommand(engine, cluster),
         FeedCommand(engine, cluster),
         OptimisticReadCommand(engine, cluster.transactions.reads),
-        RouterRegistry(engine, cluster),
+        routers,
         TransactionCommands(engine, cluster, open_slots),
         _make_waiters(server, cluster, node, completions),
         shards,

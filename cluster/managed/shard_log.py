@@ -134,6 +134,10 @@ class ShardLog(TaskComponent):
     def send_to_sentinel(self, sentinel: str, request: CatalogRequest) -> None:
         self._sentinels.send(sentinel, request)
 
+    def is_answered_by(self, sentinel: str) -> bool:
+        """Return False if the last request for the catalog to this sentinel has failed."""
+        return self._sentinels.is_answering(sentinel)
+
     def _receive(self, sentinel: str, response: CatalogResponse) -> None:
         cluster = self._cluster
         self._run_event(lambda: cluster.machine.receive_catalog(sentinel, response, cluster.now()))

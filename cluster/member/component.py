@@ -41,6 +41,7 @@ from sentrio.cluster.protocol.state import (
     random_name,
 )
 from sentrio.node.config import ConfigFileError
+from sentrio.node.config.logins import SECRET_DIRECTIVES
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.keyspace.listing import index_keys
@@ -89,7 +90,6 @@ DIRECTIVES: Final = (
     "tls-port",
     "tls-cluster",
 )
-SECRET_DIRECTIVES: Final = ("cluster-secret", "cluster-previous-secret", "cluster-secret-optional")
 
 
 class ClusterMode(Component, ClusterDriver):
@@ -147,6 +147,7 @@ class ClusterMode(Component, ClusterDriver):
         )
         self._config.on_change(DIRECTIVES, self._configure)
         self._configure()
+        self._is_introducing_secret = False
         self._config.on_change(SECRET_DIRECTIVES, self._configure_secret)
         self._configure_secret()
         server.listen_hooks.append(self._listen)
@@ -327,11 +328,18 @@ class ClusterMode(Component, ClusterDriver):
             self.machine.save()
         self.machine.recheck_state()
 
+    def set_introducing_secret(self, is_introducing: bool) -> None:
+        """Say whether the cluster's catalog shows that some servers may still lack the secret."""
+        if is_introducing != self._is_introducing_secret:
+            self._is_introducing_secret = is_introducing
+            self._configure_secret()
+
     def _configure_secret(self) -> None:
+        optional = self._config.text("cluster-secret-optional")
         self.bus.authenticator.configure(
             self._config.raw_bytes("cluster-secret"),
             self._config.raw_bytes("cluster-previous-secret"),
-            self._config.boolean("cluster-secret-optional"),
+            optional == "yes" or (optional == "auto" and self._is_introducing_secret),
         )
         self.bus.close_unauthorized()
 

@@ -16,6 +16,7 @@ from sentrio.cluster.router.administration.peers import Peers
 from sentrio.cluster.router.administration.reports import list_report_merges
 from sentrio.cluster.router.administration.server_commands import add_server_handlers
 from sentrio.cluster.router.administration.settings import ConfigRouting, SettingsFollower
+from sentrio.cluster.router.administration.users import UserRouting
 from sentrio.cluster.router.administration.worker_state import WorkerState
 from sentrio.cluster.router.administration.worker_totals import WorkerTotals
 from sentrio.cluster.router.client import Client, Handlers
@@ -42,7 +43,7 @@ from sentrio.cluster.router.upstream.supervisor import ConnectionSupervisor
 from sentrio.cluster.router.upstream.watchdog import Watchdog
 from sentrio.cluster.router.workers.siblings import Siblings
 from sentrio.node.client.login import Credentials
-from sentrio.node.config.logins import CONTROL_DIRECTIVES, find_control_secret
+from sentrio.node.config.logins import SECRET_DIRECTIVES, find_secret
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.protocol.replies import ERROR
@@ -86,7 +87,8 @@ class Router(Component):
         self.dispatcher = Dispatcher(server.engine, server.loop)
         dispatcher, network = self.dispatcher, server.tls.to_nodes
         auth_gate = AuthGate(dispatcher, connections)
-        self.discovery = Discovery(dispatcher, network, server.log, seeds, auth_gate, self._start)
+        self.discovery = Discovery(dispatcher, network, server.log, seeds, self._start)
+        self.discovery.on_password_check.append(auth_gate.set_password_required)
         self._connector = PoolConnector(dispatcher, self.discovery, network)
         self.supervisor = ConnectionSupervisor(dispatcher, self._connector, self._start)
         self._watchdog = Watchdog(dispatcher, self.discovery, self._start)
@@ -128,11 +130,19 @@ class Router(Component):
         clients = ClusterClients(
             handlers, dispatcher, self._peers, broadcasting, scripts, self._start
         )
-        broadcasting.observers[b"acl|deluser"] = clients.disconnect_users
-        broadcasting.observers[b"script|flush"] = clients.flush_scripts_elsewhere
-        ConfigRouting(
-            handlers, dispatcher, broadcasting, self._settings, auth_gate, clients, siblings
+        users = UserRouting(
+            handlers,
+            dispatcher,
+            self.discovery,
+            self._peers,
+            clients,
+            self.rights,
+            auth_gate,
+            siblings,
+            self._start,
         )
+        broadcasting.observers[b"script|flush"] = clients.flush_scripts_elsewhere
+        ConfigRouting(handlers, dispatcher, broadcasting, self._settings, users, clients, siblings)
         self._monitoring = MonitorRouting(handlers, dispatcher, self._peers, scripts, self._start)
         affinity = self.coordination.affinity
         self._colocation = Colocation(dispatcher, self.discovery, affinity, self._start)
@@ -149,7 +159,7 @@ class Router(Component):
             WorkerState(handlers, siblings, broadcasting, clients, self.rights.log, self._totals)
         config.on_change(("router-order", "router-timeout"), self._configure)
         config.on_change(
-            ("masteruser", "masterauth", "requirepass", *CONTROL_DIRECTIVES), self._log_in
+            ("masteruser", "masterauth", "requirepass", *SECRET_DIRECTIVES), self._log_in
         )
         self._configure()
         self._log_in()
@@ -165,11 +175,9 @@ class Router(Component):
         # password.
         user = config.text("masteruser") or "default"
         password = config.text("masterauth") or config.text("requirepass")
-        default_password = password if user == "default" else None
-        if secret := find_control_secret(config):
+        if secret := find_secret(config):
             user, password = "default", secret
-            default_password = default_password or None
-        self.discovery.log_in(Credentials(user, password), default_password)
+        self.discovery.log_in(Credentials(user, password))
         # That has closed the connections by which the nodes know that this router is up.
         self._start(self._peers.announce)
 

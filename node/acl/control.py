@@ -1,11 +1,17 @@
-"""The commands that `protected-control` reserves for clients that log in with `cluster-secret`.
+"""The commands that are reserved for clients that log in with `cluster-secret`.
 
-These clients are the deployment's own programs and its operators. Every other client is an
-application's user, whatever its ACL rules say, and must be unable to influence a failover or to
-learn the secret.
+These clients are the deployment's own programs and its operators. How much is reserved for them
+depends on the deployment, and each level includes the higher ones:
 
-The administrative commands that stay available are listed explicitly, so a new administrative
-command is reserved by default.
+SECRET   With any secret in a managed cluster, even an open one. Nobody else can read or change the
+         secret, or make a server send it to another address.
+SERVERS  Once all servers of that cluster have the secret. Nobody else can announce a server either,
+         to whose address the others would send the secret.
+CONTROL  With `protected-control`. Every other client is an application's user, whatever its ACL
+         rules say, and cannot influence a failover.
+
+The administrative commands that stay available under CONTROL are listed explicitly, so a new
+administrative command is reserved by default.
 """
 
 # Compiled by mypyc.
@@ -16,6 +22,13 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
 
+# The levels. A request needs the secret if its level is at least `Users.reserved_from`.
+UNRESERVED: Final = 0
+CONTROL: Final = 1
+SERVERS: Final = 2
+SECRET: Final = 3
+NOTHING_RESERVED: Final = 4
+
 NEEDS_CLUSTER_SECRET: Final = (
     b"NOPERM %b is reserved for operators. Log in with the cluster secret as the password."
 )
@@ -23,13 +36,14 @@ NEEDS_CLUSTER_SECRET: Final = (
 # The administrative commands that do not need the cluster secret, and are subject to the ACL alone.
 # A container such as `acl` stands for all its subcommands. The handlers of CONFIG GET, CONFIG SET,
 # CLIENT KILL, CLIENT UNBLOCK and CLUSTER ROUTERS restrict their arguments.
-UNRESERVED: Final = frozenset(
+APPLICATION_COMMANDS: Final = frozenset(
     (
         *(b"acl", b"config", b"commandlog", b"hotkeys", b"latency", b"slowlog"),
         *(b"bgrewriteaof", b"bgsave", b"lastsave", b"module|list", b"monitor", b"role"),
         *(b"client|kill", b"client|list", b"client|no-evict", b"client|unblock"),
         *(b"cluster|count-failure-reports", b"cluster|getslotmigrations", b"cluster|routers"),
         *(b"cluster|replicas", b"cluster|slaves", b"cluster|suspend_colocation"),
+        b"cluster|users",
         *(b"sentinel|ckquorum", b"sentinel|cluster", b"sentinel|clusters", b"sentinel|info-cache"),
         *(b"sentinel|get-master-addr-by-name", b"sentinel|master", b"sentinel|masters"),
         *(b"sentinel|get-primary-addr-by-name", b"sentinel|primary", b"sentinel|primaries"),
@@ -37,6 +51,15 @@ UNRESERVED: Final = frozenset(
         b"sentinel|sync-sets",
     )
 )
+# The commands above the level CONTROL. The handlers of CONFIG, PUBLISH, SENTINEL CONFIG and
+# SENTINEL SET restrict their arguments.
+LEVELS: Final = {
+    b"credentials": SECRET,
+    b"sentinel|monitor": SECRET,
+    b"sentinel|monitor-cluster": SECRET,
+    b"cluster|router_announce": SERVERS,
+    b"sentinel|sync-catalog": SERVERS,
+}
 # Commands for slot migration. They need the cluster secret although Redis does not flag them as
 # administrative. MIGRATE also makes the node connect to any address and wait for it.
 SLOT_MOVE_COMMANDS: Final = (b"migrate", b"restore-asking", b"trimslots")
@@ -48,12 +71,13 @@ FAILOVER_COMMANDS: Final = (
 )
 
 
-def is_reserved(command: Command) -> bool:
-    """Return whether a command needs the cluster secret, with `protected-control`."""
-    if command.name in SLOT_MOVE_COMMANDS:
-        return True
+def find_level(command: Command) -> int:
+    """Return the level at which a command needs the cluster secret, or UNRESERVED."""
+    if command.name in LEVELS or command.name in SLOT_MOVE_COMMANDS:
+        return LEVELS.get(command.name, CONTROL)
     if command.subcommands is not None or "admin" not in command.spec.categories:
-        return False
+        return UNRESERVED
     if command.spec.module:
-        return False  # the module API offers no control over a deployment
-    return UNRESERVED.isdisjoint((command.name, command.name.partition(b"|")[0]))
+        return UNRESERVED  # the module API offers no control over a deployment
+    names = command.name, command.name.partition(b"|")[0]
+    return CONTROL if APPLICATION_COMMANDS.isdisjoint(names) else UNRESERVED

@@ -112,6 +112,7 @@ class User:
 
     __slots__ = (
         "name",
+        "identity",
         "enabled",
         "needs_no_password",
         "payload_rule",
@@ -124,6 +125,7 @@ class User:
 
     def __init__(self, name: bytes, all_channels: bool = False) -> None:
         self.name = name
+        self.identity = b""  # in a managed cluster, the end of its proofs (:mod:`.proofs`)
         self.enabled = False
         self.needs_no_password = False  # `nopass`: any password is accepted
         # sanitize-payload or skip-sanitize-payload. It has no effect: payloads are always checked.

@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.acl.control import FAILOVER_COMMANDS
-from sentrio.node.acl.proofs import NOPASS, OPERATOR
+from sentrio.node.acl.control import CONTROL, FAILOVER_COMMANDS, NOTHING_RESERVED
+from sentrio.node.acl.proofs import OPERATOR, SEPARATOR
 from sentrio.node.acl.selector import UNKNOWN_COMMAND, RuleError
 from sentrio.node.acl.user import User, join_selectors
+from sentrio.node.protocol.words import find_byte
 
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
 
 DEFAULT: Final = b"default"
-MAX_DELETED_USERS: Final = 10_000  # how many names of deleted users are remembered
 BAD_NAME: Final = b"Usernames can't contain spaces or null characters"
 UNCHANGED: Final = (
     b"WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
@@ -37,11 +37,13 @@ class Users:
         self.operator = self.default.copy()
         self.set_secrets([])
         self.unprivileged = User(b"")  # stands in for a router's client whose login is invalid
-        # The names of deleted users. Each name maps to the hashes of all passwords that a recreated
-        # user of that name has had, so that the logins of the deleted user's clients are not
-        # valid for the new user.
-        self._deleted: dict[bytes, set[bytes]] = {}
-        self.is_control_protected = False  # the value of `protected-control` (:mod:`.control`)
+        # At a sentinel, the users of each cluster by name, who may log in beside those in `named`.
+        self.guests: list[dict[bytes, User]] = []
+        self.reserved_from = NOTHING_RESERVED  # the lowest level that needs the secret (`control`)
+        # The users come from a cluster's catalog, so neither a directive nor a file sets them.
+        self.is_shared = False
+        # The cluster's users have not arrived since the start, so only the secret logs in.
+        self.is_loading = False
         # All commands by their original names, which ACL rules use. Set when the commands are
         # installed.
         self.commands: Mapping[bytes, Command] = {}
@@ -75,8 +77,16 @@ class Users:
         """Return the user that a name and a password log in as, or None if they are wrong."""
         if name == DEFAULT and self.operator.accepts(password):
             return self.operator
-        user = self.named.get(name)
-        return user if user is not None and user.accepts(password) else None
+        for users in (self.named, *self.guests):
+            user = users.get(name)
+            if user is not None and user.accepts(password):
+                return user
+        return None
+
+    @property
+    def is_control_protected(self) -> bool:
+        """The value of `protected-control`."""
+        return self.reserved_from == CONTROL
 
     def may_impersonate(self, user: User) -> bool:
         """Return whether a user may act for others, as a router does.
@@ -99,16 +109,9 @@ class Users:
         user = self.named.get(name)
         if user is None or not (proof or user.is_open):
             return None
-        hashes = self._deleted.get(name)
-        return user if hashes is None or proof in hashes or user.needs_no_password else None
-
-    def remove(self, name: bytes) -> None:
-        """Delete a user."""
-        del self.named[name]
-        self._deleted.pop(name, None)
-        self._deleted[name] = set()
-        if len(self._deleted) > MAX_DELETED_USERS:
-            del self._deleted[next(iter(self._deleted))]
+        if user.identity:
+            return user if proof.endswith(user.identity) else None
+        return user if find_byte(proof, SEPARATOR[0], 0) < 0 else None
 
     def may_cause_failover(self, user: User) -> bool:
         """Return whether a user may run a command with which sentinels replace a master."""
@@ -152,8 +155,6 @@ class Users:
 
     def put(self, user: User) -> User:
         """Add a user, or update the existing one in place. Return the registered object."""
-        if user.name in self._deleted:
-            self._deleted[user.name].update([NOPASS] if user.needs_no_password else user.passwords)
         known = self.named.get(user.name)
         if known is None:
             self.named[user.name] = user
@@ -162,10 +163,7 @@ class Users:
         return known
 
     def read(self, content: bytes, origin: bytes) -> list[User]:
-        """Return the users that a file defines. Raises UsersFileError with all errors.
-
-        A file that does not define the default user gives it all rights.
-        """
+        """Return the users that a file defines. Raises UsersFileError with all errors."""
         errors: list[bytes] = []
         found: dict[bytes, User] = {}
         for index, raw in enumerate(content.split(b"\n")):
@@ -191,10 +189,12 @@ class Users:
             errors += [b"%b: %b. " % (location, text) for text in self._define(user, words[2:])]
         if errors:
             raise UsersFileError(b"".join(errors) + UNCHANGED)
-        if DEFAULT not in found:
-            found[DEFAULT] = User(DEFAULT)
-            found[DEFAULT].allow_everything()
         return list(found.values())
+
+    def read_known_rules(self, name: bytes, line: bytes) -> tuple[User, list[bytes]]:
+        """Return the user of another server's line, and an error for each rule that is left out."""
+        user = User(name)
+        return user, self._define(user, line.split(b" ")[2:])
 
     def _define(self, user: User, words: Sequence[bytes]) -> list[bytes]:
         """Apply the rules of one line of an ACL file. Return an error for each invalid rule."""

@@ -73,6 +73,7 @@ CLUSTER: Final[list[Directive]] = [
         "Port of the cluster bus; 0 for `port` + 10000.",
         mutable=False,
         scope=Scope.NODE,
+        needs_secret=True,
     ),
     Text(
         "cluster-secret",
@@ -83,6 +84,7 @@ CLUSTER: Final[list[Directive]] = [
         absent_if_empty=True,
         scope=Scope.NODE,
         router_copy=True,
+        needs_secret=True,
     ),
     Text(
         "cluster-previous-secret",
@@ -92,12 +94,16 @@ CLUSTER: Final[list[Directive]] = [
         absent_if_empty=True,
         scope=Scope.NODE,
         router_copy=True,
+        needs_secret=True,
     ),
-    Bool(
+    Enum(
         "cluster-secret-optional",
-        False,
-        "Keep talking to nodes without `cluster-secret`, while it is being introduced.",
+        "no",
+        ("yes", "no", "auto"),
+        "Keep talking to nodes without `cluster-secret`, while it is being introduced. `auto` is "
+        "for a managed cluster without a password, and ends once all its servers have the secret.",
         scope=Scope.NODE,
+        needs_secret=True,
     ),
     Integer(
         "cluster-replica-validity-factor",
@@ -201,6 +207,7 @@ CLUSTER: Final[list[Directive]] = [
         absent_if_empty=True,
         check=check_address,
         scope=Scope.NODE,
+        needs_secret=True,
     ),
     Integer(
         "cluster-announce-port",
@@ -209,6 +216,7 @@ CLUSTER: Final[list[Directive]] = [
         MAX_PORT,
         "Port to announce to other nodes.",
         scope=Scope.NODE,
+        needs_secret=True,
     ),
     Integer(
         "cluster-announce-tls-port",
@@ -217,6 +225,7 @@ CLUSTER: Final[list[Directive]] = [
         MAX_PORT,
         "TLS port to announce to other nodes.",
         scope=Scope.NODE,
+        needs_secret=True,
     ),
     Integer(
         "cluster-announce-bus-port",
@@ -225,6 +234,7 @@ CLUSTER: Final[list[Directive]] = [
         MAX_PORT,
         "Bus port to announce to other nodes.",
         scope=Scope.NODE,
+        needs_secret=True,
     ),
     ClientRoutes(
         "cluster-announce-for",
@@ -234,6 +244,7 @@ CLUSTER: Final[list[Directive]] = [
         "wins.",
         multiple=True,
         scope=Scope.NODE,
+        needs_secret=True,
     ),
     Text(
         "cluster-announce-client-ipv4",
@@ -242,6 +253,7 @@ CLUSTER: Final[list[Directive]] = [
         absent_if_empty=True,
         check=check_client_ipv4,
         scope=Scope.NODE,
+        needs_secret=True,
     ),
     Text(
         "cluster-announce-client-ipv6",
@@ -250,6 +262,7 @@ CLUSTER: Final[list[Directive]] = [
         absent_if_empty=True,
         check=check_client_ipv6,
         scope=Scope.NODE,
+        needs_secret=True,
     ),
     Integer(
         "cluster-announce-client-port",
@@ -258,6 +271,7 @@ CLUSTER: Final[list[Directive]] = [
         MAX_PORT,
         "Port to announce to clients, if it differs from the one for other nodes.",
         scope=Scope.NODE,
+        needs_secret=True,
     ),
     Integer(
         "cluster-announce-client-tls-port",
@@ -266,6 +280,7 @@ CLUSTER: Final[list[Directive]] = [
         MAX_PORT,
         "TLS port to announce to clients, if it differs from the one for other nodes.",
         scope=Scope.NODE,
+        needs_secret=True,
     ),
     Text(
         "cluster-announce-hostname",
@@ -274,6 +289,7 @@ CLUSTER: Final[list[Directive]] = [
         absent_if_empty=True,
         check=check_host_name,
         scope=Scope.NODE,
+        needs_secret=True,
     ),
     Text(
         "cluster-announce-human-nodename",

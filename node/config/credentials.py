@@ -1,4 +1,4 @@
-"""The file in which a server records the last change of the password and of the cluster secret.
+"""The file in which a server records the last change of the cluster secret.
 
 A server often cannot change the place that its credentials come from: a command line, an
 environment variable or a read-only file. So the server records the new values in this file, and
@@ -32,7 +32,7 @@ from sentrio.node.system.replacement import read_file, replace_file
 
 CREDENTIALS_NAME: Final = "credentials.json"
 """The name of the credentials file in the server's `dir`."""
-PASSWORD: Final = "password"
+PASSWORD: Final = "password"  # only earlier versions have recorded this kind
 SECRET: Final = "secret"
 ADD: Final = "add"
 USE: Final = "use"
@@ -47,7 +47,7 @@ class CredentialChange:
     - ``old``: the former value, or "" from RETIRE on.
     - ``replaced``: the values that were in use when this rotation began.
     - ``retired``: the values that were already out of use when it began.
-    - ``accepted``: the default user's passwords when it began. They stay valid until RETIRE.
+    - ``accepted``: for a password, all that were valid when it began. They stay so until RETIRE.
     """
 
     stage: str

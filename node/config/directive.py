@@ -75,6 +75,7 @@ class DirectiveOptions(TypedDict, total=False):
     hidden: bool
     protected: bool
     sensitive: bool
+    needs_secret: bool
     deny_loading: bool
     has_effect: bool
 
@@ -92,6 +93,8 @@ class Directive:
     hidden        CONFIG GET returns it only for its exact name, not for a pattern
     protected     CONFIG SET may change it only as `enable-protected-configs` allows
     sensitive     the value is kept out of SLOWLOG and MONITOR
+    needs_secret  its value could reveal the cluster secret, or have it sent elsewhere, so in a
+                  managed cluster only the secret's holder may set it
     deny_loading  CONFIG SET is refused while a dataset is being loaded
     multiple      takes any number of arguments; otherwise exactly one
     has_effect    if False, the value is accepted, kept and reported, but has no effect
@@ -108,6 +111,7 @@ class Directive:
         "multiple",
         "mutable",
         "name",
+        "needs_secret",
         "protected",
         "router_copy",
         "scope",
@@ -130,6 +134,7 @@ class Directive:
         hidden: bool = False,
         protected: bool = False,
         sensitive: bool = False,
+        needs_secret: bool = False,
         deny_loading: bool = False,
         multiple: bool = False,
         has_effect: bool = True,
@@ -144,6 +149,7 @@ class Directive:
         self.hidden = hidden
         self.protected = protected
         self.sensitive = sensitive
+        self.needs_secret = needs_secret
         self.deny_loading = deny_loading
         self.multiple = multiple
         self.has_effect = has_effect

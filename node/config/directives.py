@@ -75,8 +75,17 @@ NETWORK: Final[list[Directive]] = [
         "`::*` mean all IPv4 and all IPv6 addresses; an empty string means none.",
         multiple=True,
         scope=Scope.ENDPOINT,
+        needs_secret=True,
     ),
-    Integer("port", 6379, 0, MAX_PORT, "TCP port to listen on; 0 for none.", scope=Scope.ENDPOINT),
+    Integer(
+        "port",
+        6379,
+        0,
+        MAX_PORT,
+        "TCP port to listen on; 0 for none.",
+        scope=Scope.ENDPOINT,
+        needs_secret=True,
+    ),
     Text(
         "unixsocket",
         "",
@@ -234,10 +243,10 @@ SECURITY: Final[list[Directive]] = [
         "protected-control",
         False,
         "Reserve replication, failovers and the cluster's shape for clients that log in with "
-        "`cluster-secret`, and log in to other servers with it instead of `masterauth` and the "
-        "sentinels' passwords.",
+        "`cluster-secret`. Outside a managed cluster, servers then also log in with the secret.",
         scope=Scope.NODE,
         router_copy=True,
+        needs_secret=True,
     ),
     Text(
         "aclfile",

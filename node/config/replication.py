@@ -235,6 +235,7 @@ SYNCHRONOUS: Final[list[Directive]] = [
         "They make a cluster a managed one.",
         multiple=True,
         scope=Scope.NODE,
+        needs_secret=True,
     ),
     Text(
         "sync-master-name",

@@ -8,7 +8,9 @@ from sentrio.node.protocol.ports import MAX_PORT
 
 def _file(name: str, help: str) -> Directive:
     """Return a directive for a file that CONFIG SET reloads even if the name is unchanged."""
-    return Text(name, "", help, absent_if_empty=True, volatile=True, scope=Scope.ENDPOINT)
+    return Text(
+        name, "", help, absent_if_empty=True, volatile=True, scope=Scope.ENDPOINT, needs_secret=True
+    )
 
 
 def _text(name: str, help: str, *, sensitive: bool = False) -> Directive:
@@ -17,7 +19,13 @@ def _text(name: str, help: str, *, sensitive: bool = False) -> Directive:
 
 TLS: Final[list[Directive]] = [
     Integer(
-        "tls-port", 0, 0, MAX_PORT, "Port for TLS connections; 0 for none.", scope=Scope.ENDPOINT
+        "tls-port",
+        0,
+        0,
+        MAX_PORT,
+        "Port for TLS connections; 0 for none.",
+        scope=Scope.ENDPOINT,
+        needs_secret=True,
     ),
     _file("tls-cert-file", "Certificate of the server, in PEM format."),
     _file("tls-key-file", "Its private key."),
@@ -59,8 +67,15 @@ TLS: Final[list[Directive]] = [
         False,
         "Use TLS for connections to the master; on a sentinel, for all outgoing connections.",
         scope=Scope.PROCESS,
+        needs_secret=True,
     ),
-    Bool("tls-cluster", False, "Use TLS between the nodes of a cluster.", scope=Scope.PROCESS),
+    Bool(
+        "tls-cluster",
+        False,
+        "Use TLS between the nodes of a cluster.",
+        scope=Scope.PROCESS,
+        needs_secret=True,
+    ),
     _text("tls-protocols", "Allowed versions of TLS; without it, `TLSv1.2 TLSv1.3`."),
     _text("tls-ciphers", "Ciphers up to TLS 1.2, in OpenSSL's format."),
     _text("tls-ciphersuites", "Ciphers of TLS 1.3, in OpenSSL's format."),

@@ -21,7 +21,7 @@ from sentrio.node.engine.command import (
     WRITE,
     Command,
 )
-from sentrio.node.engine.impersonation import NO_LOGIN
+from sentrio.node.engine.impersonation import NO_LOGIN, USERS_LOADING
 from sentrio.node.engine.proxies import check_stopped, note_refusal
 from sentrio.node.engine.recording import STREAM_ENDED
 from sentrio.node.engine.session import (
@@ -71,7 +71,8 @@ def admit(session: Session, command: Command, argv: list[bytes]) -> Reply:
         if gate & GATE_MULTI and flags & NO_MULTI:
             return refuse(session, command, Error(b"ERR Command not allowed inside a transaction"))
         if gate & GATE_UNAUTHENTICATED and not session.authenticated and not flags & NO_AUTH:
-            return refuse(session, command, Error(NO_LOGIN))
+            text = USERS_LOADING if engine.users.is_loading else NO_LOGIN
+            return refuse(session, command, Error(text))
         if gate & GATE_RESTRICTED:
             impersonation = session.impersonation
             if impersonation is not None and impersonation.refusal and not flags & NO_AUTH:

@@ -430,7 +430,7 @@ class Command:
         "access",
         "only_key",
         "key_kind",
-        "is_reserved",
+        "reserved_at",
         "handler",
         "_declared_handler",
         "subcommands",
@@ -453,7 +453,7 @@ class Command:
         self.access = _find_access(spec.name, spec.flags)
         self.only_key = _find_only_key(spec)
         self.key_kind = -1  # how a node of a cluster finds its keys; -1 until the first request
-        self.is_reserved = False  # with `protected-control`, it needs the cluster secret
+        self.reserved_at = 0  # the level at which it needs the cluster secret (`acl/control.py`)
         self.handler = handler
         self._declared_handler = handler
         self.container: Command | None = None  # the parent of a subcommand

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from types import MethodType
 
-from sentrio.node.acl.control import is_reserved
+from sentrio.node.acl.control import find_level
 from sentrio.node.engine.command import (
     MAY_REPLICATE,
     MODULE,
@@ -70,9 +70,9 @@ class CommandTable:
                     subcommand.apply_interceptors(self._interceptors)
 
     def reserve_control_commands(self) -> None:
-        """Mark the installed commands that need the cluster secret with `protected-control`."""
+        """Mark the installed commands that can need the cluster secret."""
         for command in self.walk():
-            command.is_reserved = is_reserved(command)
+            command.reserved_at = find_level(command)
 
     def remove(self, group: Group) -> None:
         """Remove a group's commands. Requests for them that a transaction has queued will fail."""

@@ -436,7 +436,7 @@ class Engine:
         if self.keyspace.undo_log is not None:
             keep_written_keys(session.db, command, argv)
         try:
-            if command.is_reserved and session.is_application:
+            if command.reserved_at and session.lacks_secret(command.reserved_at):
                 raise _refuse_application(command, argv)
             reply = command.handler(session, argv)
         except ReplyError as error:

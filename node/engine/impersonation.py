@@ -13,6 +13,7 @@ from sentrio.node.acl.users import Users
 from sentrio.node.protocol import refusals
 
 NO_LOGIN: Final = b"NOAUTH Authentication required."
+USERS_LOADING: Final = b"LOADING Redis is loading the dataset: the cluster's users come first"
 WRONG_PASSWORD: Final = b"WRONGPASS invalid username-password pair or user is disabled."
 
 # A client's *modes* are empty, or else any of these letters, a colon and the client's ID.
@@ -43,6 +44,8 @@ class Impersonation:
             user = users.find_proven(self.principal, self.name, self.proof)
             if not users.may_impersonate(self.principal):
                 self.refusal = refusals.ROUTER_MAY_NOT_IMPERSONATE
+            elif users.is_loading and user is not users.operator:
+                self.refusal = USERS_LOADING
             elif user is None:
                 self.refusal = WRONG_PASSWORD if self.proof else NO_LOGIN
         return users.unprivileged if user is None or self.refusal else user

@@ -30,7 +30,8 @@ class Interception(Enum):
     DIRECT_KEY_SCAN = "direct_key_scan"  # from a client that uses no router, it suspends colocation
     DIRECT_ELEMENT_SCAN = "direct_element_scan"  # likewise, if the collection takes several pages
     MIGRATION_FENCE = "migration_fence"  # it is refused if a later MIGRATE has replaced its sender
-    SHARED_SETTINGS = "shared_settings"  # the directives or users that it sets go to the catalog
+    SHARED_SETTINGS = "shared_settings"  # the directives that it sets go to the catalog
+    SHARED_USERS = "shared_users"  # likewise for users
     SHARED_LIBRARIES = "shared_libraries"  # likewise for function libraries
 
     # A sentinel takes the message as another sentinel's hello, and publishes nothing.

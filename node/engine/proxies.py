@@ -27,6 +27,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from sentrio.node.acl.control import SERVERS
 from sentrio.node.engine.command import MAY_REPLICATE, NO_MANDATORY_KEYS, Command
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
@@ -93,7 +94,8 @@ def check_hello(session: Session) -> None:
     addresses in it, and sentinels follow the master that it names. A router's clients are always
     refused, because no sentinel sends its hellos through a router.
     """
-    if serves_router(session) or not may_be_sentinel(session.caller or session):
+    client = session.caller or session
+    if serves_router(session) or client.lacks_secret(SERVERS) or not may_be_sentinel(client):
         raise ReplyError(HELLO_IS_RESERVED)
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.acl.control import CONTROL
 from sentrio.node.engine.impersonation import Impersonation
 from sentrio.node.engine.reply_marks import ACCESS_MESSAGE, ReplyMarks
 from sentrio.node.engine.session_parts import (
@@ -281,14 +282,21 @@ class Session:
             return self.caller.is_replaying
         return self.from_master or self.id == 0
 
-    @property
-    def is_application(self) -> bool:
-        """True if `protected-control` is on, and the client lacks the cluster secret.
+    def lacks_secret(self, level: int) -> bool:
+        """Return whether requests of this level need the cluster secret, and the client lacks it.
 
-        Sessions that replay a master's commands or the append-only file are exempt.
+        The levels are those of `acl/control.py`. Sessions that replay a master's commands or the
+        append-only file are exempt.
         """
         users = self.engine.users
-        return users.is_control_protected and not (self.user is users.operator or self.is_replaying)
+        return level >= users.reserved_from and not (
+            self.user is users.operator or self.is_replaying
+        )
+
+    @property
+    def is_application(self) -> bool:
+        """True if `protected-control` is on, and the client lacks the cluster secret."""
+        return self.lacks_secret(CONTROL)
 
     @property
     def principal(self) -> User:

@@ -23,14 +23,15 @@ class ClientSocket:
 
 
 class ClientInfo:
-    """The name and library that a client reports. They do not affect its commands."""
+    """What a client has said about itself. That does not affect its commands."""
 
-    __slots__ = ("name", "library_name", "library_version")
+    __slots__ = ("name", "library_name", "library_version", "proof")
 
     def __init__(self) -> None:
         self.name = b""  # CLIENT SETNAME
         self.library_name = b""  # CLIENT SETINFO
         self.library_version = b""
+        self.proof = b""  # how it has logged in (`acl/proofs.py`), or empty if it has not
 
 
 class ClientModes:

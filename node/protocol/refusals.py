@@ -203,7 +203,7 @@ ROUTER_NEEDS_MANAGED_CLUSTER: Final = (
 )
 ROUTER_MAY_NOT_IMPERSONATE: Final = (
     b"REFUSED The router's own user may not act for clients. Give the router the nodes' "
-    b"cluster-secret and protected-control, or give its masteruser all rights: ~* &* +@all."
+    b"cluster-secret, or give its masteruser all rights: ~* &* +@all."
 )
 ROUTER_LACKS_RIGHTS: Final = (
     b"REFUSED The request needs a transaction over several slots, which the router's own user may "
@@ -262,6 +262,42 @@ CATALOG_IS_FULL: Final = (
 CATALOG_UNCONFIRMED: Final = (
     b"UNCONFIRMED The sentinels or a shard have not confirmed the change in time. It may still "
     b"take effect. See `sentrio cluster check`."
+)
+USERS_IN_TRANSACTION: Final = (
+    b"REFUSED A transaction cannot wait for a change of the cluster's users. Send it outside MULTI."
+)
+USERS_NOT_SHARED: Final = (
+    b"REFUSED Users cannot be changed, because anyone can write to the sentinels that would store "
+    b"them. Give all servers a cluster-secret."
+)
+USERS_NEED_NEWER_NODE: Final = (
+    b"REFUSED Users cannot be changed through this router until a node has been upgraded. Upgrade "
+    b"the nodes."
+)
+USERS_DIFFER: Final = (
+    b"REFUSED The node %b has other users in its configuration than %b. Give all nodes the same "
+    b"ones, and the same version of Sentrio."
+)
+USERS_NOT_SEEDED: Final = (
+    b"REFUSED The nodes apply their configured users themselves, until all servers have a "
+    b"cluster-secret. See `sentrio status`."
+)
+USERS_NOT_APPLIED: Final = (
+    b"UNCONFIRMED The sentinels have stored the change, but %b has not applied it in time. Check "
+    b"that it reaches them."
+)
+SENTINEL_HAS_NO_USERS: Final = (
+    b"REFUSED This sentinel has the users of its cluster. Change them through a router or a node."
+)
+SERVERS_NEED_USER: Final = (
+    b"REFUSED The servers log in to each other as the user '%b', so it cannot be restricted. Give "
+    b"all nodes, sentinels and routers a cluster-secret first."
+)
+PASSWORD_IS_SECRET: Final = (
+    b"REFUSED The cluster secret cannot also be a password of the user '%b'. Choose another value."
+)
+PASSWORD_WITH_LOCAL_DIRECTIVE: Final = (
+    b"REFUSED '%b' is set at each node, but requirepass in the catalog. Set them separately."
 )
 RESERVED_NAME: Final = (
     b"REFUSED This client name is reserved for the connections of routers and sentinels, which "

@@ -46,8 +46,8 @@ RUNS_FUNCTION: Final = 1 << 28  # its first argument is a function's name
 LOADS_SCRIPT: Final = 1 << 29
 CHANGES_LIBRARIES: Final = 1 << 30
 SETS_DIRECTIVES: Final = 1 << 31  # its arguments are pairs of directives and values
-SETS_USER: Final = 1 << 32  # its first argument is a user's name
-DELETES_USERS: Final = 1 << 33  # its arguments are users' names
+CHANGES_USERS: Final = 1 << 32  # one node of a managed cluster makes the change for all
+SAVES_USERS: Final = 1 << 33  # each node writes its file, and records that in the catalog
 
 # What the command does with data, beyond what its flags and keys say.
 ALL_KEYS: Final = 1 << 34  # it counts, lists or deletes keys that it does not name
@@ -91,7 +91,6 @@ _BY_NAME: Final = {name.lower(): bit for name, bit in dict(globals()).items() if
 # Combinations, to test for any one of their traits.
 RUNS_SCRIPT: Final = RUNS_TEXT | RUNS_DIGEST | RUNS_FUNCTION
 CHANGES_SUBSCRIPTIONS: Final = SUBSCRIBES | UNSUBSCRIBES
-CHANGES_USERS: Final = SETS_USER | DELETES_USERS
 PUSHES: Final = PUSHES_LEFT | PUSHES_RIGHT | APPENDS
 LOGS_IN: Final = AUTHENTICATES | HANDSHAKE
 

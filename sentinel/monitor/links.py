@@ -26,6 +26,8 @@ from sentrio.sentinel.monitor.state import (
     InstanceLink,
     Master,
     Peer,
+    ReplicaInstance,
+    Seed,
 )
 
 ATTEMPTS_BEFORE_SDOWN: Final = 4  # connection attempts within down-after-milliseconds
@@ -151,6 +153,9 @@ class InstanceLinks:
         state = self._context.state
         if state.control_secret:
             user, password = "", state.control_secret
+        elif state.cluster_secret and any(map(_is_in_cluster, (instance, *instance.link.users))):
+            # With the name, AUTH also succeeds at an open server that lacks the secret so far.
+            user, password = "default", state.cluster_secret
         elif isinstance(instance, Peer):
             user, password = state.sentinel_user, state.sentinel_pass
             if not password:
@@ -279,3 +284,11 @@ def _is_without_hellos(instance: Instance) -> bool:
     No hellos are expected on the pub/sub connection to such a master.
     """
     return isinstance(instance, Master) and instance.cluster is not None
+
+
+def _is_in_cluster(instance: Instance) -> bool:
+    if isinstance(instance, Peer | ReplicaInstance):
+        return instance.master.cluster is not None
+    return isinstance(instance, Seed) or (
+        isinstance(instance, Master) and instance.cluster is not None
+    )

@@ -524,6 +524,7 @@ class SentinelState:
         self.sentinel_pass = ""
         self.requirepass = ""
         self.control_secret = ""  # if set, the password for all servers and sentinels
+        self.cluster_secret = ""  # if set, the password for the nodes and sentinels of clusters
         self.deny_scripts_reconfig = True
         self.translations: list[Translation] = []  # the announce-for rules, most specific first
 

@@ -1,7 +1,8 @@
 """The catalog: what the sentinels' quorum has decided about a cluster as a whole.
 
 The catalog is a table of text keys and values (:mod:`.contents`). It lists the cluster's nodes,
-which of them have failed, and each shard's slots (:mod:`.topology`). Every change increments the
+which of them have failed, and each shard's slots (:mod:`.topology`). It also has the settings and
+users that all nodes share (:mod:`.definitions`, :mod:`.users`). Every change increments the
 catalog's *epoch*. The sentinels store the catalog (:mod:`.acceptor`), and each node has a copy
 (:mod:`.follower`).
 

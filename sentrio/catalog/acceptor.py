@@ -7,8 +7,10 @@ from typing import Final
 from zlib import crc32
 
 from sentrio.catalog.contents import Batch, Catalog, Change, Changes
+from sentrio.catalog.definitions import USER_KINDS, Definitions
 from sentrio.catalog.messages import CatalogRequest, NodeReport
 from sentrio.catalog.topology import CatalogTopology
+from sentrio.catalog.users import UserList
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.consensus.votes import Vote, cast_vote, check_vote
 
@@ -26,6 +28,7 @@ class CatalogAcceptor:
     def __init__(self) -> None:
         self.catalog = Catalog()
         self.topology = CatalogTopology()
+        self.users = UserList(Definitions(USER_KINDS))
         self.unsaved = False
         self._vote: Vote[Batch] = Vote()  # `record` stays None, since `catalog` has that data
         # The last report of each node and its arrival time, by node ID.
@@ -85,6 +88,7 @@ class CatalogAcceptor:
 
     def _note_changes(self, changes: Changes) -> None:
         self.topology.apply(changes)
+        self.users.definitions.apply(changes)
         for key, value in changes.items():
             bucket = crc32(key.encode()) % BUCKETS
             self._dumps.pop(bucket, None)

@@ -219,6 +219,23 @@ class CatalogFollower:
         responses = self._responses
         return any(responses[name][0].is_open for name in self.sentinels if name in responses)
 
+    @property
+    def has_secret(self) -> bool:
+        """Whether all sentinels have answered, and share the cluster secret with this node."""
+        found = [self._responses.get(name) for name in self.sentinels]
+        return all(each and each[0].has_secret for each in found)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether a majority has answered, and no sentinel has reported a later epoch."""
+        found = [self._responses[name][0] for name in self._responses.keys() & self.sentinels]
+        return self.has_quorum(0) and all(each.vote.epoch <= self.catalog.epoch for each in found)
+
+    def list_lagging(self, epoch: int) -> list[str]:
+        """Return the addresses of the sentinels that are not known to have reached ``epoch``."""
+        found = {name: self._responses.get(name) for name in self.sentinels}
+        return [name for name, each in found.items() if not each or each[0].vote.epoch < epoch]
+
     def is_behind(self, now: int) -> bool:
         """Return whether this node is fetching an epoch that has been announced."""
         return self.catalog.epoch < self._announced_epoch and now < self._announced_until
@@ -256,11 +273,14 @@ class CatalogFollower:
         is_answered = all(each and each[0].vote.epoch <= self.catalog.epoch for each in found)
         return is_answered and not self.reaches(self.catalog.voters)
 
-    def draft_bootstrap(self, shards: Mapping[str, ShardEntry], is_alone: bool) -> Batch | None:
+    def draft_bootstrap(
+        self, shards: Mapping[str, ShardEntry], is_alone: bool, users: Changes
+    ) -> Batch | None:
         """Return the batch that writes a new or lost catalog, or None unless :attr:`is_lost`.
 
-        ``shards`` replace all shards of this copy, whose other entries are kept. ``is_alone`` means
-        that no other node can have a copy. All sentinels must accept the batch, and become voters.
+        ``shards`` replace all shards of this copy, whose other entries are kept. ``users`` are
+        added to them. ``is_alone`` means that no other node can have a copy. All sentinels must
+        accept the batch, and become voters.
         """
         voters = self._proposer.list_voters()
         if not (self.is_lost and self.reaches(voters)):
@@ -270,7 +290,7 @@ class CatalogFollower:
         topology.apply(self.catalog.entries)
         draft = TopologyDraft(topology)
         draft.shards = {name: entry._replace(fence=epoch) for name, entry in shards.items()}
-        entries = self.catalog.entries | draft.list_changes()
+        entries = self.catalog.entries | draft.list_changes() | users
         changes = tuple(Change(key, value) for key, value in entries.items() if value is not None)
         return Batch(0, epoch, voters, changes)
 

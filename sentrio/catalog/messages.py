@@ -79,6 +79,7 @@ class CatalogResponse:
     reports     the recent reports of all nodes; sent only with a Paxos promise (phase 1)
     is_open     whether the sentinel needs no password for this request
     unverified  copied from the request
+    has_secret  whether the node has logged in with the cluster secret, which the sentinel also uses
     """
 
     catalog: str
@@ -88,6 +89,7 @@ class CatalogResponse:
     reports: tuple[NodeReport, ...] = ()
     is_open: bool = False
     unverified: int = 0
+    has_secret: bool = False
 
     def validate(self) -> None:
         """Raise ValueError if the entry of a shard is impossible."""

@@ -205,7 +205,7 @@ class Cluster(ServerGroup[ClusterNode]):
 
         def is_written() -> bool:
             try:
-                self.nodes[0].call("CLUSTER", "BOOTSTRAP", *words)
+                self.nodes[0].call("CLUSTER", "BOOTSTRAP", *words, "NEW")
             except ErrorReply as error:
                 if error.code != "TRYAGAIN":
                     raise

@@ -11,7 +11,7 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.managed.protocol.definitions import MODULES
+from sentrio.catalog.definitions import MODULES
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.engine.component import find_component

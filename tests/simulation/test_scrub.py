@@ -226,7 +226,7 @@ def test_the_companions_of_the_cluster_file_are_repaired(ending: str) -> None:
         node = cluster.homes[TAGS[0]][0]
         assert isinstance(node, Machine)
         await share_a_setting(cluster)
-        await cluster.call(node, "CREDENTIALS", "PASSWORD", "ADD", "new")
+        await cluster.call(node, "CREDENTIALS", "SECRET", "ADD", "new")
         name = damage(node, ending)
         await trio.sleep(10)  # several passes
         stats = parse_info(await cluster.call(node, "INFO", "stats"))

@@ -13,7 +13,7 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.cluster.managed.protocol.definitions import (
+from sentrio.catalog.definitions import (
     MAX_DEFINITION_BYTES,
     MODULES,
     USER,

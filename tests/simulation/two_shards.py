@@ -79,28 +79,18 @@ class TwoShards(Cluster):
     async def start(self, lines: Sequence[str], split: int) -> None:
         """Form the cluster. The first shard gets the slots below ``split``."""
         port = self.platform.port
-        first_host = "10.0.0.2"
-        sentinel = self.create(
-            "s",
-            "sentinel",
-            [
-                f"sentinel monitor-cluster {SERVICE} {first_host} {port} 1",
-                f"sentinel down-after-milliseconds {SERVICE} 1000",
-                f"sentinel failover-timeout {SERVICE} 1000",
-            ],
-        )
-        self.sentinel = sentinel
+        self.sentinel = sentinel = self.platform.create("s", "sentinel")
         self.node_directives = common = [
             *("cluster-enabled yes", "cluster-node-timeout 4000", "hz 10", 'save ""'),
             *("appendonly yes", "repl-diskless-sync-delay 0", "sync-replication yes"),
             *("enable-debug-command yes", f"sync-sentinels {sentinel.host}:{port}", *lines),
         ]
         self.nodes = [self.create(name, "node", common) for name in ("a1", "a2", "b1", "b2")]
-        assert self.nodes[0].host == first_host
         self.first, self.second = self.shards = [self.nodes[:2], self.nodes[2:]]
         self.voter = self.nodes[0]  # where the tool begins
-        for process in (*self.nodes, sentinel):
+        for process in self.nodes:
             process.start()
+        self.start_own_sentinel()
         rest = {self.second[0]: (split, SLOTS - 1)} if split < SLOTS else {}
         await self.assign_slots({self.first[0]: (0, split - 1)} | rest)
         for node, other in itertools.combinations(self.nodes, 2):
@@ -110,6 +100,20 @@ class TwoShards(Cluster):
         await self.settle()
         for key in STILL_KEYS:
             await self.order(self.first[0], "SET", key, key)
+
+    def start_own_sentinel(self, *lines: str) -> None:
+        """Start the sentinel with these further lines. It gets a config file if it has none."""
+        files, folder = self.sentinel.open_disk()
+        first = [
+            *self._list_control_lines(),
+            f"sentinel monitor-cluster {SERVICE} {self.nodes[0].host} {self.platform.port} 1",
+            f"sentinel down-after-milliseconds {SERVICE} 1000",
+            f"sentinel failover-timeout {SERVICE} 1000",
+        ]
+        extend_config(
+            self.sentinel, lines if CONFIG_FILE in files.list_folder(folder) else [*first, *lines]
+        )
+        self.sentinel.start()
 
     # Health.
 
@@ -311,15 +315,23 @@ def run_scenario(
     *lines: str,
     split: int = SLOTS // 2,
     seed: int = 1,
+    secret: str = "",
+    password: str = "",
 ) -> None:
-    """Run a scenario on a new cluster. The trace is printed, so pytest shows it after a failure."""
+    """Run a scenario on a new cluster. The trace is printed, so pytest shows it after a failure.
+
+    All servers get the ``secret``. With a ``password``, they also have `protected-control`.
+    """
     timeline = Timeline()
     trace = Trace(timeline, sys.stdout)
 
     async def main() -> None:
         async with trio.open_nursery() as nursery:
             cluster = TwoShards(Simulation(seed, trace, timeline, nursery), seed)
-            await cluster.start(lines, split)
+            if secret:
+                cluster.secure(secret)
+            cluster.password = password
+            await cluster.start([f"requirepass {password}", *lines] if password else lines, split)
             await scenario(cluster)
             nursery.cancel_scope.cancel()
 

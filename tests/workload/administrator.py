@@ -1,4 +1,4 @@
-"""Changes a user, a directive and a library through a router, and checks that all nodes agree."""
+"""Changes a directive and a library through a router, and checks that all nodes agree."""
 
 from __future__ import annotations
 
@@ -19,10 +19,6 @@ FIRST_NUMBER: Final = 10_000
 LIBRARY: Final = "#!lua name=edition\nredis.register_function('edition', function() return %d end)"
 # Each has the request that stores a number, and the one whose reply shows it.
 DEFINITIONS: Final[dict[str, tuple[Callable[[int], Sequence[Word]], Sequence[Word]]]] = {
-    "user": (
-        lambda number: ("ACL", "SETUSER", "edition", "resetkeys", f"~{number}"),
-        ("ACL", "GETUSER", "edition"),
-    ),
     "directive": (
         lambda number: ("CONFIG", "SET", "slowlog-max-len", number),
         ("CONFIG", "GET", "slowlog-max-len"),

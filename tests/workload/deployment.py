@@ -67,7 +67,8 @@ class Deployment(ABC):
 
     is_synchronous = False
     secret = ""  # `cluster-secret`
-    password = ""  # the applications'. If there is one, all else logs in with the secret
+    is_secured = False  # all servers have the secret, and log in with it. Otherwise only nodes may
+    password = ""  # the applications'. With it, the servers have `protected-control`
 
     def __init__(self, platform: Platform, draw: random.Random, persistence: str) -> None:
         self.platform = platform
@@ -104,20 +105,27 @@ class Deployment(ABC):
         ]
 
     def __str__(self) -> str:
-        return f"{type(self).__name__}, {self.persistence}{', protected' if self.password else ''}"
+        access = ", protected" if self.password else ", secured" * self.is_secured
+        return f"{type(self).__name__}, {self.persistence}{access}"
 
     def protect(self) -> None:
         """Give all servers `protected-control`, as `sentrio up --password` does. Call it first."""
-        self.secret, self.password = "control", "application"
+        self.secure("control")
+        self.password = "application"
         self.node_lines.append(f"requirepass {self.password}")
+
+    def secure(self, secret: str) -> None:
+        """Give all servers a secret, as `sentrio up` does. Call it before they start."""
+        self.secret, self.is_secured = secret, True
 
     @property
     def credentials(self) -> Credentials:
         """The operator's login."""
-        return Credentials("", self.secret if self.password else "")
+        return Credentials("", self.secret if self.is_secured else "")
 
     def _list_control_lines(self) -> list[str]:
-        return [f"cluster-secret {self.secret}", "protected-control yes"] if self.password else []
+        lines = [f"cluster-secret {self.secret}"] if self.is_secured else []
+        return [*lines, "protected-control yes"] if self.password else lines
 
     @abstractmethod
     async def form(self) -> None:
@@ -246,7 +254,7 @@ class Deployment(ABC):
             try:
                 await self.ask(process, login, words)
             except NotYet as refusal:
-                if "reserved for operators" not in str(refusal):
+                if "NOPERM" not in str(refusal):
                     raise
             else:
                 raise Broken(f"{process.name} has executed {words} for an application")
@@ -298,6 +306,7 @@ class Cluster(Deployment):
 
     async def form(self) -> None:
         self.secret = self.secret or self.draw.choice(["", "", "first"])
+        self.is_secured |= bool(self.secret and self.sentinels)
         self.node_lines += [
             "cluster-enabled yes",
             f'cluster-secret "{self.secret}"',

@@ -442,7 +442,7 @@ async def _intrude(round: Round) -> None:
         return
     secret = round.draw.choice(['""', "guess", "guess\ncluster-secret-optional yes"])
     lines = [f"cluster-secret {secret}"]
-    if cluster.password:
+    if cluster.is_secured:
         lines += ["protected-control no", f"requirepass {cluster.secret}"]  # for the operator
     intruder = cluster.create_node(*lines)
     intruder.start()

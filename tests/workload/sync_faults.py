@@ -469,16 +469,27 @@ async def _lose_sentinel_disk(round: Round) -> None:
 
 
 async def _change_password(round: Round) -> None:
-    """Take all servers through the stages of a new password, while clients stay logged in."""
-    deployment = round.deployment
+    """Add a password for the applications and remove the old one, while clients stay logged in."""
+    cluster = round.deployment
     new = f"password-{round.draw.getrandbits(32)}"
+    await cluster.order(round.draw.choice(cluster.routers), "ACL", "SETUSER", "default", f">{new}")
+    cluster.password = new
+    await round.wait(0, 0.1)
+    await cluster.order(round.draw.choice(cluster.nodes), "CONFIG", "SET", "requirepass", new)
+
+
+async def _change_secret(round: Round) -> None:
+    """Take all servers through the stages of a new secret."""
+    deployment = round.deployment
+    new = f"secret-{round.draw.getrandbits(32)}"
     servers = [*deployment.nodes, *deployment.helpers]
+    round.ledger.was_bus_cut = True  # the last stage replaces the links
     for stage in STAGES:
         for server in round.draw.sample(servers, len(servers)):
-            await deployment.order(server, "CREDENTIALS", "PASSWORD", stage, new)
+            await deployment.order(server, "CREDENTIALS", "SECRET", stage, new)
             await round.wait(0, 0, 0.1)
-        deployment.password = new
-    deployment.node_lines.append(f"requirepass {new}")
+        deployment.secret = new
+    deployment.node_lines.append(f"cluster-secret {new}")
     for node in deployment.nodes:
         await deployment.order(node, "CONFIG", "REWRITE")  # for those that lose their disks later
 
@@ -561,6 +572,7 @@ DISRUPTIONS: Final[dict[str, Fault]] = faults.DISRUPTIONS | {
 OPERATIONS: Final[dict[str, Fault]] = faults.OPERATIONS | {
     "add replica": _add_replica,
     "change password": _change_password,
+    "change secret": _change_secret,
     "kill routers": _kill_routers,
     "stop sentinels": _stop_sentinels,
     "lose sentinel disk": _lose_sentinel_disk,
@@ -592,12 +604,11 @@ CONFLICTS: Final[dict[str, set[str]]] = {
     # The tool needs all nodes that the cluster knows, and one move at a time.
     "reshard": {"move whole", "switch on", "remove replica", "lose last member", "long series"},
     "interrupt moves": {"move whole", "reshard"},
-    "change secret": faults.CONFLICTS["change secret"]
-    | {"add replica", "remove replica", "lose last member", "switch on"},
     # The operator needs every server where it is, with the record on its disk.
-    "change password": {"swap addresses", "reuse address", "add replica", "remove replica"}
+    "change secret": {"swap addresses", "reuse address", "add replica", "remove replica", "intrude"}
     | {"change sentinels", "lose sentinel disk", "lose disk", "lose last member", "replace"}
-    | {"restart empty", "series", "long series", "overlap"},
+    | {"restart empty", "series", "long series", "overlap", "switch on"},
+    "change password": {"swap addresses", "reuse address", "remove replica", "lose last member"},
     # The operator names a master to the new node, and reaches all nodes where they are.
     "add replica": {*_OF_ALL, "black out", "remove replica", "replace", "change sentinels"}
     | {"swap addresses", "reuse address", "lose last member"},
@@ -614,11 +625,11 @@ CONFLICTS: Final[dict[str, set[str]]] = {
 
 def find_impossible(deployment: SyncDeployment) -> set[str]:
     """Return the faults that a deployment cannot have."""
-    unprotected = set() if deployment.password else {"change password"}
+    impossible = set() if deployment.is_secured else {"change secret"}
     if isinstance(deployment, Cluster):
-        # That fault changes the secret of the nodes alone, which would lock the other servers out.
-        return {"switch on"} | ({"change secret"} if deployment.password else unprotected)
-    return {*faults.NEED_CLUSTER, *unprotected, "interrupt moves", "kill routers", "drain routers"}
+        return {*impossible, "switch on", *([] if deployment.password else ["change password"])}
+    of_clusters = {"change password", "interrupt moves", "kill routers", "drain routers"}
+    return impossible | of_clusters | (faults.NEED_CLUSTER - {"change secret"})
 
 
 def draw_faults(deployment: SyncDeployment, first: str = "") -> list[str]:

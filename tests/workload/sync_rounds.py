@@ -21,6 +21,7 @@ from typing import ClassVar, Final
 import trio
 
 from sentrio.node.client.codec import Reply
+from tests.workload.accounts import Accounts
 from tests.workload.administrator import Administrator
 from tests.workload.backups import SOURCE as BACKUP
 from tests.workload.backups import BackupClient
@@ -296,12 +297,15 @@ class ShopWorkload(SyncWorkload):
 
     def __init__(self, deployment: SyncDeployment) -> None:
         super().__init__(deployment)
+        deployment.secure(deployment.secret or "shop")
         self._administrator = Administrator(deployment)
+        self._accounts = Accounts(deployment)
 
     async def _cause_faults(self, round: Round) -> None:
         async with trio.open_nursery() as nursery:
             if self._deployment.is_switched_on:
                 nursery.start_soon(self._administrator.run)
+                nursery.start_soon(self._accounts.run, round.names)
             await super()._cause_faults(round)
             nursery.cancel_scope.cancel()
 
@@ -312,6 +316,8 @@ class ShopWorkload(SyncWorkload):
             self._administrator.excuse_all()
         await self._deployment.insist(self._administrator.check)
         self.counts["definitions changed"] = self._administrator.changes
+        await self._deployment.insist(self._accounts.check)
+        self.counts["users changed"] = self._accounts.changes
 
     def _draw_plan(self) -> list[list[str]]:
         plan = super()._draw_plan()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from sentrio.catalog.topology import ShardEntry
 from sentrio.cluster.managed.commands.family import ManagedFamily
@@ -15,6 +15,11 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 from sentrio.node.protocol.slots import format_slots, parse_slots
+
+if TYPE_CHECKING:
+    from sentrio.cluster.managed.component import ManagedCluster
+    from sentrio.cluster.managed.sharing.users import SharedUsers
+    from sentrio.node.engine.engine import Engine
 
 GROUP: Final = Group("cluster")
 
@@ -31,6 +36,12 @@ class CatalogCommands(ManagedFamily):
     They have the flag `loading`, because a node that waits for its catalog refuses all others.
     """
 
+    def __init__(
+        self, engine: Engine, cluster: ManagedCluster | None, users: SharedUsers | None
+    ) -> None:
+        super().__init__(engine, cluster)
+        self._users = users
+
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
 
@@ -42,7 +53,7 @@ class CatalogCommands(ManagedFamily):
         complexity="O(N) for a catalog of size N",
         summary="Writes a new or lost catalog. Used by `sentrio cluster create` and `recover`.",
         syntax="<master-id:string shard-id:string slots:string> "
-        "[<master-id:string shard-id:string slots:string> ...]",
+        "[<master-id:string shard-id:string slots:string> ...] [NEW]",
         doc_flags=("syscmd",),
     )
     def bootstrap(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -51,14 +62,22 @@ class CatalogCommands(ManagedFamily):
         Slots are ranges, as in ``0-5,7-7``. A node without a cluster creates a catalog, which the
         other nodes join with CLUSTER MEET. A member rewrites its catalog, but only if the majority
         of its sentinels is lost. After TRYAGAIN, the change may still take effect.
+
+        A new catalog gets this node's users. A rewritten one keeps those of this node's copy.
+        Without a copy, only the cluster secret logs in until CLUSTER DECLARE-USERS RESTORE. NEW
+        says that there has never been a catalog, although the node has a `nodes.conf`.
         """
         cluster = self._mode
-        shards = _parse_shards(argv)
+        is_new = len(argv) % 3 == 0 and argv[-1].lower() == b"new"
+        shards = _parse_shards(argv[:-1] if is_new else argv)
         catalog = cluster.machine.catalog
         if not cluster.state.catalog and cluster.state.myself.shard not in shards:
             raise ReplyError(b"ERR The node that creates a cluster must be one of its masters.")
         cluster.machine.now = cluster.now()
-        catalog.bootstrap(shards)
+        assert self._users is not None
+        state = cluster.state
+        is_lost = not is_new and bool(state.catalog and (state.myself.slot_count or state.others()))
+        catalog.bootstrap(shards, self._users.list_first_users(is_lost))
         cluster.saver.save_before_reply()
 
         def find_reply() -> Reply:

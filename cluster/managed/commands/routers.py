@@ -12,7 +12,7 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.managed.commands.family import ManagedFamily
-from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET
+from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET, SERVERS
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.protocol.ports import MAX_PORT
@@ -64,7 +64,7 @@ class RouterRegistry(ManagedFamily):
         if action == b"forget" and len(argv) <= 4:
             # Applications may not forget routers, because a later change of the cluster secret
             # would skip a forgotten router.
-            if ctx.is_application:
+            if ctx.lacks_secret(SERVERS):
                 raise ReplyError(NEEDS_CLUSTER_SECRET % b"CLUSTER ROUTERS FORGET")
             for address in argv[3:] or list(self._routers):
                 self._routers.pop(address, None)
@@ -96,6 +96,20 @@ class RouterRegistry(ManagedFamily):
         self._announce(ctx, argv[2], bounded_integer(argv[3], 1, MAX_PORT), skew_ms)
         return self._describe_all()
 
+    def list_live(self) -> list[bytes]:
+        """Return the addresses of the routers that are up."""
+        return list(filter(self._is_live, self._routers))
+
+    def has_any_without_secret(self) -> bool:
+        """Return whether a router that is up has logged in without the cluster secret."""
+        sessions = [self.engine.sessions[self._routers[each][1]] for each in self.list_live()]
+        return any(session.principal is not self.engine.users.operator for session in sessions)
+
+    def _is_live(self, address: bytes) -> bool:
+        announced_at, session_id, _ = self._routers[address]
+        is_recent = self._mode.now() - announced_at <= MAX_ROUTER_SILENCE_MS
+        return is_recent and session_id in self.engine.sessions
+
     def _describe_all(self) -> Reply:
         return [self._describe(address) for address in sorted(self._routers)]
 
@@ -113,10 +127,9 @@ class RouterRegistry(ManagedFamily):
         self._routers = dict([*others, (address, (now, ctx.id, skew_ms))][-MAX_ROUTERS:])
 
     def _describe(self, address: bytes) -> Reply:
-        announced_at, session_id, skew_ms = self._routers[address]
+        announced_at, _, skew_ms = self._routers[address]
         silent_ms = self._mode.now() - announced_at
-        is_up = session_id in self.engine.sessions and silent_ms <= MAX_ROUTER_SILENCE_MS
-        state = b"ok" if is_up else b"down"
+        state = b"ok" if self._is_live(address) else b"down"
         now_ms = int(self.engine.clock.wall() * 1000)
         clocks: list[Reply] = [b"clock-skew-ms", skew_ms, b"node-time-ms", now_ms]
         return Map([b"address", address, b"state", state, b"silent-ms", silent_ms, *clocks])

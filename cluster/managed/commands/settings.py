@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.catalog.definitions import DIRECTIVE, LIBRARY, Proposal
 from sentrio.cluster.managed.commands.family import ManagedFamily
-from sentrio.cluster.managed.protocol.definitions import DIRECTIVE, LIBRARY, USER, Proposal
 from sentrio.cluster.member.authority import postpone
 from sentrio.node.config import Scope
 from sentrio.node.engine.arguments import SYNTAX_ERROR
@@ -20,7 +20,7 @@ GROUP: Final = Group("cluster")
 
 
 class SettingsCommand(ManagedFamily):
-    """Lists or removes the directives, users and libraries stored in the sentinels' catalog.
+    """Lists or removes the directives and libraries stored in the sentinels' catalog.
 
     :mod:`sentrio.cluster.managed.sharing` stores them there, so that all nodes get them.
     """
@@ -46,7 +46,7 @@ class SettingsCommand(ManagedFamily):
             return self._list_for_routers()
         sharing = self._mode.sharing
         definitions = sharing.definitions
-        entries = sorted(definitions.select(DIRECTIVE, USER, LIBRARY).items(), key=lambda e: e[1])
+        entries = sorted(definitions.select(DIRECTIVE, LIBRARY).items(), key=lambda e: e[1])
         if len(argv) == 2:
             return [[kind.encode(), name, entry.time_ms] for (kind, name), entry in entries]
         if len(argv) > 3 or argv[2].lower() != b"forget":

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from sentrio.catalog.definitions import MODULES, Proposal
 from sentrio.cluster.managed.catalog_changes import CONFIRMATION_TIMEOUT_MS
 from sentrio.cluster.managed.modules.retries import ShardUnavailable
-from sentrio.cluster.managed.protocol.definitions import MODULES, Proposal
 from sentrio.node.module_api.metadata import INITIAL, Metadata, Revision, parse_revision
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError

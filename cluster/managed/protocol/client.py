@@ -5,11 +5,11 @@ from __future__ import annotations
 import sys
 from typing import Final
 
-from sentrio.catalog.contents import Batch
+from sentrio.catalog.contents import Batch, Changes
+from sentrio.catalog.definitions import Definitions
 from sentrio.catalog.follower import CatalogFollower
 from sentrio.catalog.messages import CatalogResponse
 from sentrio.catalog.topology import ShardEntry
-from sentrio.cluster.managed.protocol.definitions import Definitions
 from sentrio.cluster.managed.protocol.driver import ShardDriver
 from sentrio.cluster.managed.protocol.planner import CatalogPlanner
 from sentrio.cluster.managed.protocol.timing import ANSWER_TIMEOUT_MS
@@ -43,6 +43,7 @@ class CatalogClient:
         self.definitions = Definitions()
         self.follower: CatalogFollower | None = None
         self.layout: dict[str, ShardEntry] | None = None  # of a pending CLUSTER BOOTSTRAP
+        self._first_users: Changes = {}  # what a catalog gets if this node has no copy of it
         self.deadline = sys.maxsize  # when the next tick is needed
         self._machine = machine
         self._state = machine.state
@@ -91,14 +92,15 @@ class CatalogClient:
 
     # Creating, joining and leaving a cluster.
 
-    def bootstrap(self, shards: dict[str, ShardEntry]) -> None:
+    def bootstrap(self, shards: dict[str, ShardEntry], users: Changes) -> None:
         """Have a new or lost catalog written, with these shards.
 
+        It gets ``users`` if this node has no copy of it, and all sentinels have the cluster secret.
         ``layout`` becomes None once the catalog has a majority, or after ``DECISION_TIMEOUT_MS``.
         """
         self._state.catalog = self._state.catalog or random_name(self._machine.random)
         self._machine.save()
-        self.layout = shards
+        self.layout, self._first_users = shards, users
         self._layout_at = self._machine.now
 
     def leave(self) -> None:
@@ -213,7 +215,8 @@ class CatalogClient:
         if self.layout is not None:
             is_overdue = machine.now - self._layout_at > DECISION_TIMEOUT_MS
             if not (follower.has_quorum(self._layout_at) or is_overdue):
-                return follower.draft_bootstrap(self.layout, len(self._state.nodes) == 1)
+                users = self._first_users if follower.has_secret and not catalog.epoch else {}
+                return follower.draft_bootstrap(self.layout, len(self._state.nodes) == 1, users)
             self.layout = None
         if not catalog.epoch or (self.view.is_removed and not planner.is_invited):
             return None

@@ -4,6 +4,8 @@ A node that restarts gets the directives and users that are in the catalog. But 
 since been edited in the node's file or command line is newer, and must stay. To tell the two cases
 apart, the node records a checksum of its configured value for each shared setting. Only checksums
 are stored, so the file contains no passwords.
+
+Users count as such settings only until the catalog is seeded (:mod:`sentrio.catalog.users`).
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ import hashlib
 import json
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.managed.protocol.definitions import DIRECTIVE, USER, Key
+from sentrio.catalog.definitions import DIRECTIVE, USER, Key
 from sentrio.node.scrub.small_files import add_sealed_file
 from sentrio.node.system.checksums import COMMENT_SEAL
 from sentrio.node.system.files import explain
@@ -26,7 +28,6 @@ if TYPE_CHECKING:
 
 SUFFIX: Final = ".settings"  # appended to `cluster-config-file`
 CHECKSUM_DIGITS: Final = 8
-MIN_REPLICAS: Final = DIRECTIVE, b"min-replicas-to-write"
 
 
 class Baseline:
@@ -49,14 +50,7 @@ class Baseline:
         # The versions of the catalog entries that a local edit overrides.
         self._overridden: dict[Key, int] = {}
         self._is_dirty = False
-        self._was_damaged = False
         self._has_file = False  # whether this process has read or written the file
-
-    @property
-    def has_restrictions(self) -> bool:
-        """Whether the catalog may restrict clients, by ACL users or by `min-replicas-to-write`."""
-        has_users = any(kind == USER for kind, _ in self._versions)
-        return self._was_damaged or has_users or MIN_REPLICAS in self._versions
 
     def load(self) -> dict[Key, int]:
         """Read the checksum file, and return the catalog entries that local edits override.
@@ -82,7 +76,6 @@ class Baseline:
                 "since its last run.",
             )
             set_aside(self._path, server.files, server.clock.wall(), server.log.warning)
-            self._was_damaged = True
         return dict(self._overridden)
 
     def add_to(self, scrub: Scrub) -> None:
@@ -93,16 +86,25 @@ class Baseline:
         self._is_dirty = True
         self.save()
 
-    def record(self, versions: dict[Key, int]) -> None:
-        """Record the versions of the directives and users in the sentinels' catalog."""
+    def is_overridden(self, key: Key, version: int) -> bool:
+        """Return whether a local edit overrides this version of an entry."""
+        return self._overridden.get(key) == version
+
+    def find_line(self, name: bytes) -> bytes:
+        """Return the line that a user had when the node started, or b"" if there was none."""
+        line = self._started.get((USER, name))
+        return line if isinstance(line, bytes) else b""
+
+    def record(self, kind: str, versions: dict[Key, int]) -> None:
+        """Record the versions of the directives or users (``kind``) in the sentinels' catalog."""
+        versions = {key: each for key, each in self._versions.items() if key[0] != kind} | versions
         if versions != self._versions:
             self._versions = versions
             self._is_dirty = True
 
-    def note_saved(self, kind: str) -> None:
-        """Note that the node's current directives or users (``kind``) were saved to its files."""
-        others = {key: value for key, value in self._saved.items() if key[0] != kind}
-        self._saved = others | self._read_values(kind)
+    def note_rewrite(self) -> None:
+        """Note that the node's current directives were saved to its config file."""
+        self._saved |= self._read_values(DIRECTIVE)
         self._is_dirty |= bool(self._versions)
         self.save()
 
@@ -111,7 +113,7 @@ class Baseline:
         if not self._is_dirty:
             return
         rows = [
-            [key[0], key[1].decode("latin-1"), version, self._overridden.get(key) == version]
+            [key[0], key[1].decode("latin-1"), version, self.is_overridden(key, version)]
             + [self._checksum(values, key) for values in (self._started, self._saved)]
             for key, version in self._versions.items()
         ]

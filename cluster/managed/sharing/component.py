@@ -1,11 +1,11 @@
-"""A node's access to the catalog's definitions (:mod:`..protocol.definitions`)."""
+"""A node's access to the catalog's definitions (:mod:`sentrio.catalog.definitions`)."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from sentrio.cluster.managed.protocol.definitions import (
+from sentrio.catalog.definitions import (
     MAX_DEFINITION_BYTES,
     PROPOSER_BITS,
     Definitions,
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 class Sharing(TaskComponent):
     """Proposes definitions to the catalog, and has this node apply the catalog's definitions.
 
-    Definitions are directives, users, function libraries and the metadata of modules. Each callback
+    These definitions are directives, function libraries and the metadata of modules. Each callback
     in ``followers`` applies some kinds of them, and proposes the changes that this node has logged.
     A callback returns whether it has work left, and if so is called again at the next tick.
     """
@@ -93,7 +93,7 @@ class Sharing(TaskComponent):
         is_master = self._cluster.state.myself.is_master and not self._server.loading
         return is_master and self._transactions.may_log()
 
-    # Applying the catalog's definitions (directives, users, libraries and module metadata).
+    # Applying the catalog's definitions (directives, libraries and module metadata).
 
     def tick(self, now_ns: int) -> None:
         self.review()
@@ -102,7 +102,7 @@ class Sharing(TaskComponent):
         return 0.0 if self._is_behind else SLOW_TICK_SECONDS
 
     def review(self) -> None:
-        """Apply the catalog's settings, users, libraries and module metadata.
+        """Apply the catalog's settings, libraries and module metadata.
 
         The callbacks in ``followers`` do the work.
         """
@@ -120,14 +120,14 @@ class Sharing(TaskComponent):
             self._has_warned = True
             self.engine.log.warning(
                 "This node takes no settings, users and functions from the catalog, because it has "
-                "a password and a sentinel has none. Give all sentinels a password."
+                "a password and a sentinel has none. Give all servers a cluster-secret."
             )
         return False
 
     # Proposing changes to the catalog.
 
     def prepare(self, session: Session, argv: list[bytes], growth: int) -> bool:
-        """Return True if a router's change may run now. Otherwise postpone it and return False.
+        """Return True if a change may run now. Otherwise postpone it and return False.
 
         ``growth`` is how many bytes the change adds to the sentinels' catalog of shared settings.
         Raises ReplyError.

@@ -16,7 +16,7 @@ import json
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from sentrio.cluster.managed.protocol.definitions import LIBRARY, Definition, Proposal
+from sentrio.catalog.definitions import LIBRARY, Definition, Proposal
 from sentrio.cluster.managed.sharing.scope import NOTHING
 from sentrio.cluster.transactions.shard.scratch import make_session
 from sentrio.node.config.syntax import decode

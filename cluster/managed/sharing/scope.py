@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.acl.users import DEFAULT
 from sentrio.node.config.directives import find_scope
 from sentrio.node.config.syntax import decode
 from sentrio.node.engine.command import Command
@@ -31,18 +30,21 @@ def is_shared_directive(name: str, scope: str) -> bool:
     return scope != NOTHING and find_scope(name).is_shared
 
 
-def is_shared_user(name: bytes, scope: str) -> bool:
-    """Return whether an ACL user is shared with all nodes through the sentinels' catalog.
+def find_new_password(argv: list[bytes]) -> bytes | None:
+    """Return the `requirepass` that a CONFIG SET sets, or None if it sets none."""
+    pairs = zip(argv[2::2], argv[3::2], strict=False)
+    return next((value for name, value in pairs if name.lower() == b"requirepass"), None)
 
-    If the sentinels require no password, the catalog does not store the default user. Nodes stop
-    trusting such a catalog once their default user is restricted, so a restriction that was shared
-    through the catalog could never be lifted through it.
-    """
-    return scope == EVERYTHING or (scope == NO_PASSWORDS and name != DEFAULT)
+
+def changes_users(command: Command, argv: list[bytes]) -> bool:
+    """Return whether a request changes users, which one node then does for all."""
+    if command.traits & traits.SETS_DIRECTIVES:
+        return find_new_password(argv) is not None
+    return command.traits & traits.CHANGES_USERS != 0
 
 
 def is_shared(command: Command, argv: list[bytes], scope: str) -> bool:
-    """Return whether a request's change is shared with all nodes through the sentinels' catalog.
+    """Return whether a request changes directives or libraries through the sentinels' catalog.
 
     A router sends such a request to only one node.
     """
@@ -50,6 +52,4 @@ def is_shared(command: Command, argv: list[bytes], scope: str) -> bool:
         return False
     if command.traits & traits.SETS_DIRECTIVES:
         return all(is_shared_directive(decode(name).lower(), scope) for name in argv[2::2])
-    if command.traits & traits.SETS_USER:
-        return all(is_shared_user(name, scope) for name in argv[2:3])
-    return command.traits & (traits.DELETES_USERS | traits.CHANGES_LIBRARIES) != 0
+    return command.traits & traits.CHANGES_LIBRARIES != 0

@@ -30,7 +30,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
 from sentrio.node.client.login import Credentials
 from sentrio.node.config.credentials import ADD, PASSWORD, RETIRE, SECRET, STAGES, USE, hash_value
-from sentrio.node.config.logins import CONTROL_DIRECTIVES
+from sentrio.node.config.logins import SECRET_DIRECTIVES
 
 NEW_VARIABLE: Final = "SENTRIO_NEW_PASSWORD"
 VALID_VALUE: Final = re.compile(r"[A-Za-z0-9._~-]{16,512}")
@@ -159,7 +159,7 @@ class _Rotation:
         nodes = [member.address for member in topology.members.values()]
         for node in nodes:
             await self._add_server("node", node)
-        names = ("requirepass", *CONTROL_DIRECTIVES, "sync-sentinels")
+        names = ("requirepass", *SECRET_DIRECTIVES, "sync-sentinels")
         first = self._servers[0].connection
         self._settings = parse_pairs(await first.call("CONFIG", "GET", *names))
         if topology.is_managed:

@@ -233,24 +233,6 @@ class ClusterClients:
             await self._ask(client.login, argv, await self._peers.find_routers())
         return command.handler(client.session, argv)
 
-    def disconnect_users(self, client: Client, argv: list[bytes], wire: bytes) -> None:
-        """Disconnect the clients of users that ACL DELUSER has deleted, as one server does."""
-        if wire[0] == ERROR:
-            return
-        for session in list(self._engine.sessions.values()):
-            if session.is_routed and session.user.name in argv[2:]:
-                _disconnect(session, session is client.session)
-        self._start(partial(self._disconnect_elsewhere, client, argv[2:]))
-
-    async def _disconnect_elsewhere(self, client: Client, users: list[bytes]) -> None:
-        try:
-            # The client may lack the right to CLIENT KILL, or may have deleted its own user.
-            peers = await self._peers.find_peers(client)
-            for user in users:
-                await self._ask(ROUTER_LOGIN, [b"CLIENT", b"KILL", b"USER", user], peers)
-        except ErrorReply:
-            pass  # Even if CLIENT KILL is denied, the nodes refuse the deleted users' requests.
-
     def flush_scripts_elsewhere(self, client: Client, argv: list[bytes], wire: bytes) -> None:
         """Repeat SCRIPT FLUSH at the other routers, since each caches scripts for EVALSHA."""
 

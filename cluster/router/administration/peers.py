@@ -37,7 +37,7 @@ from sentrio.node.client.codec import Word, parse_pairs, raise_if_error
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
-from sentrio.node.config.logins import find_control_secret
+from sentrio.node.config.logins import find_secret
 from sentrio.node.engine.proxies import ROUTER_NAME
 
 if TYPE_CHECKING:
@@ -232,7 +232,7 @@ class Peers:
             self._log.warning(
                 "`sentrio top` and other routers cannot find this router, because its user may not "
                 "announce it. Give that user +cluster|routers and +cluster|router_announce, or "
-                "give the router the nodes' cluster-secret and protected-control."
+                "give the router the nodes' cluster-secret."
             )
 
     async def list_clients(self, node: UpstreamNode) -> bytes:
@@ -257,7 +257,7 @@ class Peers:
         router answers only for itself and its workers.
         """
         credentials = self._discovery.credentials
-        if has_own_password(self._config) and not find_control_secret(self._config):
+        if has_own_password(self._config) and not find_secret(self._config):
             # `masterauth` is valid only at the nodes, so use the routers' own password.
             credentials = Credentials(credentials.user, self._config.text("requirepass"))
         connection, client_id = await self._log_in_as(login, address, credentials)

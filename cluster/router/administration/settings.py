@@ -17,7 +17,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
+from sentrio.cluster.managed.sharing.scope import find_new_password
 from sentrio.cluster.router.encoded import read_pairs, write_pairs, write_text
+from sentrio.cluster.router.sessions.unsupported import find_refusal
 from sentrio.cluster.router.upstream.discovery import REFRESH_INTERVAL_SECONDS, Discovery
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.config import Scope, SetError
@@ -26,15 +28,15 @@ from sentrio.node.config.syntax import decode
 from sentrio.node.engine.proxies import is_internal
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
-from sentrio.node.protocol.resp import OK, Reply, encode_error
+from sentrio.node.protocol.resp import OK, Encoded, Reply, encode_error
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from sentrio.cluster.router.administration.clients import ClusterClients
+    from sentrio.cluster.router.administration.users import UserRouting
     from sentrio.cluster.router.call import Call
     from sentrio.cluster.router.client import Client, Handlers
-    from sentrio.cluster.router.sessions.auth_gate import AuthGate
     from sentrio.cluster.router.sessions.broadcasting import Broadcasting
     from sentrio.cluster.router.upstream.dispatcher import Dispatcher
     from sentrio.cluster.router.upstream.node import UpstreamNode
@@ -146,21 +148,20 @@ class ConfigRouting:
         dispatcher: Dispatcher,
         broadcasting: Broadcasting,
         follower: SettingsFollower,
-        auth_gate: AuthGate,
+        users: UserRouting,
         clients: ClusterClients,
         siblings: Siblings | None,
     ) -> None:
         self._config = dispatcher.engine.config
         self._broadcasting = broadcasting
         self._follower = follower
-        self._auth_gate = auth_gate
+        self._users = users
         self._clients = clients
         self._siblings = siblings
         handlers[b"config|set"] = self._route_set
         broadcasting.relays[b"config|get"] = self._insert_own_values
         broadcasting.relays[b"config|set"] = self._complete_set
         if siblings is not None:
-            siblings.procedures["adopt_password"] = auth_gate.adopt_password
             siblings.procedures["refresh_settings"] = follower.refresh
 
     async def _insert_own_values(self, client: Client, argv: list[bytes], wire: bytes) -> bytes:
@@ -175,7 +176,15 @@ class ConfigRouting:
     def _route_set(self, client: Client, call: Call) -> Reply:
         if is_internal(client.session):
             return self._clients.begin(self._answer_router, client, call)
+        if find_new_password(call.argv) is not None:
+            return find_refusal(call.command, call.argv) or self._clients.begin(
+                self._set_password, client, call
+            )
         return self._broadcasting.broadcast(client, call)
+
+    async def _set_password(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
+        await self._users.change(client, command, argv)
+        return Encoded(await self._complete_set(client, argv, OK.wire))
 
     async def _answer_router(self, client: Client, command: Command, argv: list[bytes]) -> Reply:
         """Copy what another router has set. The values come from the nodes, not from ``argv``."""
@@ -186,11 +195,6 @@ class ConfigRouting:
         """Apply a change that the nodes have accepted in all processes of all routers."""
         if wire[0] == ERROR:
             return wire
-        for name, value in zip(argv[2::2], argv[3::2], strict=True):
-            if name.lower() == b"requirepass":
-                self._auth_gate.adopt_password(value)
-                if self._siblings is not None:
-                    await self._siblings.call_all("adopt_password", value)
         if not (names := self._select(argv)):
             return wire
         fault = await self._refresh_processes(names)

@@ -7,7 +7,7 @@ change when it goes on.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from sentrio.cluster.router.administration.reports import merge_acl_log
 from sentrio.cluster.router.administration.rotation import RouterRotation
@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from sentrio.node.config.credentials import CredentialChange
     from sentrio.node.engine.command import Command
     from sentrio.node.services.access.log import AclLog
-
-PASSWORD_DIRECTIVES: Final = ("requirepass", "masterauth")
 
 
 class WorkerState:
@@ -57,7 +55,6 @@ class WorkerState:
         siblings.procedures |= {
             "filter_reply": self._filter_reply,
             "set_pause": self._set_pause,
-            "set_passwords": self._set_passwords,
             "adopt_credentials": self._adopt_credentials,
             "list_missed_calls": self._list_missed_calls,
         }
@@ -65,8 +62,7 @@ class WorkerState:
     def _list_missed_calls(self) -> list[tuple[str, tuple[object, ...]]]:
         """Return the calls that bring a new worker up to date. It reads the credentials file."""
         pause = find_component(self._engine.components, Pause)
-        passwords = tuple(map(self._engine.config.text, PASSWORD_DIRECTIVES))
-        return [("set_pause", (pause.mode, pause.until)), ("set_passwords", passwords)]
+        return [("set_pause", (pause.mode, pause.until))]
 
     async def _relay(self, name: bytes, client: Client, argv: list[bytes], wire: bytes) -> bytes:
         """Pass a reply through one process after another, so SCRIPT KILL ends only one script."""
@@ -101,22 +97,16 @@ class WorkerState:
         else:
             pause.begin(mode, until)
 
-    def _set_passwords(self, *values: str) -> None:
-        config = self._engine.config
-        pairs = zip(PASSWORD_DIRECTIVES, values, strict=True)
-        config.set([(name, value) for name, value in pairs if value != config.text(name)])
-
     async def _share_credentials(
         self, client: Client, command: Command, argv: list[bytes]
     ) -> Reply:
         reply = command.handler(client.session, argv)
         if reply is OK:
-            kind = argv[1].decode().lower()
-            change = find_component(self._engine.components, RouterRotation).get_change(kind)
-            if not all((await self._siblings.call_all("adopt_credentials", kind, change)).values()):
+            change = find_component(self._engine.components, RouterRotation).get_change()
+            if not all((await self._siblings.call_all("adopt_credentials", change)).values()):
                 raise ReplyError(refusals.WORKER_SILENT)
         return reply
 
-    def _adopt_credentials(self, kind: str, change: CredentialChange) -> bool:
-        find_component(self._engine.components, RouterRotation).adopt(kind, change)
+    def _adopt_credentials(self, change: CredentialChange) -> bool:
+        find_component(self._engine.components, RouterRotation).adopt(change)
         return True

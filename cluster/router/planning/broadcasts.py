@@ -2,7 +2,7 @@
 
 Both follow from the command's declaration: its :class:`Strategy`, and ``merge``.
 
-A change of settings, users or libraries goes to just one node if that node records the change in
+A change of settings or libraries goes to just one node if that node records the change in
 the shared catalog (`cluster/managed/sharing/`). The other nodes take the change from the catalog,
 even if they are down at the time.
 """

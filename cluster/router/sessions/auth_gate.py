@@ -12,7 +12,7 @@ from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.node.acl.user import User
 from sentrio.node.acl.users import DEFAULT
-from sentrio.node.config.syntax import decode
+from sentrio.node.config.logins import find_secret
 from sentrio.node.engine.impersonation import WRONG_PASSWORD
 from sentrio.node.protocol.resp import encode_error
 from sentrio.node.services.clients.connection import NO_PASSWORD
@@ -57,6 +57,12 @@ class AuthGate:
                     session.authenticated = bool(client.login.proof)
         self._connections.update_all_gates()
 
+    def is_secret(self, password: bytes) -> bool:
+        """Return whether a password is a cluster secret with which the servers log in."""
+        return bool(find_secret(self._config)) and self._dispatcher.engine.users.operator.accepts(
+            password
+        )
+
     def translate(self, user: bytes, password: bytes) -> tuple[bytes, bytes] | None:
         """Return the credentials to use at the nodes, or None if the router rejects them.
 
@@ -82,21 +88,10 @@ class AuthGate:
         is_open = wire == encode_error(NO_PASSWORD) and self._config.text("requirepass")
         return encode_error(WRONG_PASSWORD) if is_open else wire
 
-    def adopt_password(self, password: bytes) -> None:
-        """Use the nodes' new `requirepass`, unless the router logs in as another user."""
-        config = self._config
-        if config.raw_bytes("masteruser") not in (b"", DEFAULT):
-            return
-        own, upstream = config.text("requirepass"), config.text("masterauth")
-        names = ["masterauth"] if upstream or not own else []
-        if own and not has_own_password(config):
-            names.append("requirepass")
-        config.set([(name, decode(password)) for name in names])
-
     def admit(self, session: Session, name: bytes) -> None:
         """Mark a client as authenticated after a node has accepted its credentials."""
         user = self._default
         if name not in (b"", DEFAULT):
             user = User(name)  # for CLIENT LIST and KILL; its rights are checked elsewhere
             user.allow_everything()
-        self._connections.log_in(session, user)
+        self._connections.log_in(session, user, b"")

@@ -18,7 +18,7 @@ from sentrio.cluster.router.sessions.auth_gate import AuthGate
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import NO_ACCESS
 from sentrio.cluster.router.upstream.identity import ANONYMOUS, Identity, Login
-from sentrio.node.acl.proofs import PROOF_PREFIX
+from sentrio.node.acl.proofs import OPERATOR, PROOF_PREFIX
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
 from sentrio.node.engine.cursor import ArgumentCursor
@@ -113,6 +113,10 @@ class Logins:
         session, user = client.session, name or b""
         if name == b"" or max(len(user), len(password)) > MAX_CREDENTIAL_BYTES:
             return Error(WRONG_PASSWORD)
+        if user in (b"", DEFAULT) and self._auth_gate.is_secret(password):
+            # The secret needs no node, so an operator gets in while the nodes are down.
+            self._admit(client, DEFAULT, OPERATOR)
+            return None
         if not password.startswith(PROOF_PREFIX):
             login = self._auth_gate.translate(user, password)
         else:
@@ -127,6 +131,13 @@ class Logins:
         dispatcher.ask(dispatcher.control, request, client.home_slot, finish, True, client)
         return NO_REPLY
 
+    def _admit(self, client: Client, user: bytes, proof: bytes) -> None:
+        client.login = Login(user, proof)
+        client.is_new_login = True
+        client.has_current_identity = False
+        self._auth_gate.admit(client.session, user)
+        self._on_login(client)
+
     def _finish_login(self, client: Client, wait: Wait, user: bytes, wire: bytes) -> None:
         """Log the client in with the proof that a node has sent, or reply with its error."""
         session = client.session
@@ -135,11 +146,7 @@ class Logins:
         if wire.startswith((b"-WRONGPASS", NO_ACCESS)):
             self._dispatcher.slots.refresh_soon()  # the nodes may have a new password
         if wire[0] != ERROR:
-            client.login = Login(user, read_text(wire))
-            client.is_new_login = True
-            client.has_current_identity = False
-            self._auth_gate.admit(session, user)
-            self._on_login(client)
+            self._admit(client, user, read_text(wire))
             wire = OK.wire
         if session.blocked is not wait:
             return

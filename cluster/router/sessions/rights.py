@@ -8,7 +8,7 @@ rules from a node with ACL GETUSER, caches them, and applies them with the same 
 The cached rules are refreshed:
 
 - before a denial, and before an administrative command, so that both follow the current rules,
-- after the client has logged in, and after this router has forwarded a change of users,
+- after the client has logged in, and after a change of users (:mod:`..administration.users`),
 - otherwise when they are older than MAX_RULES_AGE_NS. A request waits for such a refresh only
   briefly, so that PING and the transactions of healthy shards do not depend on a node that hangs.
 
@@ -31,6 +31,7 @@ from sentrio.cluster.router.encoded import NULLS, read_items, read_pairs, read_t
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.identity import ROUTER
+from sentrio.node.acl.proofs import split_proof
 from sentrio.node.acl.selector import RuleError, Selector
 from sentrio.node.acl.user import Denial, User
 from sentrio.node.acl.users import DEFAULT
@@ -52,7 +53,6 @@ if TYPE_CHECKING:
 
 MAX_RULES_AGE_NS: Final = 100_000_000
 MAX_WAIT_NS: Final = 100_000_000  # how long a request waits for a refresh of stale rules
-USER_CHANGES: Final = (b"acl|setuser", b"acl|deluser", b"acl|load")
 # The errors with which a node refuses ACL GETUSER to the router. All other errors are treated as
 # temporary.
 UNREADABLE: Final = (*DENIALS, b"-ERR unknown")
@@ -89,7 +89,6 @@ class Rights:
         self._rules: dict[bytes, UserRules] = {}  # by user name
         self._serial = 0
         self._has_warned = False
-        broadcasting.reply_filters |= dict.fromkeys(USER_CHANGES, self._forget_all)
         broadcasting.own_parts[b"acl|log"] = self._report_denials
 
     def check(self, client: Client, call: Call) -> Reply:
@@ -119,7 +118,9 @@ class Rights:
             return NO_REPLY
         user = rules.user
         if user is not None and user is not client.confirmed_user:
-            has_password = user.needs_no_password or client.login.proof in user.passwords
+            has_password = (
+                user.needs_no_password or split_proof(client.login.proof)[0] in user.passwords
+            )
             if name != DEFAULT and not has_password:
                 call.has_current_rules = is_current
                 return self._confirm_login(client, call, user)
@@ -234,11 +235,11 @@ class Rights:
             if rules.refresh_ns is not None and now_ns - rules.refresh_ns >= MAX_WAIT_NS:
                 _release(rules)
 
-    def _forget_all(self, argv: list[bytes], wire: bytes) -> bytes:
-        for rules in self._rules.values():
-            _release(rules)
-        self._rules = {}
-        return wire
+    def forget_all(self) -> None:
+        """Discard the cached rules, because the users have changed."""
+        rules, self._rules = self._rules, {}
+        for each in rules.values():
+            _release(each)
 
     def _report_denials(self, client: Client, argv: list[bytes]) -> bytes:
         """Execute ACL LOG on the router's own log, after the nodes have accepted the request."""

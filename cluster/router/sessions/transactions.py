@@ -13,6 +13,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from sentrio.cluster.managed.sharing.scope import changes_users
 from sentrio.cluster.router.call import MULTI_SLOT, NO_SLOT, Call, find_slot
 from sentrio.cluster.router.client import Client, ClientWatch, Handlers
 from sentrio.cluster.router.encoded import MASTER_ROLE, NULLS, write_items
@@ -141,7 +142,7 @@ class TransactionRouter:
             if error is not None:
                 self.watches.end(client)
                 return Encoded(_explain_failure(encode_error(error.text)))
-            if self._is_refused(queued.command):
+            if self._is_refused(queued.command) or changes_users(queued.command, queued.argv):
                 self.watches.end(client)
                 return Encoded(
                     ABORTED + b"the router cannot queue '%b'. Send it before MULTI or after EXEC."
@@ -181,7 +182,7 @@ class TransactionRouter:
     def _is_refused(self, command: Command) -> bool:
         if _is_client(command) and (command.flags & ADMIN or command.name in self._handlers):
             return True
-        return command.traits & NOT_QUEUED != 0
+        return command.traits & (NOT_QUEUED | traits.SAVES_USERS) != 0
 
     def _send(
         self, client: Client, queue: list[QueuedCommand], slot: int, is_personal: bool

@@ -60,13 +60,7 @@ class PoolConnector:
             self._attempts.pop(upstream, None)
         close = partial(_close, stream)
         try:
-            credentials = self._discovery.credentials
             refusal = await self._set_up(stream, upstream)
-            if refusal == NO_ACCESS:
-                # The password may have been changed through another router a moment ago.
-                await self._discovery.look_for_new_password()
-                if self._discovery.credentials is not credentials:
-                    refusal = await self._set_up(stream, upstream)
         except (Unreachable, OSError, MalformedReply, trio.BrokenResourceError, trio.TooSlowError):
             close()
             upstream.fail()

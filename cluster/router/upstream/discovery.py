@@ -10,7 +10,7 @@ import contextlib
 import math
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -46,23 +46,12 @@ BURST_INTERVAL_SECONDS: Final = RETRY_DELAY_NS / 1e9  # so that each retry finds
 # Each refresh parses a line per node, so a large cluster is refreshed less often.
 REFRESH_SECONDS_PER_NODE: Final = 0.001
 QUIET_SECONDS: Final = 0.25
-# The minimum interval between checks of whether the nodes' password has changed.
+# The minimum interval between checks of whether the nodes require a password.
 AUTH_CHECK_INTERVAL_SECONDS: Final = 1.0
 LOGIN_REMEDY: Final = (
-    "Restart the router with the nodes' password as requirepass, or with a user that has all "
-    "rights as masteruser and masterauth. If the nodes have protected-control, give the router "
-    "that and their cluster-secret."
+    "Restart the router with the nodes' cluster-secret. If they have none, give it their password "
+    "as requirepass, or a user that has all rights as masteruser and masterauth."
 )
-
-
-class PasswordListener(Protocol):
-    """Is notified when the nodes' password changes."""
-
-    def set_password_required(self, requires_password: bool) -> None:
-        """Note whether the nodes require a password of new clients."""
-
-    def adopt_password(self, password: bytes) -> None:
-        """Adopt the nodes' new `requirepass`, which was set through another router."""
 
 
 class Discovery:
@@ -78,7 +67,6 @@ class Discovery:
         network: Connector,
         log: Log,
         seeds: Iterable[Address],
-        password_listener: PasswordListener,
         start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
         self._dispatcher = dispatcher
@@ -87,7 +75,6 @@ class Discovery:
         self._start = start
         self._seeds = [dispatcher.slots.find_target(*address) for address in seeds]
         self.credentials = Credentials()
-        self._default_password: str | None = None
         # The probes, in the order in which their nodes are asked for the slot map.
         self._probes: dict[UpstreamNode, UpstreamProbe] = {}
         self._catalog_id = ""  # empty until a node of a formed cluster has answered
@@ -99,7 +86,10 @@ class Discovery:
         self.known = trio.Event()  # set once the cluster has answered
         # Awaited with the node that has answered, before its slot map lets the first request pass.
         self.on_first_contact: list[Callable[[UpstreamNode], Awaitable[object]]] = []
-        self._password_listener = password_listener
+        # Called with whether the nodes require a password of new clients.
+        self.on_password_check: list[Callable[[bool], None]] = []
+        # Called with a node, and the version of the users in its copy of the catalog.
+        self.on_users_version: list[Callable[[UpstreamNode, int], None]] = []
         self._auth_check_due = -math.inf
         self.successors = Successors(dispatcher, self.find_probe, start)
         dispatcher.slots.on_stale.append(self.refresh_soon)
@@ -109,13 +99,8 @@ class Discovery:
         self._refresh_requested.set()
         self.successors.search()
 
-    def log_in(self, credentials: Credentials, default_password: str | None) -> None:
-        """Use new credentials for the probes from now on.
-
-        ``default_password`` is the password of the nodes' default user, or None if the router does
-        not keep one.
-        """
-        self._default_password = default_password
+    def log_in(self, credentials: Credentials) -> None:
+        """Use new credentials for the probes from now on."""
         self.credentials = credentials
         for target in list(self._probes):
             self._forget(target)
@@ -243,6 +228,8 @@ class Discovery:
                 for listener in () if self.known.is_set() else self.on_first_contact:
                     await listener(target)
                 self._dispatcher.slots.sharing = info["cluster_catalog_sharing"]
+                for notify in self.on_users_version:
+                    notify(target, int(info.get("cluster_users_version", -1)))
                 if info.get("cluster_state") == "ok" and view.has_majority():
                     self._apply_view(target, view, slots)
                     return
@@ -294,43 +281,15 @@ class Discovery:
                 for target in masters:
                     nursery.start_soon(ask, target)
 
-    async def look_for_new_password(self) -> None:
-        """Adopt the nodes' new password now, if they have one and an open connection reads it."""
-        # Only a connection that logged in before the change can read the new password.
-        probe = next((each for each in self._probes.values() if each.is_open), None)
-        if probe is not None:
-            await self._follow_password(probe)
-
     async def _check_auth(self, probe: UpstreamProbe) -> None:
-        """Check whether the nodes' password has changed, unless that was checked recently."""
-        if trio.current_time() >= self._auth_check_due:
-            await self._follow_password(probe)
-
-    async def _follow_password(self, probe: UpstreamProbe) -> None:
+        """Check whether the nodes require a password, unless that was checked recently."""
+        if trio.current_time() < self._auth_check_due:
+            return
         self._auth_check_due = trio.current_time() + AUTH_CHECK_INTERVAL_SECONDS
-        credentials = self.credentials
-        known = self._default_password
         with contextlib.suppress(Unreachable):
-            is_required, is_wrong = await probe.try_password(known or "")
-            self._password_listener.set_password_required(is_required)
-            if known is not None and is_wrong and (password := await probe.fetch_password()):
-                if await self._is_accepted(password) and self.credentials is credentials:
-                    self._log.notice("Adopting the new requirepass of the nodes")
-                    self._password_listener.adopt_password(password)
-
-    async def _is_accepted(self, password: bytes) -> bool:
-        """Return whether all reachable masters accept a password.
-
-        The password may have been set directly on only one of them.
-        """
-        for _, master in self._dispatcher.slots.masters():
-            with contextlib.suppress(Unreachable):
-                if (
-                    not master.is_failed
-                    and (await self.find_probe(master).try_password(password))[1]
-                ):
-                    return False
-        return True
+            is_required = await probe.requires_password()
+            for notify in self.on_password_check:
+                notify(is_required)
 
     def _log_error(self, target: UpstreamNode, error: Unreachable) -> None:
         """Log an error once. After startup, a node that is merely down is not logged."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -115,32 +116,18 @@ class UpstreamProbe:
             await self._ask([request])
             self.close()
 
-    async def try_password(self, password: str | bytes) -> tuple[bool, bool]:
-        """Return whether a new client needs a password, and whether ``password`` is refused.
-
-        An empty password is not sent, and counts as refused if one is needed. Raises Unreachable.
-        """
+    async def requires_password(self) -> bool:
+        """Return whether a new client needs a password. Raises Unreachable if that is unknown."""
         connection = AsyncConnection(
             self._network, self._address, Credentials(), REPLY_TIMEOUT_SECONDS
         )
-        try:
+        with closing(connection):
             # Every user may send RESET and HELLO. RESET undoes an automatic login by the router's
             # TLS certificate.
             _, reply = await connection.pipeline([["RESET"], ["HELLO"]])
-            is_required = isinstance(reply, ErrorReply) and reply.code == "NOAUTH"
-            if is_required and password:
-                (reply,) = await connection.pipeline([["AUTH", password]])
-        finally:
-            connection.close()
-        return is_required, is_required and isinstance(reply, ErrorReply)
-
-    async def fetch_password(self) -> bytes:
-        """Return the node's `requirepass`, or b"" if CONFIG GET is denied. Raises Unreachable.
-
-        This works after a change of the password, because an open connection stays logged in.
-        """
-        setting = await self.call(["CONFIG", "GET", "requirepass"])
-        return b"" if isinstance(setting, ErrorReply) or not setting else bytes(setting[1])
+        if isinstance(reply, ErrorReply) and reply.code == "LOADING":
+            raise Unreachable(f"{self._address}: {reply.text}")
+        return isinstance(reply, ErrorReply) and reply.code == "NOAUTH"
 
     async def identify(self) -> ServerInstance:
         """Return the server that is at the address now, or UNKNOWN if a script keeps it busy.

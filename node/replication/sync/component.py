@@ -87,7 +87,7 @@ FIXED_KIND: Final = (
 )
 CONNECTION_DIRECTIVES: Final = (
     *("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass"),
-    *("bind-source-addr", "protected-control", "cluster-secret"),
+    *("bind-source-addr", "protected-control", "cluster-secret", "cluster-secret-optional"),
 )
 DIRECTIVES: Final = (
     *("sync-replication", "sync-master-name", "sync-replica-timeout", "sync-eligible"),
@@ -141,6 +141,8 @@ class SyncReplication(Component):
         # Callbacks of cluster mode. If any returns True, the shard still needs this node's data, so
         # the node must not follow a master of another shard.
         self.bindings: list[Callable[[], bool]] = []
+        # Callbacks of cluster mode, which return whether this node has this version of the users.
+        self.user_checks: list[Callable[[int], bool]] = []
         self.on_event: list[Callable[[], None]] = []  # called after each state machine event
         self._server = server
         self._config = server.config
@@ -751,6 +753,9 @@ class SyncReplication(Component):
         if self._restart.is_withholding or self._may_be_replaced:
             return False
         return self._has_slots or not self._role.clustered
+
+    def has_users(self, version: int) -> bool:
+        return all(has_users(version) for has_users in self.user_checks)
 
     def position(self) -> tuple[str, int]:
         return self._history.id.decode(), self._history.offset

@@ -14,8 +14,8 @@ import trio
 
 from sentrio.node.client.address import parse_address
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.node.client.errors import ErrorReply
-from sentrio.node.config.logins import find_login
+from sentrio.node.client.errors import ErrorReply, WrongPassword
+from sentrio.node.config.logins import list_sentinel_logins
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.consensus.corroboration import Response
 from sentrio.node.replication.sync.protocol.timing import RESPONSE_TIMEOUT_MS
@@ -88,6 +88,10 @@ class SentinelConnections(Generic[R]):
         mailbox.request = self._encoded
         mailbox.is_filled.set()
 
+    def is_answering(self, sentinel: str) -> bool:
+        """Return False if the last request to a sentinel has failed."""
+        return sentinel in self._mailboxes and not self._mailboxes[sentinel].error
+
     def close(self) -> None:
         """Close all connections, because addresses or credentials have changed."""
         for mailbox in self._mailboxes.values():
@@ -96,10 +100,10 @@ class SentinelConnections(Generic[R]):
 
     async def _serve(self, sentinel: str, mailbox: _Mailbox) -> None:
         config = self._server.config
-        credentials = find_login(config, "sync-sentinel-user", "sync-sentinel-pass")
+        logins = list_sentinel_logins(config)
         network = self._server.tls.to_masters
         address, source = parse_address(sentinel), config.text("bind-source-addr")
-        connection = AsyncConnection(network, address, credentials, TIMEOUT_SECONDS, source=source)
+        connection = AsyncConnection(network, address, logins[0], TIMEOUT_SECONDS, source=source)
         slack = 0.0
         with mailbox.scope, closing(connection):
             while True:
@@ -119,6 +123,14 @@ class SentinelConnections(Generic[R]):
                         self._response_type, reply if isinstance(reply, bytes | str) else b""
                     )
                 except (ConnectionError, ErrorReply, ValueError) as error:
+                    is_denied = isinstance(error, WrongPassword) or "NOPERM" in str(error)
+                    if is_denied and connection.credentials != logins[-1]:
+                        connection.credentials = logins[-1]
+                        connection.close()
+                        mailbox.is_filled.set()
+                        continue
+                    if not connection.is_open:
+                        connection.credentials = logins[0]
                     self._note_failure(sentinel, mailbox, error)
                 else:
                     if mailbox.error:

@@ -93,27 +93,34 @@ def _make_tls_context(settings: dict[str, Any]) -> SSLContext:
     )
 
 
-def _forward(requests: SimpleQueue[list[str]], connection: BlockingConnection) -> None:
-    """Forward queued requests to one sentinel forever, skipping all but the newest."""
+def _forward(requests: SimpleQueue[list[str]], connections: list[BlockingConnection]) -> None:
+    """Forward queued requests to one sentinel forever, skipping all but the newest.
+
+    Each connection has another login. The first one that works is used.
+    """
     while True:
         request = requests.get()
-        if requests.empty():
+        for connection in connections if requests.empty() else ():
             with contextlib.suppress(OSError, ErrorReply):
                 connection.call(*request)
+                break
 
 
 def main() -> None:
     """Report the master's stalls to the sentinels until standard input ends."""
     settings = json.loads(sys.stdin.buffer.readline())
-    credentials = Credentials(*settings["credentials"])
+    logins = [Credentials(*login) for login in settings["logins"]]
     context = _make_tls_context(settings["tls"]) if settings["tls"] else None
     queues: list[SimpleQueue[list[str]]] = []
     for address in map(parse_address, settings["sentinels"]):
         queues.append(SimpleQueue())
-        connection = BlockingConnection(
-            address, credentials, TIMEOUT_SECONDS, tls=context, source=settings["source"]
-        )
-        threading.Thread(target=_forward, args=(queues[-1], connection), daemon=True).start()
+        connections = [
+            BlockingConnection(
+                address, login, TIMEOUT_SECONDS, tls=context, source=settings["source"]
+            )
+            for login in logins
+        ]
+        threading.Thread(target=_forward, args=(queues[-1], connections), daemon=True).start()
     judge = StallJudge(settings["run_id"], settings["limit_ms"])
     for sample in sys.stdin.buffer:
         if request := judge.judge(sample, read_thread_state(Path(settings["thread"]))):

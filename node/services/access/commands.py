@@ -12,7 +12,8 @@ import os
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.acl.control import is_reserved
+from sentrio.node.acl.control import find_level
+from sentrio.node.acl.proofs import CERTIFICATE
 from sentrio.node.acl.selector import list_categories
 from sentrio.node.acl.user import COMMAND, Denial, User
 from sentrio.node.acl.users import (
@@ -35,6 +36,7 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Section
 from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
+from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.protocol.words import quote_if_needed
 from sentrio.node.server.process import CannotStart
@@ -63,6 +65,7 @@ NO_FILE: Final = (
     b"via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis "
     b"configuration file set) in order to store users in the Redis configuration."
 )
+DEFAULT_IS_NEEDED: Final = b"ERR The 'default' user cannot be removed"
 TWO_SOURCES: Final = (
     "Users are defined both by `user` lines in the configuration and by the file that `aclfile` "
     "names. Remove either of them."
@@ -105,7 +108,9 @@ class AccessControl(Component):
         self.log = AclLog(server)
         self.on_change: list[Callable[[], None]] = []  # called after users have changed
         self._config = server.config
-        self._connections = connections
+        self._files = server.files
+        self._stated: list[User] = []  # the users of the `user` lines, without `requirepass`
+        self.connections = connections
         connections.on_wrong_password.append(self.log.note_wrong_password)
         self.engine.observers.denials.append(self.log.note_denial)
         server.tls.on_name.append(self._trust_certificate)
@@ -133,8 +138,9 @@ class AccessControl(Component):
             self._config.pin_path("aclfile")
             try:
                 self._load()
-            except (OSError, UsersFileError) as error:
-                raise CannotStart(f"Aborting startup because of ACL errors: {error}") from None
+            except ReplyError as error:
+                fault = error.text.removeprefix(b"ERR ").decode(errors="replace")
+                raise CannotStart(f"Aborting startup because of ACL errors: {fault}") from None
         for statement in statements:
             name, *rules = map(encode, statement.words)
             shown = statement.words[0]
@@ -154,6 +160,7 @@ class AccessControl(Component):
                     f"Error in user declaration '{error.rule.decode(errors='replace')}': "
                     f"{reason.decode()}"
                 ) from None
+            self._stated.append(user.copy())
             if name == DEFAULT:
                 self._apply_password(user, self._config.overrides("requirepass", statement))
             self.users.put(user)
@@ -191,6 +198,17 @@ class AccessControl(Component):
             for line in map(User.describe, self.users.sorted())
         ]
 
+    def set_shared(self, is_shared: bool) -> None:
+        """Say whether the users come from a catalog. CONFIG REWRITE then keeps the `user` lines."""
+        self.users.is_shared = is_shared
+        self._config.statement_sources["user"] = self.describe_users
+        if is_shared:
+            del self._config.statement_sources["user"]
+
+    def list_configured(self) -> list[User]:
+        """Return the users that the ACL file or the `user` lines name. Raises ReplyError."""
+        return self.read_file() if self._config.text("aclfile") else self._stated
+
     def groups(self) -> Sequence[Group]:
         """Return the group of ACL and its subcommands."""
         return (GROUP,)
@@ -210,15 +228,17 @@ class AccessControl(Component):
     def _trust_certificate(self, session: Session, name: bytes) -> None:
         """Log in a client as the user that its certificate names, if there is one."""
         user = self.users.find(name)
-        if user is not None and user.enabled:
-            self._connections.log_in(session, user)
+        if self.users.is_loading:
+            session.info.proof = CERTIFICATE  # `check_logins` has the client connect again
+        elif user is not None and user.enabled:
+            self.connections.log_in(session, user, CERTIFICATE)
 
     # Changing users.
 
     def put(self, users: Sequence[User]) -> None:
         """Add or change users. Disconnect clients with subscriptions that are now forbidden."""
         changed = [self.users.put(user) for user in users]
-        self._connections.update_all_gates()
+        self.connections.update_all_gates()
         for session in list(self.engine.sessions.values()):
             if (
                 session.user in changed
@@ -231,31 +251,52 @@ class AccessControl(Component):
 
     def remove(self, user: User) -> None:
         """Delete a user and disconnect the clients that are authenticated as that user."""
-        self.users.remove(user.name)
+        del self.users.named[user.name]
+        self.end_logins(user)
+
+    def end_logins(self, user: User) -> None:
+        """Disconnect the clients of a user that no longer exists."""
         for session in list(self.engine.sessions.values()):
             if session.principal is user:
                 session.user = self.users.default
                 session.authenticated = False
                 self._disconnect(session)
-        self._connections.update_all_gates()
+        self.connections.update_all_gates()
         for notify in self.on_change:
             notify()
+
+    def check_logins(self) -> None:
+        """Disconnect the clients whose logins the current users would refuse."""
+        for session in list(self.engine.sessions.values()):
+            if not session.is_replaying and not _has_valid_login(session, self.users.operator):
+                self._disconnect(session)
 
     def _disconnect(self, session: Session) -> None:
         if session.running is not None:
             session.closing = True  # this client still receives the reply
-        elif session.close is not None:
+        elif session.close is not None and not is_changing_users(session):
             session.close()
 
-    def _load(self) -> None:
-        """Read the ACL file, and replace all users. Raises OSError or UsersFileError."""
+    def read_file(self) -> list[User]:
+        """Return the users that the ACL file names. Raises ReplyError."""
+        self._require_file()
         path = self._config.path("aclfile")
         try:
-            content = read_file(path)
+            return self.users.read(
+                read_file(path, self._files), path.encode(errors="surrogateescape")
+            )
+        except UsersFileError as error:
+            raise ReplyError(b"ERR " + error.text) from None
         except OSError as error:
-            reason = error.strerror or str(error)
-            raise OSError(f"Error loading ACLs, opening file '{path}': {reason}") from None
-        found = self.users.read(content, path.encode(errors="surrogateescape"))
+            text = f"ERR Error loading ACLs, opening file '{path}': {error.strerror or error}"
+            raise ReplyError(text.encode(errors="replace")) from None
+
+    def _load(self) -> None:
+        """Read the ACL file, and replace all users. Raises ReplyError."""
+        found = self.read_file()
+        if all(user.name != DEFAULT for user in found):
+            found.append(User(DEFAULT))
+            found[-1].allow_everything()
         self._apply_password(next(user for user in found if user.name == DEFAULT), False)
         self.put(found)
         names = {user.name for user in found}
@@ -296,8 +337,8 @@ class AccessControl(Component):
         -3,
         ADMIN,
         merge="agg_max",
-        traits="deletes_users",
-        intercepted_by="shared_settings",
+        traits="changes_users",
+        intercepted_by="shared_users",
         since="6.0.0",
         complexity="O(C) for each deleted user, with C connected clients",
         summary="Deletes users and disconnects their clients.",
@@ -309,7 +350,7 @@ class AccessControl(Component):
         count = 0
         for name in argv[2:]:
             if name == DEFAULT:
-                raise ReplyError(b"ERR The 'default' user cannot be removed")
+                raise ReplyError(DEFAULT_IS_NEEDED)
             user = self.users.find(name)
             if user is not None:
                 self.remove(user)
@@ -337,7 +378,7 @@ class AccessControl(Component):
         if not command.accepts(len(request)):
             raise arity_error(command.name)
         denial = user.check(command, request, ctx.db.index)
-        if denial is None and self.users.is_control_protected and is_reserved(command):
+        if denial is None and find_level(command) >= self.users.reserved_from:
             denial = Denial(COMMAND, command.name)
         return OK if denial is None else denial.detail(user.name)
 
@@ -431,7 +472,8 @@ class AccessControl(Component):
         2,
         ADMIN,
         across_shards="live_nodes",
-        intercepted_by="shared_settings",
+        traits="changes_users peer",
+        intercepted_by="shared_users",
         since="6.0.0",
         complexity="O(R+U*C) for a file with R rules, U users before or after, and C connected "
         "clients",
@@ -439,13 +481,7 @@ class AccessControl(Component):
     )
     def load(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Replace all users from the ACL file. If the file has an error, change nothing."""
-        self._require_file()
-        try:
-            self._load()
-        except UsersFileError as error:
-            raise ReplyError(b"ERR " + error.text) from None
-        except OSError as error:
-            raise ReplyError(f"ERR {error}".encode(errors="replace")) from None
+        self._load()
         return OK
 
     @GROUP.command(
@@ -468,7 +504,8 @@ class AccessControl(Component):
         "acl|save",
         2,
         ADMIN,
-        intercepted_by="shared_settings",
+        traits="saves_users",
+        intercepted_by="shared_users",
         since="6.0.0",
         complexity="O(U*log(U)+R) for U users with R rules in all",
         summary="Writes all users to the ACL file.",
@@ -479,7 +516,7 @@ class AccessControl(Component):
         self._require_file()
         path = self._config.path("aclfile")
         try:
-            replace_file(path, self.users.write(), warn=self.engine.log.warning)
+            replace_file(path, self.users.write(), files=self._files, warn=self.engine.log.warning)
         except OSError as error:
             self.engine.log.warning(f"Writing the ACL file {path} failed: {error.strerror}")
             raise ReplyError(
@@ -496,8 +533,8 @@ class AccessControl(Component):
         "acl|setuser",
         -3,
         ADMIN,
-        traits="sets_user",
-        intercepted_by="shared_settings",
+        traits="changes_users",
+        intercepted_by="shared_users",
         since="6.0.0",
         complexity="O(R+C) for R rules of the user and C connected clients",
         summary="Creates or changes a user.",
@@ -514,9 +551,13 @@ class AccessControl(Component):
         # Redact the rules in place, because the slow log records the arguments after the handler
         # has run.
         argv[3:] = [REDACTED] * len(rules)
-        if has_bad_name(name):
+        self.put([self.edit(self.users.draft(name), rules)])
+        return OK
+
+    def edit(self, user: User, rules: Sequence[bytes]) -> User:
+        """Apply the rules of ACL SETUSER to a draft of a user, and return it. Raises ReplyError."""
+        if has_bad_name(user.name):
             raise ReplyError(b"ERR " + BAD_NAME)
-        user = self.users.draft(name)
         try:
             self.users.apply(user, rules)
         except SetUserError as error:
@@ -526,8 +567,7 @@ class AccessControl(Component):
             else:
                 text = b"ERR Error in ACL SETUSER modifier '%b': %b" % (rule, error.reason)
             raise ReplyError(text) from None
-        self.put([user])
-        return OK
+        return user
 
     @GROUP.command(
         "acl|users",
@@ -552,6 +592,26 @@ class AccessControl(Component):
     def whoami(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the name of the connection's user."""
         return ctx.user.name
+
+
+def is_changing_users(session: Session) -> bool:
+    """Return whether a client waits for its own change of a cluster's users.
+
+    Such a client gets its reply even if it has deleted its own user. The code that it waits for
+    then disconnects it.
+    """
+    return (
+        session.blocked is not None and session.blocked.command.traits & traits.CHANGES_USERS != 0
+    )
+
+
+def _has_valid_login(session: Session, operator: User) -> bool:
+    user, proof = session.principal, session.info.proof
+    if not session.authenticated:
+        return proof != CERTIFICATE
+    if user is operator or proof == CERTIFICATE:
+        return user.enabled
+    return user.is_open or (user.enabled and proof in user.passwords)
 
 
 def _has_forbidden_subscription(session: Session) -> bool:

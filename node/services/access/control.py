@@ -1,4 +1,4 @@
-"""Refuses the commands that `protected-control` reserves (:mod:`sentrio.node.acl.control`).
+"""Refuses the commands that are reserved for the cluster secret (:mod:`sentrio.node.acl.control`).
 
 `Engine.call` checks the commands that are marked here. The check therefore also covers calls from
 scripts, transactions and modules.
@@ -10,7 +10,7 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 
 
 class ControlProtection(Component):
-    """Refuses the commands that `protected-control` reserves for operators and other servers."""
+    """Refuses the commands that are reserved for operators and other servers."""
 
     def installed(self) -> None:
         self.engine.table.reserve_control_commands()

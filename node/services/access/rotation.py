@@ -1,4 +1,4 @@
-"""The CREDENTIALS command, with which `sentrio cluster password` changes a server's credentials.
+"""The CREDENTIALS command, with which `sentrio cluster password --secret` changes the secret.
 
 Nodes, sentinels and routers all have the command. :mod:`sentrio.node.config.credentials` explains
 the stages of a change, and the file that preserves a change across a restart.
@@ -44,18 +44,17 @@ GROUP: Final = Group("server")
 # that holds the user name.
 LOGIN_DIRECTIVES: Final = {"masterauth": "masteruser", "sync-sentinel-pass": "sync-sentinel-user"}
 DEFAULT_NAMES: Final = ("", "default")
-SECRET_DIRECTIVES: Final = ("cluster-secret", "cluster-previous-secret")
 
 
-class CredentialRotation(Component):
-    """Applies and records changes of the default user's password and of the cluster secret.
+class SecretRotation(Component):
+    """Applies and records changes of the cluster secret.
 
     This component must be installed last. By then the users are defined, and a cluster node has
     compared its configuration with the cluster-wide settings in the catalog. That comparison must
     not mistake a change made by this component for an operator's edit of the configuration.
     """
 
-    section = "Server"  # the section of INFO that shows unfinished changes
+    section = "Server"  # the section of INFO that shows an unfinished change
 
     def __init__(self, server: Server) -> None:
         super().__init__(server.engine)
@@ -63,12 +62,8 @@ class CredentialRotation(Component):
         self._config = server.config
         self.path = str(Path(server.config.text("dir"), CREDENTIALS_NAME))
         self._changes: dict[str, CredentialChange] = {}
-        # For each kind of credential, the hashes of the configured values, which a restart would
-        # bring back.
-        self._configured: dict[str, set[str]] = {}
-        # The kinds of credentials whose recorded change is not in force, because the configuration
-        # overrides it.
-        self._overridden: set[str] = set()
+        self._configured: set[str] = set()  # the hashes of the secrets that a restart would bring
+        self._is_overridden = False  # the configuration has a later secret than the recorded change
 
     def has_record(self) -> bool:
         """Return whether the file at ``path`` must exist."""
@@ -85,10 +80,9 @@ class CredentialRotation(Component):
         return (Section(self.section, self._list_pending),)
 
     def _list_pending(self) -> Fields:
-        """Return the INFO field that names the credentials whose old value is still valid."""
-        changes = {kind: self._find_change(kind) for kind in (PASSWORD, SECRET)}
-        kinds = [kind for kind, change in changes.items() if change and change.stage != RETIRE]
-        return [("pending_rotations", ",".join(kinds))] if kinds else []
+        """Return the INFO field that says that the old secret is still valid, if it is."""
+        change = self._find_change()
+        return [("pending_rotations", SECRET)] if change and change.stage != RETIRE else []
 
     def idle_time(self) -> float:
         return MAX_IDLE_SECONDS
@@ -99,24 +93,44 @@ class CredentialRotation(Component):
             self._changes = read_changes(self.path, self._server.files)
         except (OSError, ValueError) as error:
             raise CannotStart(
-                f"{self.path} cannot be read: {error}. Without it, a retired password could be "
+                f"{self.path} cannot be read: {error}. Without it, a retired secret could be "
                 "valid again. Put the current password and secret into the configuration, and "
                 "delete the file."
             ) from None
-        self._configured = {kind: self._hash_values(kind) for kind in (SECRET, PASSWORD)}
-        for kind, configured in self._configured.items():
-            change = self._changes.get(kind)
-            # A value that this server has never had is an edit by the operator, and takes priority.
-            # The recorded change is kept, because the edit may be a mistake, and undoing the edit
-            # would put the retired value back into the configuration.
-            if change is None or not configured & change.known:
-                self._overridden.add(kind)
-            else:
-                self._apply(kind, change)
-                if configured - self._hash_values(kind):
-                    self._config.warn(
-                        f"The configured {kind} has been replaced by the one in {self.path}."
-                    )
+        self._configured = self._hash_secrets()
+        change = self._changes.get(SECRET)
+        # A value that this server has never had is an edit by the operator, and takes priority. The
+        # recorded change is kept, because the edit may be a mistake, and undoing the edit would put
+        # the retired value back into the configuration.
+        if change is None or not self._configured & change.known:
+            self._is_overridden = True
+        else:
+            self._apply(change)
+            if self._configured - self._hash_secrets():
+                self._config.warn(
+                    f"The configured secret has been replaced by the one in {self.path}."
+                )
+        self._replace_retired_password()
+
+    # Earlier versions also recorded changes of the password, and left the old one in the config
+    # file.
+
+    def _replace_retired_password(self) -> None:
+        change, default = self._changes.get(PASSWORD), self.engine.users.default
+        if change is None:
+            return
+        passwords = {digest.decode() for digest in default.passwords}
+        self._renew(change, ["requirepass", *self._list_login_directives()])
+        if passwords & change.known:
+            kept = [] if change.stage == RETIRE else change.accepted
+            wanted = [*kept, hash_value(change.new), *sorted(passwords - change.known)]
+            default.passwords = dict.fromkeys(digest.encode() for digest in wanted)
+        self.renew_logins(change)
+
+    def list_former_passwords(self) -> list[bytes]:
+        """Return the hashes of all passwords that such a record has."""
+        change = self._changes.get(PASSWORD)
+        return [] if change is None else [digest.encode() for digest in sorted(change.known)]
 
     # Hooks that routers and sentinels override.
 
@@ -127,107 +141,79 @@ class CredentialRotation(Component):
         """
 
     def shows_values(self) -> bool:
-        """Return whether CREDENTIALS may reveal credentials and their hashes.
+        """Return whether CREDENTIALS may reveal secrets and their hashes.
 
-        On a data node it may, because CONFIG GET and ACL reveal them there anyway.
+        On a data node it may, because CONFIG GET reveals them to the same clients anyway.
         """
         return True
 
-    def has_own_password(self) -> bool:
-        """Return whether `requirepass` is a router's own password, not that of the data nodes."""
-        return False
-
-    def list_logins(self) -> list[str]:
-        """Return the passwords with which this server logs in to others as the default user."""
-        return [self._config.text(name) for name in self._list_login_directives()]
-
-    def renew_logins(self, kind: str, change: CredentialChange) -> None:
+    def renew_logins(self, change: CredentialChange) -> None:
         """Apply a change to the passwords for other servers that are not kept in directives.
 
         The directives have already been updated when this is called.
         """
 
-    # Reading and changing the credentials.
+    # Reading and changing the secret.
 
     def _list_login_directives(self) -> list[str]:
         text = self._config.text
         return [name for name, user in LOGIN_DIRECTIVES.items() if text(user) in DEFAULT_NAMES]
 
-    def _hash_passwords(self) -> set[str]:
-        if self.has_own_password():
-            return set()
-        return {digest.decode() for digest in self.engine.users.default.passwords}
+    def _list_secrets(self) -> list[str]:
+        """Return the secrets that this server accepts, with the one that it presents first."""
+        secret, previous = map(self._config.text, ("cluster-secret", "cluster-previous-secret"))
+        return list(filter(None, (secret, previous))) if secret else []
 
-    def _list_values(self, kind: str) -> list[str]:
-        """Return this server's plain-text credentials of one kind, with the main value first."""
-        secrets = [self._config.text(name) for name in SECRET_DIRECTIVES]
-        if kind == SECRET:
-            return list(filter(None, secrets)) if secrets[0] else []
-        own = [self._config.text("requirepass")] if self._hash_passwords() else []
-        logins = [each for each in self.list_logins() if each not in secrets]
-        return list(filter(None, [*own, *logins]))
+    def _hash_secrets(self) -> set[str]:
+        return set(map(hash_value, self._list_secrets()))
 
-    def _hash_values(self, kind: str) -> set[str]:
-        hashes = set(map(hash_value, self._list_values(kind)))
-        return hashes | self._hash_passwords() if kind == PASSWORD else hashes
+    def _find_change(self) -> CredentialChange | None:
+        """Return the recorded change, or None if an edit or a command has set another secret."""
+        change = None if self._is_overridden else self._changes.get(SECRET)
+        secrets = self._hash_secrets()
+        return change if change and (hash_value(change.new) in secrets or not secrets) else None
 
-    def _find_change(self, kind: str) -> CredentialChange | None:
-        """Return the recorded change of a credential, or None if there is none in force.
+    def get_change(self) -> CredentialChange:
+        """Return the last recorded change of the secret. Raises KeyError."""
+        return self._changes[SECRET]
 
-        A change is no longer in force once a configuration edit or a command has set another value.
-        """
-        change = None if kind in self._overridden else self._changes.get(kind)
-        if change is None or (kind == PASSWORD and not self._hash_passwords()):
-            return change
-        values = self._hash_passwords() if kind == PASSWORD else self._hash_values(kind)
-        return change if hash_value(change.new) in values or not values else None
-
-    def get_change(self, kind: str) -> CredentialChange:
-        """Return the last recorded change of a credential. Raises KeyError."""
-        return self._changes[kind]
-
-    def adopt(self, kind: str, change: CredentialChange) -> None:
+    def adopt(self, change: CredentialChange) -> None:
         """Put a change into force that is already in the file."""
-        self._changes[kind] = change
-        self._overridden.discard(kind)
-        self._apply(kind, change)
+        self._changes[SECRET] = change
+        self._is_overridden = False
+        self._apply(change)
 
-    def _begin(self, kind: str, new: str) -> CredentialChange:
-        current = self._hash_values(kind)
-        last = self._changes.get(kind)
-        former = self._configured[kind] | (last.known if last else set())
+    def _begin(self, new: str) -> CredentialChange:
+        """Return the first stage of a change. Raises ReplyError."""
+        for user in self.engine.users.sorted():
+            if hash_value(new).encode() in user.passwords:
+                raise ReplyError(refusals.PASSWORD_IS_SECRET % user.name)
+        current, last = self._hash_secrets(), self._changes.get(SECRET)
+        former = self._configured | (last.known if last else set())
+        old = next(iter(self._list_secrets()), new)
         return CredentialChange(
-            ADD,
-            next(iter(self._list_values(kind)), new),
-            new,
-            replaced=sorted(current),
-            retired=sorted(former - current - {hash_value(new)}),
-            accepted=sorted(self._hash_passwords()) if kind == PASSWORD else [],
+            ADD, old, new, sorted(current), sorted(former - current - {hash_value(new)}), []
         )
 
-    def _apply(self, kind: str, change: CredentialChange) -> None:
-        config, default = self._config, self.engine.users.default
-        names = self._list_login_directives()
-        if kind == SECRET:
-            # The password and the cluster secret may have had the same value. A directive such as
-            # `masterauth` that equals `requirepass` then follows the password, not the secret.
-            names = [name for name in names if config.text(name) != config.text("requirepass")]
-            names.append("cluster-secret")
-        passwords = self._hash_passwords() if kind == PASSWORD else set()
-        if passwords & change.known:
-            names.append("requirepass")
-        values = {name: change.renew(config.text(name)) for name in names}
+    def _renew(self, change: CredentialChange, names: list[str], **others: str) -> None:
+        """Set these directives to their values at the change's stage, and ``others`` as given."""
+        config = self._config
+        values = {name: change.renew(config.text(name)) for name in names} | others
+        config.set([(name, value) for name, value in values.items() if value != config.text(name)])
+
+    def _apply(self, change: CredentialChange) -> None:
+        config = self._config
+        # The password and the secret may have had the same value. A directive such as `masterauth`
+        # that equals `requirepass` then stays the password.
+        logins = self._list_login_directives()
+        names = [name for name in logins if config.text(name) != config.text("requirepass")]
         previous = config.text("cluster-previous-secret")
-        if kind == SECRET and hash_value(values["cluster-secret"]) in change.known:
+        if hash_value(change.renew(config.text("cluster-secret"))) in change.known:
             if not previous or hash_value(previous) in change.known:
                 second = change.new if change.stage == ADD else change.old
-                values["cluster-previous-secret"] = "" if change.stage == RETIRE else second
-        config.set([(name, value) for name, value in values.items() if value != config.text(name)])
-        if passwords & change.known:
-            kept = [] if change.stage == RETIRE else change.accepted
-            wanted = [*kept, hash_value(change.new), *sorted(passwords - change.known)]
-            default.passwords = dict.fromkeys(digest.encode() for digest in wanted)
-        self.renew_logins(kind, change)
+                previous = "" if change.stage == RETIRE else second
+        self._renew(change, [*names, "cluster-secret"], **{"cluster-previous-secret": previous})
+        self.renew_logins(change)
 
     @GROUP.command(
         "credentials",
@@ -236,31 +222,29 @@ class CredentialRotation(Component):
         traits="local",
         since="7.4.0",
         complexity="O(1)",
-        summary="Reports or advances a change of this server's password or cluster secret. "
-        "Only Sentrio has this command.",
-        syntax="<PASSWORD | SECRET> [<ADD | USE | RETIRE | CHECK> value]",
+        summary="Reports or advances a change of this server's cluster secret. Only Sentrio has "
+        "this command.",
+        syntax="SECRET [<ADD | USE | RETIRE | CHECK> value]",
     )
     def credentials(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Advance a change of credentials to the given stage, or report the last change.
+        """Advance a change of the secret to the given stage, or report the last change.
 
-        In stage ADD the server accepts both the old and the new password or secret, in USE it also
-        logs in to others with the new one, and in RETIRE it accepts only the new one.
+        In stage ADD the server accepts both the old and the new secret, in USE it also logs in to
+        others with the new one, and in RETIRE it accepts only the new one.
 
         The report has the stage, the new value and the hashes of all known values. Sentinels and
-        routers report only the stage, since a weak password can be recovered from its hash. CHECK
+        routers report only the stage, since a weak secret can be recovered from its hash. CHECK
         returns whether its argument is the new value of the last change.
         """
         words = [decode(word) for word in argv]
         argv[2:] = [REDACTED] * len(argv[2:])
         self.authorize(ctx)
-        kind = words[1].lower()
-        if kind not in (PASSWORD, SECRET) or len(words) not in (2, 4):
+        if words[1].lower() != SECRET or len(words) not in (2, 4):
             raise ReplyError(SYNTAX_ERROR)
-        change = self._find_change(kind)
+        change = self._find_change()
         if len(words) == 2:
-            last = self._changes.get(kind)
-            hashes = self._hash_values(kind) | self._configured[kind]
-            hashes |= last.known if last else set()
+            last = self._changes.get(SECRET)
+            hashes = self._hash_secrets() | self._configured | (last.known if last else set())
             is_shown = self.shows_values()
             return Map(
                 [
@@ -275,18 +259,18 @@ class CredentialRotation(Component):
         if stage not in STAGES or not new:
             raise ReplyError(SYNTAX_ERROR)
         if change is None or change.new != new:
-            change = self._begin(kind, new)
+            change = self._begin(new)
         # Never go back to an earlier stage, or a delayed request would revive the old value.
         change = replace(change, stage=max(stage, change.stage, key=STAGES.index))
-        if stage == RETIRE:  # ACL SETUSER may have added passwords since the change began
-            change.replaced = sorted({*change.replaced, *self._hash_values(kind)})
+        if stage == RETIRE:  # CONFIG SET may have set another secret since the change began
+            change.replaced = sorted({*change.replaced, *self._hash_secrets()})
             # Keep the retired value off the disk, because other systems may still accept it.
             change.old = ""
         try:
-            write_changes(self.path, self._changes | {kind: change}, self._server.files)
+            write_changes(self.path, self._changes | {SECRET: change}, self._server.files)
         except OSError as error:
             details = encode(self.path), encode(explain(error))
             raise ReplyError(refusals.CREDENTIALS_NOT_SAVED % details) from None
-        self.adopt(kind, change)
-        self.engine.log.notice(f"The change of the {kind} has reached the stage {change.stage}.")
+        self.adopt(change)
+        self.engine.log.notice(f"The change of the secret has reached the stage {change.stage}.")
         return OK

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET
+from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET, SECRET
 from sentrio.node.config import LoadingError, SetError
 from sentrio.node.config.directives import ENCODINGS, MEMORY, MONITORING
 from sentrio.node.config.rewriting import rewrite_file
@@ -67,7 +67,7 @@ class Configuration(Component):
         self._server = server
         # Cached replies of CONFIG GET by protocol, kind of user and patterns. They are valid only
         # for the configuration in `_cached_snapshot`.
-        self._replies: dict[tuple[int, bool, bool, tuple[bytes, ...]], Encoded] = {}
+        self._replies: dict[tuple[int, bool, bool, bool, tuple[bytes, ...]], Encoded] = {}
         self._cached_snapshot: object = None
 
     def groups(self) -> Sequence[Group]:
@@ -92,14 +92,16 @@ class Configuration(Component):
         if self._cached_snapshot is not config.snapshot or len(self._replies) >= MAX_CACHED_REPLIES:
             self._cached_snapshot = config.snapshot
             self._replies = {}
-        is_application = ctx.is_application
+        is_application, lacks_secret = ctx.is_application, ctx.lacks_secret(SECRET)
         is_routed = serves_router(ctx)
-        cache_key = (ctx.protocol, is_application, is_routed, tuple(argv[2:]))
+        cache_key = (ctx.protocol, is_application, lacks_secret, is_routed, tuple(argv[2:]))
         reply = self._replies.get(cache_key)
         if reply is None:
             found = config.get(argv[2:], _compile)
-            if is_application:
-                found = {name: value for name, value in found.items() if not self._is_secret(name)}
+            if lacks_secret:
+                found = {
+                    n: v for n, v in found.items() if not self._is_hidden(n, v, is_application)
+                }
             if is_routed:  # a router presents the cluster as a single server
                 found |= {name: b"no" for name in found if name.lower() == b"cluster-enabled"}
             items = [part for pair in found.items() for part in pair]
@@ -108,17 +110,19 @@ class Configuration(Component):
                 self._replies[cache_key] = reply
         return reply
 
-    def _is_secret(self, name: bytes) -> bool:
-        """Return whether `protected-control` hides a directive from non-operator clients."""
+    def _is_hidden(self, name: bytes, value: bytes, is_application: bool) -> bool:
+        """Return whether a directive is hidden from a client that lacks the cluster secret."""
         directive = self.engine.config.find(decode(name))
-        return directive is not None and directive.sensitive and directive.name != "requirepass"
+        if directive is None or not directive.sensitive or directive.name == "requirepass":
+            return False
+        return is_application or directive.needs_secret or self.engine.users.operator.accepts(value)
 
     @GROUP.command(
         "config|set",
         -4,
         "admin noscript loading stale",
         traits="peer sets_directives",
-        intercepted_by="shared_settings",
+        intercepted_by="shared_users shared_settings",
         since="2.0.0",
         complexity="O(N) for N directives, plus the work that their new values cause",
         summary="Sets directives while the server runs.",
@@ -139,11 +143,11 @@ class Configuration(Component):
             directive = config.find(name)
             if directive is not None and directive.sensitive:
                 args.redact()
-        if ctx.is_application:
-            for directive in (config.find(name) for name, _ in pairs):
-                if directive is not None and directive.name not in APPLICATION_DIRECTIVES:
-                    subject = b"The directive '%b'" % directive.name.encode()
-                    raise ReplyError(NEEDS_CLUSTER_SECRET % subject)
+        for directive in filter(None, (config.find(name) for name, _ in pairs)):
+            is_reserved = ctx.is_application and directive.name not in APPLICATION_DIRECTIVES
+            if is_reserved or (directive.needs_secret and ctx.lacks_secret(SECRET)):
+                subject = b"The directive '%b'" % directive.name.encode()
+                raise ReplyError(NEEDS_CLUSTER_SECRET % subject)
         try:
             config.set(pairs, local=ctx.socket.is_local, loading=self._server.loading)
         except LoadingError as error:

@@ -9,15 +9,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.acl.proofs import NOPASS, OPERATOR, PROOF_PREFIX
+from sentrio.node.acl.control import CONTROL, NOTHING_RESERVED, SECRET, SERVERS
+from sentrio.node.acl.proofs import NOPASS, OPERATOR, PROOF_PREFIX, split_proof
 from sentrio.node.acl.user import digest_password
 from sentrio.node.config import ConfigError, ConfigFileError
-from sentrio.node.config.logins import CONTROL_DIRECTIVES
+from sentrio.node.config.logins import SECRET_DIRECTIVES, find_secret
 from sentrio.node.engine.arguments import SYNTAX_ERROR, arity_error, cut_at_nul, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
-from sentrio.node.engine.impersonation import WRONG_PASSWORD
+from sentrio.node.engine.impersonation import USERS_LOADING, WRONG_PASSWORD
 from sentrio.node.engine.proxies import ROUTER_NAME, is_internal_name, is_sentinel, may_be_sentinel
 from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.engine.session import (
@@ -134,13 +135,14 @@ class Connections(Component):
         # HELLO).
         self.on_wrong_password: list[Callable[[Session, bytes, bytes], None]] = []
         self._protected = True
+        self._level = NOTHING_RESERVED  # the argument of `reserve`
         self._zone = b""
         # HELLO's reply before and after the client's ID, by protocol, mode, role and zone.
         self._greetings: dict[tuple[int, bytes, bytes, bytes], list[bytes]] = {}
         server.config.on_change(("protected-mode", "availability-zone"), self._configure)
         self.engine.on_modules_changed.append(self._configure)
         server.config.on_set("requirepass", self._set_password)
-        server.config.on_change((*CONTROL_DIRECTIVES, "requirepass"), self._configure_control)
+        server.config.on_change((*SECRET_DIRECTIVES, "requirepass"), self._configure_control)
         self._configure()
         self._set_password()
         try:
@@ -157,8 +159,14 @@ class Connections(Component):
         self._greetings = {}
 
     def _set_password(self) -> None:
-        self._users.default.set_password(self.engine.config.raw_bytes("requirepass"))
-        self.update_all_gates()
+        if not self._users.is_shared:
+            self._users.default.set_password(self.engine.config.raw_bytes("requirepass"))
+            self.update_all_gates()
+
+    def reserve(self, includes_servers: bool) -> None:
+        """Reserve the level SECRET or SERVERS for the cluster secret, whenever there is one."""
+        self._level = SERVERS if includes_servers else SECRET
+        self._configure_control()
 
     def _configure_control(self) -> None:
         config = self.engine.config
@@ -171,7 +179,8 @@ class Connections(Component):
         # `protected-control`, a secret that equals `requirepass` logs in as the default user.
         ordinary = b"" if is_protected else config.raw_bytes("requirepass")
         self._users.set_secrets([each for each in secrets if each and each != ordinary])
-        self._users.is_control_protected = is_protected
+        level = self._level if find_secret(config) else NOTHING_RESERVED
+        self._users.reserved_from = CONTROL if is_protected else level
 
     # Authentication.
 
@@ -187,10 +196,10 @@ class Connections(Component):
         """Check a new client before its first request. Return False to reject it."""
         session = connection.session
         is_kept_out = self._is_kept_out(session)
-        # Under `protected-control`, accept the connection, so that the client can log in with the
-        # cluster secret. Otherwise an application could lock out the sentinels by removing the
-        # default user's password.
-        if is_kept_out and not self._users.is_control_protected:
+        # If servers log in with the cluster secret, accept the connection so that they can.
+        # Otherwise an application could lock out the sentinels by removing the default user's
+        # password.
+        if is_kept_out and not self._needs_secret(session):
             session.out.append(encode_error(DENIED))
             return False
         session.authenticated = self._is_open_to(session)
@@ -199,10 +208,11 @@ class Connections(Component):
 
     def _is_open_to(self, session: Session) -> bool:
         """Return whether a client needs no login."""
-        return self._users.default.is_open and not self._needs_secret(session)
+        users = self._users
+        return users.default.is_open and not users.is_loading and not self._needs_secret(session)
 
     def _needs_secret(self, session: Session) -> bool:
-        return self._users.is_control_protected and self._is_kept_out(session)
+        return self._users.reserved_from <= SECRET and self._is_kept_out(session)
 
     def update_all_gates(self) -> None:
         """Recheck the access of all clients, after users have changed.
@@ -234,12 +244,14 @@ class Connections(Component):
     def reset_user(self, session: Session) -> None:
         """Switch the client to the default user, authenticated if no password is required."""
         session.user = self._users.default
+        session.info.proof = b""
         session.authenticated = self._is_open_to(session)
         self._update(session)
 
-    def log_in(self, session: Session, user: User) -> None:
+    def log_in(self, session: Session, user: User, proof: bytes) -> None:
         """Let the client act as this user. The caller has checked its password or certificate."""
         session.user = user
+        session.info.proof = proof
         session.authenticated = True
         self._update(session)
 
@@ -257,20 +269,24 @@ class Connections(Component):
         else:
             proof = b""
             user = users.find_login(name, password)
-        if user is not self._users.operator and self._needs_secret(session):
+        if user is not users.operator and users.is_loading:
+            raise ReplyError(USERS_LOADING)
+        if user is not users.operator and self._needs_secret(session):
             raise ReplyError(DENIED)
         if user is None:
             for notify in self.on_wrong_password:
                 notify(session, name, command)
             raise ReplyError(WRONG_PASSWORD)
-        if session.impersonation is None:
-            self.log_in(session, user)
-            return OK
         if user is users.operator:
-            return OPERATOR
-        if user.needs_no_password:
-            return NOPASS
-        return proof if proof not in (b"", OPERATOR) else digest_password(password)
+            proof = OPERATOR
+        elif user.needs_no_password:
+            proof = NOPASS
+        else:
+            proof = digest_password(password) if proof in (b"", OPERATOR) else split_proof(proof)[0]
+        if session.impersonation is not None:
+            return proof + user.identity
+        self.log_in(session, user, proof)
+        return OK
 
     # Commands.
 
@@ -301,6 +317,7 @@ class Connections(Component):
         if (
             len(argv) == 2
             and users.default.needs_no_password
+            and not users.is_loading
             and not users.operator.accepts(password)
         ):
             raise ReplyError(NO_PASSWORD)
@@ -353,6 +370,8 @@ class Connections(Component):
                 raise ReplyError(refusals.RESERVED_NAME)
         if credentials is not None:
             self.authenticate(ctx, *credentials, argv[0])
+        if not ctx.authenticated and self._users.is_loading:
+            raise ReplyError(USERS_LOADING)
         if not ctx.authenticated and not self._users.default.is_open:
             raise ReplyError(HELLO_FIRST)
         if name is not None:

@@ -440,6 +440,9 @@ class SimulatedServer:
     def is_master(self) -> bool:
         return not self.node.master
 
+    def has_users(self, version: int) -> bool:
+        return True
+
     def may_begin(self) -> bool:
         return True
 

@@ -78,6 +78,9 @@ class SyncDriver(Protocol):
     def may_begin(self) -> bool:
         """Return whether this master is ready to register its shard's first in-sync set."""
 
+    def has_users(self, version: int) -> bool:
+        """Return whether the node has applied at least this version of its cluster's users."""
+
     def position(self) -> tuple[str, int]:
         """Return the replication ID and offset of the node's data."""
 
@@ -141,6 +144,7 @@ class SyncMachine(SyncMachineState):
         self._polled_at = now - REPLICA_POLL_MS
         # The voter ID and the time of each sentinel's last up-to-date answer, by its address.
         self._last_answers: dict[str, tuple[str, int]] = {}
+        self._users_versions: dict[str, int] = {}  # as each sentinel last reported, by its address
         if settings.is_cache:
             state.min_offset = 0  # a cache does not load what an earlier run has synced
         elif loaded[1] < state.min_offset:
@@ -298,6 +302,7 @@ class SyncMachine(SyncMachineState):
         """Process the response of the sentinel at this address."""
         self._enter(now)
         if response.shard == self.shard:
+            self._users_versions[sentinel] = response.users_version
             if response.vote.epoch == (0 if self.record is None else self.record.epoch):
                 self._last_answers[sentinel] = (response.voter, now)
             decided = self._proposer.receive(sentinel, response, now)
@@ -821,13 +826,18 @@ class SyncMachine(SyncMachineState):
         return self._proposer.list_voters() or (self.record.voters if self.record else ())
 
     def _prepare(self, record: Record) -> bool:
-        """Prepare to propose ``record`` to the sentinels. Return False if the AOF cannot be synced.
+        """Prepare to propose ``record`` to the sentinels. Return False if it must wait.
 
-        A node stops following its master before it proposes its own promotion. It syncs its AOF
-        before it proposes to be the only member of the in-sync set.
+        Before a node proposes its own promotion, it has the users that the promising sentinels
+        know, and stops following its master. It syncs its AOF before it proposes to be the only
+        member of the in-sync set.
         """
         invariants.check_proposal(self, record)
         if record.is_promotion and record.members:
+            versions = [self._users_versions.get(each, 0) for each in self.settings.sentinels]
+            accepts_loss = self.request is not None and self.request.accepts_loss
+            if not (accepts_loss or self._driver.has_users(max(versions, default=0))):
+                return False
             self._fence()
         if len(record.members) == 1 and self.settings.has_aof:
             if not self._driver.sync_aof():

@@ -91,6 +91,7 @@ class VoteResponse:
       monitored.
     - ``runaway``: the last stuck request that a master of the shard has reported.
     - ``unverified``: copied from the request.
+    - ``users_version``: the version of the users in the catalog of the shard's cluster, or 0.
     """
 
     shard: str
@@ -100,3 +101,4 @@ class VoteResponse:
     monitored: str | None = None
     runaway: Runaway | None = None
     unverified: int = 0
+    users_version: int = 0

@@ -9,17 +9,20 @@ milliseconds.
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from sentrio.catalog.contents import Changes
 
 DIRECTIVE: Final = "directive"  # the content is the value of CONFIG GET
 USER: Final = "user"  # the content is the line of ACL LIST, or empty for a deleted user
+HISTORY: Final = "history"  # this kind and the next are described in :mod:`.users`
+USER_LIST: Final = "users"
 LIBRARY: Final = "library"  # the content is the code, or empty for a deleted library
 # A single entry without a name. Its content is the current revision of the modules' metadata.
 MODULES: Final = "modules"
-KINDS: Final = (DIRECTIVE, USER, LIBRARY, MODULES)
+USER_KINDS: Final = (USER, HISTORY, USER_LIST)
+KINDS: Final = (DIRECTIVE, *USER_KINDS, LIBRARY, MODULES)
 
 PROPOSER_BITS: Final = 32
 ENTRY_OVERHEAD_BYTES: Final = 64
@@ -60,10 +63,22 @@ class Proposal(NamedTuple):
     max_version: int
 
 
-class Definitions:
-    """A node's copy of the definitions, and the changes to them that the node proposes.
+class Transaction(NamedTuple):
+    """Changes of several definitions, which all get ``version``. None removes an entry.
 
-    ``generation`` is incremented whenever the entries or the proposals change.
+    The changes are made together, and only while all entries have their ``expected`` versions.
+    """
+
+    version: int
+    contents: Mapping[Key, bytes | None]
+    expected: Mapping[Key, int]
+
+
+class Definitions:
+    """A copy of the definitions of some ``kinds``, and the changes that a node proposes.
+
+    ``generation`` is incremented whenever the entries or the proposals change. ``transaction``
+    becomes None once it is decided or has lost against another change.
 
     >>> definitions = Definitions()
     >>> definitions.propose([Proposal((USER, b"app"), 7, b"on", max_version=0)])
@@ -75,7 +90,9 @@ class Definitions:
     ({('user', b'app'): Definition(version=7, content=b'on')}, [])
     """
 
-    def __init__(self) -> None:
+    def __init__(self, kinds: tuple[str, ...] = KINDS) -> None:
+        self._kinds = kinds
+        self.transaction: Transaction | None = None
         self.entries: dict[Key, Definition] = {}
         self.proposals: list[Proposal] = []
         self.size = 0  # the bytes of all entries
@@ -85,6 +102,11 @@ class Definitions:
         """Return an entry's version, which identifies its last change, or 0 if it is missing."""
         entry = self.entries.get(key)
         return 0 if entry is None else entry.version
+
+    def find_content(self, key: Key) -> bytes:
+        """Return an entry's content, or b"" if it is missing."""
+        entry = self.entries.get(key)
+        return b"" if entry is None else entry.content
 
     def select(self, *kinds: str) -> dict[Key, Definition]:
         """Return the entries of these kinds."""
@@ -98,6 +120,11 @@ class Definitions:
         self.proposals = list(filter(self._is_open, [*self.proposals, *proposals]))
         self.generation += 1
 
+    def begin(self, transaction: Transaction) -> None:
+        """Propose a transaction, in place of any earlier one that is still pending."""
+        self.transaction = transaction
+        self.generation += 1
+
     def apply(self, changes: Changes) -> None:
         """Apply catalog changes to the definitions. A malformed value counts as a deletion.
 
@@ -106,7 +133,7 @@ class Definitions:
         """
         has_changed = False
         for text, value in changes.items():
-            key = _parse_key(text)
+            key = _parse_key(text, self._kinds)
             if key is None:
                 continue
             has_changed = True
@@ -117,10 +144,13 @@ class Definitions:
                 self.size += measure(key, new.content)
         if has_changed:
             self.propose(())
+            expected = {} if self.transaction is None else self.transaction.expected
+            if any(self.find_version(key) != version for key, version in expected.items()):
+                self.transaction = None
 
     def clear(self) -> None:
         """Forget all entries and proposals."""
-        self.entries, self.proposals, self.size = {}, [], 0
+        self.entries, self.proposals, self.transaction, self.size = {}, [], None, 0
         self.generation += 1
 
     def list_changes(self) -> Changes:
@@ -130,16 +160,15 @@ class Definitions:
         libraries, so that ``MAX_TOMBSTONES`` of the existing ones remain.
         """
         changes: Changes = {}
-        if self.proposals:
+        if self.proposals or self.transaction:
             tombstones = [
                 key for key, entry in self.select(USER, LIBRARY).items() if not entry.content
             ]
             tombstones.sort(key=self.find_version)
             changes = dict.fromkeys(map(_format_key, tombstones[:-MAX_TOMBSTONES]))
         for key, version, content, _ in sorted(self.proposals, key=lambda each: each.version):
-            value = None if content is None else f"{version} {b64encode(content).decode()}"
-            changes[_format_key(key)] = value
-        return changes
+            changes[_format_key(key)] = _format_value(version, content)
+        return changes if self.transaction is None else changes | format_changes(self.transaction)
 
     def _is_open(self, proposal: Proposal) -> bool:
         entry = self.entries.get(proposal.key)
@@ -154,14 +183,24 @@ def measure(key: Key, content: bytes) -> int:
     return ENTRY_OVERHEAD_BYTES + len(key[1]) + len(content)
 
 
+def format_changes(transaction: Transaction) -> Changes:
+    """Return the catalog changes that carry out a transaction."""
+    version, contents, _ = transaction
+    return {_format_key(key): _format_value(version, each) for key, each in contents.items()}
+
+
+def _format_value(version: int, content: bytes | None) -> str | None:
+    return None if content is None else f"{version} {b64encode(content).decode()}"
+
+
 def _format_key(key: Key) -> str:
     return f"{key[0]}/{b64encode(key[1]).decode()}"
 
 
-def _parse_key(text: str) -> Key | None:
+def _parse_key(text: str, kinds: tuple[str, ...]) -> Key | None:
     kind, _, name = text.partition("/")
     try:
-        return (kind, b64decode(name, validate=True)) if kind in KINDS else None
+        return (kind, b64decode(name, validate=True)) if kind in kinds else None
     except ValueError:
         return None
 

@@ -1,0 +1,329 @@
+"""Runs the commands that change users as changes of the catalog, at whichever node gets them.
+
+A command never changes the node's own users. It is applied to a draft, which the node proposes as a
+compare-and-set on the whole list, and repeats if another change has won. Even a command that
+changes nothing is proposed, because the node's copy may be outdated.
+
+OK means that the sentinels have stored the change, and that every server that answers has applied
+it (:mod:`.user_peers`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from sentrio.catalog.definitions import Key, Transaction, measure
+from sentrio.catalog.user_changes import MAX_RECENT_VERSIONS, Declaration, UserDraft
+from sentrio.catalog.user_lines import DEFAULT, NOPASS, parse_line
+from sentrio.cluster.managed.catalog_changes import CONFIRMATION_TIMEOUT_MS
+from sentrio.cluster.managed.sharing.scope import NOTHING, find_new_password, is_shared_directive
+from sentrio.cluster.managed.sharing.user_peers import APPLY_TIMEOUT_MS, UserPeers
+from sentrio.node.acl.user import User, digest_password
+from sentrio.node.acl.users import UsersFileError
+from sentrio.node.config.syntax import decode
+from sentrio.node.engine.interception import Interception
+from sentrio.node.engine.redaction import REDACTED
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
+from sentrio.node.server.tasks import TaskComponent
+from sentrio.node.services.access.commands import DEFAULT_IS_NEEDED
+
+if TYPE_CHECKING:
+    from sentrio.cluster.managed.component import ManagedCluster
+    from sentrio.cluster.managed.sharing.settings import SharedSettings
+    from sentrio.cluster.managed.sharing.users import SharedUsers
+    from sentrio.node.engine.blocking import Wait
+    from sentrio.node.engine.command import Command, Handler
+    from sentrio.node.engine.session import Session
+    from sentrio.node.services.access.commands import AccessControl
+
+Edit = Callable[[UserDraft], Reply]
+"""Applies a command to a draft, and returns its reply. Raises ReplyError."""
+
+POLL_SECONDS: Final = 0.1
+# ACL SETUSER needs room in the catalog only if it creates a user, has a rule with such a prefix, or
+# leaves the user with more passwords than this. So a user can always be revoked.
+GRANTS: Final = (b"+", b"~", b"%", b"&", b"(", b"db=")
+MAX_FREE_PASSWORDS: Final = 8
+
+
+class UserCommands(TaskComponent):
+    """Intercepts ACL SETUSER, DELUSER, LOAD and SAVE, and CONFIG SET of `requirepass`."""
+
+    def __init__(
+        self,
+        cluster: ManagedCluster,
+        access: AccessControl,
+        settings: SharedSettings,
+        shared: SharedUsers,
+        peers: UserPeers,
+    ) -> None:
+        super().__init__(cluster.engine)
+        self._cluster = cluster
+        self._access = access
+        self._settings = settings
+        self._shared = shared
+        self._peers = peers
+        self._lock = trio.StrictFIFOLock()  # a node proposes one transaction at a time
+        self._answered = trio.Event()  # set when a sentinel has answered
+        self._handlers = {
+            b"acl|setuser": self._set_user,
+            b"acl|deluser": self._delete_users,
+            b"acl|load": self._load,
+            b"acl|save": self._save,
+            b"config|set": self._set_password,
+        }
+        cluster.shard_log.on_catalog_response.append(self._note_answer)
+        self.engine.table.intercept(Interception.SHARED_USERS, self._execute)
+
+    def _note_answer(self) -> None:
+        self._answered.set()
+        self._answered = trio.Event()
+
+    def _execute(
+        self, command: Command, handler: Handler, ctx: Session, argv: list[bytes]
+    ) -> Reply:
+        is_unrelated = command.name == b"config|set" and find_new_password(argv) is None
+        if is_unrelated or not self.engine.users.is_shared:
+            return handler(ctx, argv)
+        is_postponed = False
+        try:
+            is_postponed = not self._prepare(ctx, argv)
+            return NO_REPLY if is_postponed else self._handlers[command.name](handler, ctx, argv)
+        finally:
+            # The slow log records the arguments after this function has run.
+            if not is_postponed and command.name in (b"acl|setuser", b"config|set"):
+                step = 1 if command.name == b"acl|setuser" else 2
+                argv[3::step] = [REDACTED] * len(argv[3::step])
+
+    def _prepare(self, ctx: Session, argv: list[bytes]) -> bool:
+        """Return True if a change may begin now, or else postpone it. Raises ReplyError."""
+        if ctx.deny_blocking:
+            raise ReplyError(refusals.USERS_IN_TRANSACTION)
+        sharing = self._cluster.sharing
+        if not sharing.prepare(ctx, argv, 0):
+            return False
+        if sharing.scope == NOTHING:
+            raise ReplyError(refusals.USERS_NOT_SHARED)
+        return True
+
+    # The commands.
+
+    def _set_user(self, handler: Handler, ctx: Session, argv: list[bytes]) -> Reply:
+        name, *rules = argv[2:]
+        users = self.engine.users
+
+        def edit(draft: UserDraft) -> Reply:
+            old = draft.lines.get(name, b"")
+            try:
+                user = users.read(old, b"the catalog")[0] if old else User(name, users.all_channels)
+            except UsersFileError as error:
+                # Rules that this node does not know would be lost, and may be restrictions.
+                raise ReplyError(refusals.REFUSED + error.text) from None
+            line = self._access.edit(user, rules).describe()
+            is_grant = any(rule.lower().startswith(GRANTS) for rule in rules)
+            if not old or is_grant or len(user.passwords) > MAX_FREE_PASSWORDS:
+                self._cluster.sharing.check_room(
+                    len(line) - len(old) if old else measure(("", name), line)
+                )
+            draft.set(name, line)
+            return OK
+
+        return self._begin(ctx, argv, edit)
+
+    def _delete_users(self, handler: Handler, ctx: Session, argv: list[bytes]) -> Reply:
+        def edit(draft: UserDraft) -> Reply:
+            if DEFAULT in argv[2:]:
+                raise ReplyError(DEFAULT_IS_NEEDED)
+            found = sorted(draft.lines.keys() & set(argv[2:]))
+            for name in found:
+                draft.set(name, b"")
+            return len(found)
+
+        return self._begin(ctx, argv, edit)
+
+    def _load(self, handler: Handler, ctx: Session, argv: list[bytes]) -> Reply:
+        lines = {user.name: user.describe() for user in self._access.read_file()}
+        has_password = bool(self.engine.config.text("requirepass"))
+
+        def edit(draft: UserDraft) -> Reply:
+            loaded, default = dict(lines), parse_line(lines.get(DEFAULT, b""))
+            if has_password and NOPASS in default.passwords:
+                # As on a single server, `requirepass` applies in spite of the file's `nopass`.
+                passwords = parse_line(draft.lines[DEFAULT]).passwords
+                loaded[DEFAULT] = default._replace(passwords=passwords).encode()
+            draft.load(loaded)
+            draft.note_declared(lines)
+            return OK
+
+        compare = partial(self._peers.compare, "file", Declaration(lines).fingerprint)
+        return self._begin(ctx, argv, edit, compare)
+
+    def _save(self, handler: Handler, ctx: Session, argv: list[bytes]) -> Reply:
+        """Write the file, and record that it declares nothing new."""
+        handler(ctx, argv)
+        lines = {user.name: user.describe() for user in self._access.read_file()}
+
+        def edit(draft: UserDraft) -> Reply:
+            draft.note_declared(lines)
+            return OK
+
+        return self._begin(ctx, argv, edit, is_confirmed=False)
+
+    def _set_password(self, handler: Handler, ctx: Session, argv: list[bytes]) -> Reply:
+        """Set the directives at this node, and the default user's only password in the catalog."""
+        password = find_new_password(argv)
+
+        def edit(draft: UserDraft) -> Reply:
+            passwords = (digest_password(password) if password else NOPASS,)
+            draft.set(
+                DEFAULT, parse_line(draft.lines[DEFAULT])._replace(passwords=passwords).encode()
+            )
+            return OK
+
+        self._apply(edit)  # a refusal must come before any directive is set
+        scope = self._cluster.sharing.scope
+        for name in argv[2::2] if ctx.is_proxy else ():
+            directive = self.engine.config.find(decode(name))
+            if (
+                directive
+                and name.lower() != b"requirepass"
+                and not is_shared_directive(directive.name, scope)
+            ):
+                raise ReplyError(refusals.PASSWORD_WITH_LOCAL_DIRECTIVE % directive.name.encode())
+        handler(ctx, list(argv))
+        directives = self._settings.list_shared(argv[2::2] if ctx.is_proxy else [b"requirepass"])
+        return self._begin(ctx, argv, edit, directives=directives)
+
+    def declare(self, ctx: Session, argv: list[bytes], restores: bool) -> Reply:
+        """Apply this node's declaration if all nodes have the same (CLUSTER DECLARE-USERS)."""
+        if not self._prepare(ctx, argv):
+            return NO_REPLY
+        declaration = self._shared.read_declaration()
+
+        def edit(draft: UserDraft) -> Reply:
+            if not draft.state.is_seeded:
+                raise ReplyError(refusals.USERS_NOT_SEEDED)
+            before = dict(draft.lines)
+            draft.declare(declaration)
+            if restores:
+                draft.restore(declaration)
+            return [
+                name for name in sorted(draft.changed) if draft.lines.get(name) != before.get(name)
+            ]
+
+        compare = partial(self._peers.compare, "declaration", declaration.fingerprint)
+        return self._begin(ctx, argv, edit, compare)
+
+    # Making a change.
+
+    def _apply(self, edit: Edit) -> tuple[UserDraft, Reply]:
+        """Return a draft with the change, and the command's reply. Raises ReplyError."""
+        shared, users = self._shared, self.engine.users
+        if shared.is_waiting:
+            raise ReplyError(b"LOADING This node does not have the cluster's users yet")
+        draft = shared.make_draft()
+        reply = edit(draft)
+        needed = set() if draft.state.is_seeded else self._list_server_users()
+        for name in sorted(draft.changed):
+            old, new = (parse_line(each.get(name, b"")) for each in (shared.lines, draft.lines))
+            if name in needed and not new.covers(old):
+                raise ReplyError(refusals.SERVERS_NEED_USER % name)
+            if any(
+                each in users.operator.passwords for each in set(new.passwords) - set(old.passwords)
+            ):
+                raise ReplyError(refusals.PASSWORD_IS_SECRET % name)
+        return draft, reply
+
+    def _list_server_users(self) -> set[bytes]:
+        """Return the users that servers log in as, while not all of them have the secret."""
+        engine = self.engine
+        if engine.users.is_control_protected:
+            return set()
+        links = [each.principal for each in engine.sessions.values() if each.modes.is_link]
+        names = {user.name for user in links if user is not engine.users.operator}
+        return {*names, engine.config.raw_bytes("masteruser") or DEFAULT}
+
+    def _begin(
+        self,
+        ctx: Session,
+        argv: list[bytes],
+        edit: Edit,
+        compare: Callable[[], Awaitable[None]] | None = None,
+        directives: dict[Key, bytes] | None = None,
+        is_confirmed: bool = True,
+    ) -> Reply:
+        """Block the client until its change has been made. Raises ReplyError.
+
+        ``compare`` runs first, and may refuse the change. ``directives`` are stored with it.
+        """
+        self._apply(edit)
+        wait = self.engine.blocking.wait(ctx, argv, 0, NO_REPLY)
+        wait.unblockable = False
+        user = ctx.user
+
+        async def change() -> None:
+            try:
+                if compare is not None:
+                    await compare()
+                reply = await self._commit(wait, user, edit, directives or {})
+                if is_confirmed:
+                    await self._confirm()
+            except ReplyError as error:
+                reply = Error(error.text)
+            if ctx.blocked is wait:
+                ctx.closing = ctx.closing or (not ctx.authenticated and not self._exists(user))
+                self.engine.blocking.finish(wait, reply)
+
+        self.spawn(change)
+        return NO_REPLY
+
+    def _exists(self, user: User) -> bool:
+        return user in (self.engine.users.operator, self.engine.users.find(user.name))
+
+    async def _commit(
+        self, wait: Wait, user: User, edit: Edit, directives: dict[Key, bytes]
+    ) -> Reply:
+        """Return the command's reply once the catalog has its change. Raises ReplyError."""
+        definitions = self._shared.users.definitions
+        with trio.move_on_after(CONFIRMATION_TIMEOUT_MS / 1000):
+            async with self._lock:
+                while True:
+                    # The change that has won may have revoked the user of this one.
+                    if not self._exists(user) or user.check(wait.command, wait.argv, 0):
+                        raise ReplyError(b"NOPERM The user has lost the right to this command")
+                    draft, reply = self._apply(edit)
+                    version, contents, expected = draft.make_transaction()
+                    definitions.begin(Transaction(version, {**contents, **directives}, expected))
+                    self._cluster.settle()
+                    await self._wait_until(lambda: definitions.transaction is None)
+                    recent = self._shared.users.state.recent
+                    if version in recent:
+                        return reply
+                    if len(recent) == MAX_RECENT_VERSIONS and max(expected.values()) < recent[0]:
+                        break  # so many changes have followed that the outcome is unknown
+        raise ReplyError(refusals.CATALOG_UNCONFIRMED)
+
+    async def _confirm(self) -> None:
+        """Wait until all servers that answer have the current users. Raises ReplyError."""
+        catalog, shard_log = self._cluster.machine.catalog, self._cluster.shard_log
+        epoch, follower = catalog.epoch, catalog.follower
+        if follower is None:
+            raise ReplyError(refusals.CATALOG_UNCONFIRMED)  # the node has left the cluster
+        with trio.move_on_after(APPLY_TIMEOUT_MS / 1000):
+            await self._wait_until(
+                lambda: not any(map(shard_log.is_answered_by, follower.list_lagging(epoch)))
+            )
+        await self._peers.confirm(epoch)
+        # A node that starts or is promoted asks a majority, which must include one with the change.
+        if 2 * len(follower.list_lagging(epoch)) >= len(follower.sentinels):
+            raise ReplyError(refusals.CATALOG_UNCONFIRMED)
+
+    async def _wait_until(self, is_done: Callable[[], bool]) -> None:
+        while not is_done():
+            with trio.move_on_after(POLL_SECONDS):
+                await self._answered.wait()

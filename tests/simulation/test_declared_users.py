@@ -1,0 +1,243 @@
+"""How configured users and passwords reach the catalog: by seeding, and by declarations."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+
+import trio
+
+from sentrio.node.client.codec import Reply
+from tests.simulation import secured
+from tests.simulation.routed import KEY
+from tests.simulation.secured import ACL_FILE, ALL, SECRET, SecuredScene
+from tests.workload.deployment import NotYet, extend_config
+from tests.workload.platform import Process
+
+ANN, BOB = "ann on >ann ~* +@all", "bob on >bob ~* +@all"
+
+
+def play(scenario: Callable[[SecuredScene], Awaitable[None]], password: str = "first") -> None:
+    """Run a scenario on a cluster whose ACL files have been applied, and name ann and bob."""
+
+    async def prepare(scene: SecuredScene) -> None:
+        scene.write_acl_file(ANN, BOB)
+        await scene.restart_nodes(f"aclfile {ACL_FILE}")
+        assert await scene.list_admitting("ann", "ann") == []  # no starting server applies it
+        assert (await scene.describe_users())["is-new"] == 1
+        assert await declare(scene) == [b"ann", b"bob"]
+        assert (await scene.describe_users())["is-new"] == 0
+        await scenario(scene)
+
+    secured.play(prepare, password=password)
+
+
+async def declare(scene: SecuredScene, *words: str) -> Reply:
+    return await scene.send(scene.master, "CLUSTER", "DECLARE-USERS", *words)
+
+
+async def works(scene: SecuredScene, user: str, password: str) -> bool:
+    admitting = await scene.list_admitting(user, password)
+    assert admitting in ([], scene.servers)
+    return bool(admitting)
+
+
+def test_a_declaration_applies_only_the_lines_that_have_changed() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        await scene.send(scene.router, "ACL", "SETUSER", "ann", "-get")
+        await scene.send(scene.router, "ACL", "SETUSER", "other", "on", ">other")
+        scene.write_acl_file(ANN, "eve on >eve")
+        assert await declare(scene) == [b"bob", b"eve"]
+        assert b"-get" in repr(await scene.send(scene.router, "ACL", "GETUSER", "ann")).encode()
+        assert [await works(scene, name, name) for name in ("bob", "eve", "other")] == [
+            False,
+            True,
+            True,
+        ]
+
+    play(scenario)
+
+
+def test_a_declared_password_is_added_and_a_missing_one_changes_nothing() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        for line in ("requirepass second", 'requirepass ""'):
+            await scene.restart_nodes(line)
+            await declare(scene)
+            assert await works(scene, "default", "first")
+            assert await works(scene, "default", "second")
+            assert not await works(scene, "default", "wrong")
+            assert (await scene.describe_users())["passwords"] == 2
+        scene.write_acl_file("default on nopass ~* &* +@all")
+        await declare(scene)
+        assert not await works(scene, "default", "wrong")
+
+    play(scenario)
+
+
+def test_a_first_password_closes_an_open_cluster() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        await scene.restart_nodes("requirepass first")
+        assert await declare(scene) == [b"default"]
+        for server in scene.servers:
+            assert (await scene.send(server, "PING", password="")).code == "NOAUTH"
+        assert await works(scene, "default", "first")
+
+    play(scenario, password="")
+
+
+def test_a_rollback_restores_nothing_that_a_command_has_revoked() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        await scene.send(scene.router, "ACL", "DELUSER", "ann")
+        await scene.send(scene.router, "ACL", "SETUSER", "bob", "resetpass", ">new")
+        await scene.send(scene.router, "CONFIG", "SET", "requirepass", "second")
+        for lines, password in ((["bob on >new ~* +@all"], "second"), ([ANN, BOB], "first")):
+            scene.write_acl_file(*lines)
+            await scene.restart_nodes(f"requirepass {password}")
+            await declare(scene)
+        logins = [("ann", "ann"), ("bob", "bob"), ("default", "first")]
+        assert not any([await works(scene, *login) for login in logins])
+        assert (await scene.describe_users())["withheld"] == [b"ann", b"bob", b"default"]
+        await declare(scene, "RESTORE")
+        assert all([await works(scene, *login) for login in [*logins, ("default", "second")]])
+        assert (await scene.describe_users())["withheld"] == []
+
+    play(scenario)
+
+
+def test_a_changed_line_leaves_a_disabled_user_disabled() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        await scene.send(scene.router, "ACL", "SETUSER", "ann", "off")
+        scene.write_acl_file(f"{ANN} -keys", BOB)
+        await declare(scene)
+        assert not await works(scene, "ann", "ann")
+
+    play(scenario)
+
+
+def test_files_that_differ_are_neither_declared_nor_loaded() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        scene.write_acl_file(ANN, nodes=scene.cluster.first)
+        for reply in (await declare(scene), await scene.send(scene.router, "ACL", "LOAD")):
+            assert str(reply).startswith("REFUSED")
+        assert await works(scene, "bob", "bob")
+
+    play(scenario)
+
+
+def test_acl_load_reaches_a_stalled_node_and_leaves_the_default_user_alone() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        await scene.send(scene.router, "CONFIG", "SET", "requirepass", "second")
+        scene.write_acl_file(ANN)
+        scene.replica.freeze(True)
+        assert await scene.send(scene.router, "ACL", "LOAD") == b"OK"
+        scene.cluster.repair()
+        await trio.sleep(0.5)
+        assert not await works(scene, "bob", "bob")
+        assert not await works(scene, "default", "first")
+        assert await works(scene, "default", "second")
+        assert (await scene.describe_users())["is-new"] == 0
+
+    play(scenario)
+
+
+def test_a_saved_file_undoes_no_later_restriction() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        await scene.send(scene.router, "ACL", "SETUSER", "eve", "on", ">eve", *ALL)
+        assert await scene.send(scene.router, "ACL", "SAVE") == b"OK"
+        await scene.send(scene.router, "ACL", "SETUSER", "eve", "-@all")
+        assert await declare(scene) == []
+
+    play(scenario)
+
+
+# Seeding a cluster that has run without a secret.
+
+
+async def introduce_secret(scene: SecuredScene, servers: list[Process]) -> None:
+    """Restart servers with the secret one by one. A client must be served after each."""
+    cluster = scene.cluster
+    for server in servers:
+        optional = ["cluster-secret-optional auto"] if server in cluster.nodes else []
+        extend_config(server, [f"cluster-secret {SECRET}", *optional])
+        server.crash(power=False)
+        server.start()
+        await cluster.settle()
+        with closing(scene.open(scene.router)) as client:
+            assert await client.call("SET", KEY, 1) == b"OK"
+
+
+async def await_seeding(scene: SecuredScene) -> None:
+    async def check() -> None:
+        for node in scene.cluster.nodes:
+            if (fields := await scene.describe_users(node))["state"] != "seeded":
+                raise NotYet(str(fields))
+
+    await scene.cluster.insist(check)
+
+
+def test_a_cluster_is_seeded_once_every_server_has_the_secret() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        cluster = scene.cluster
+        await scene.send(scene.router, "ACL", "SETUSER", "routed", "on", ">routed", password="")
+        await scene.send(scene.router, "ACL", "DELUSER", "bob", password="")
+        for servers, obstacle in (([*cluster.nodes], "sentinel"), ([cluster.sentinel], "router")):
+            await introduce_secret(scene, servers)
+            await trio.sleep(12)
+            assert (await scene.describe_users())["obstacle"] == obstacle
+            assert "cluster-secret" in str(
+                await scene.send(scene.master, "ACL", "SETUSER", "default", "off")
+            )
+        await introduce_secret(scene, [scene.router])
+        await await_seeding(scene)
+        assert [await works(scene, name, name) for name in ("ann", "bob", "routed")] == [
+            True,
+            False,
+            True,
+        ]
+        fields = await scene.describe_users()
+        assert (fields["withheld"], fields["disputed"], fields["is-new"]) == ([b"bob"], [], 0)
+        # The bus is closed now, although the directive still says `auto`.
+        intruder = cluster.create("intruder", "node", cluster.node_directives)
+        intruder.start()
+        await cluster.meet(intruder, scene.master)
+        await trio.sleep(3)
+        assert (await cluster.call(intruder, "CLUSTER", "NODES")).count(b" connected") == 1
+        assert await scene.send(scene.router, "ACL", "SETUSER", "default", "off") == b"OK"
+
+    secured.play(scenario, f"user {ANN}", f"user {BOB}", secret="")
+
+
+def test_seeding_grants_nothing_that_a_node_has_refused() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        cluster = scene.cluster
+        for node in cluster.nodes:
+            is_odd = node is scene.replica
+            extend_config(
+                node, [f"user ann on >ann {'>odd ~* &* +@all' if is_odd else '~ann +get'}"]
+            )
+        extend_config(scene.master, [f"user {BOB}"])
+        await introduce_secret(scene, scene.servers[::-1])
+        await await_seeding(scene)
+        assert await works(scene, "ann", "ann")
+        assert not await works(scene, "ann", "odd")
+        assert not await works(scene, "bob", "bob")
+        assert await scene.send(scene.replica, "ACL", "DRYRUN", "ann", "GET", "ann") == b"OK"
+        assert await scene.send(scene.replica, "ACL", "DRYRUN", "ann", "GET", "other") != b"OK"
+        assert (await scene.describe_users())["disputed"] == [b"ann", b"bob"]
+
+    secured.play(scenario, secret="")
+
+
+def test_without_a_secret_an_edit_of_the_files_wins_over_an_earlier_command() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        await scene.send(scene.router, "ACL", "SETUSER", "app", "on", ">old", password="")
+        await trio.sleep(2)
+        for _ in range(2):
+            await scene.restart_nodes(*(["user app on >new"] if _ == 0 else []))
+            assert await scene.try_login(scene.master, "app", "old") == "WRONGPASS"
+        await introduce_secret(scene, scene.servers)
+        await await_seeding(scene)
+        assert await works(scene, "app", "new")
+        assert not await works(scene, "app", "old")
+
+    secured.play(scenario, secret="")
