@@ -742,7 +742,7 @@ class SyncMachine(SyncMachineState):
             cause = ACCEPTED if self.state.damage else ""
             return self._plan_promotion((self.member,), cause) if self._may_begin() else None
         listed = record.find(self._runs)
-        if listed is not None and (self.request is not None or self._may_claim(listed)):
+        if listed is not None and (self.request is not None or self._may_claim()):
             is_planned = self.request is not None and self.request.is_planned
             staying = record.members[0 if is_planned else 1 :]
             others = [m for m in staying if m.run not in self._runs and m.node != self.state.node]
@@ -780,19 +780,19 @@ class SyncMachine(SyncMachineState):
             and not self._proposer.is_monitored_elsewhere(self.settings.server_id)
         )
 
-    def _may_claim(self, listed: InSyncMember) -> bool:
-        """Return whether this in-sync node should promote itself, although nobody asked it to."""
+    def _may_claim(self) -> bool:
+        """Return whether this in-sync node should promote itself, although nobody asked it to.
+
+        The in-sync set lists the current run or one that has shut down, so the promotion cannot
+        displace a running process whose files were copied.
+        """
         if self._is_named():
             since = self._stepped_down_at
         elif self._driver.is_master():
             since = self._master_changed_at
         else:
             return False
-        # Do not take over if the in-sync set lists another process with this node's ID, and that
-        # process is still alive. This process must then be running on a copy of the other's files.
-        return self._now - since >= CLAIM_DELAY_MS and not any(
-            report.run == listed.run != self.run for report in self._list_reports()
-        )
+        return self._now - since >= CLAIM_DELAY_MS
 
     def _plan_promotion(self, members: tuple[InSyncMember, ...], cause_of_loss: str = "") -> Record:
         record = self.record

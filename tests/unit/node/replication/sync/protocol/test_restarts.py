@@ -240,6 +240,14 @@ def test_a_copy_does_not_replace_the_only_member_while_that_runs() -> None:
     assert shard.run(10) == []
 
 
+def test_the_last_report_of_a_master_that_has_shut_down_does_not_delay_its_return() -> None:
+    shard = start_with_write("a")
+    shard["a"].machine.shut_down()
+    shard["a"].kill(silence_seconds=60)
+    shard.restart("a")
+    assert shard.run(1) == ["record a"]
+
+
 def test_a_backup_does_not_stand_in_for_a_later_run() -> None:
     shard = Scenario.start_in_sync("a")
     shard["a"].kill()
