@@ -581,9 +581,9 @@ class AppendOnlyFile(Component):
         log.notice(f"Creating AOF incr file {name} on background rewrite")
         if manifest is not None:
             # Loading tolerates an incomplete end only in the AOF's last file, so the current file
-            # must be complete on disk before the manifest lists a newer file.
-            if self._config.boolean("sync-replication"):
-                self.writer.make_durable()  # unlike `sync_now`, this records a failed sync
+            # must be complete on disk before the manifest lists a newer file. If the sync fails,
+            # the rewrite goes ahead, because only a new base can restore what the kernel has
+            # dropped. Until then, no change counts as durable.
             self.writer.sync_now()
             if not self.directory.persist(manifest):
                 files.close(descriptor)

@@ -303,7 +303,7 @@ class AofWriter:
     def open(self, descriptor: int, offset: int) -> None:
         """Switch to another file, which already has ``offset`` bytes.
 
-        The previous file is synced and closed, in the background if the worker task is running.
+        The previous file is closed. Call :meth:`sync_now` first, if that file is part of the log.
         """
         assert not self._partial, fatal("a batch is divided between two files")
         self._retire()
@@ -373,7 +373,7 @@ class AofWriter:
         self._on_change()
 
     def _retire(self) -> None:
-        """Sync and close the open file, in the background if the worker task is running."""
+        """Close the open file. The worker task, if it is running, first syncs the file again."""
         descriptor = self.descriptor
         self.descriptor = -1
         if descriptor < 0:
@@ -382,21 +382,11 @@ class AofWriter:
             self._reserved_to = 0
             with contextlib.suppress(OSError):
                 self._files.truncate(descriptor, self._files.size_of(descriptor))
-        position = self.mark()
         if self._worker_running or self._syncing_fd == descriptor:
-            self._retired.append((descriptor, position))
+            self._retired.append((descriptor, self.mark()))
             self._wakeup.set()
         else:
-            self._sync_and_close(descriptor, position)
-
-    def _sync_and_close(self, descriptor: int, position: LogPosition) -> None:
-        try:
-            self._files.fdatasync(descriptor)
-        except OSError as error:
-            self._fail_sync(error)
-        else:
-            self._confirm(position)
-        self._files.close(descriptor)
+            self._files.close(descriptor)
 
     def remove(self, path: str) -> None:
         """Remove a file. Raises OSError.
@@ -653,11 +643,11 @@ class AofWriter:
         self.flush()
 
     def sync_now(self) -> None:
-        """Sync the open file now, regardless of ``appendfsync``. A failure is only logged."""
+        """Sync the open file now, regardless of ``appendfsync``. A failure sets ``sync_error``."""
         try:
             self._files.fdatasync(self.descriptor)
         except OSError as error:
-            self._log.warning(f"Fail to fsync the AOF file: {_describe(error)}")
+            self._fail_sync(error)
             return
         self.synced = self.offset
         self._last_sync_ns = self._clock.monotonic_ns()
@@ -675,15 +665,8 @@ class AofWriter:
         self.flush(force=True)
         if not self.buffer and self.durable != self._written:
             began = self._clock.monotonic_ns()
-            try:
-                self._files.fdatasync(self.descriptor)
-            except OSError as error:
-                self._fail_sync(error)
-                return False
-            self.synced = self.offset
-            self._last_sync_ns = self._clock.monotonic_ns()
-            self._report_stall(b"aof-fsync-always", self._last_sync_ns - began)
-            self._confirm(self.mark())
+            self.sync_now()
+            self._report_stall(b"aof-fsync-always", self._clock.monotonic_ns() - began)
         return not self.buffer and self.durable == self._written
 
     def finish(self) -> None:
@@ -697,7 +680,7 @@ class AofWriter:
                 try:
                     self._files.fdatasync(descriptor)
                 except OSError as error:
-                    self._log.warning(f"Fail to fsync the AOF file: {_describe(error)}")
+                    self._fail_sync(error)
         self.sync_now()
 
     def _fail_sync(self, error: OSError) -> None:

@@ -85,7 +85,7 @@ class FullSync(ChildStream):
         try:
             sink = FileWriter(self._files, self.path)
             self._write_snapshot(sink.write)
-            sink.finish()
+            sink.finish()  # only an fsync reports that the disk has lost a part of the file
         except OSError:
             self.remove_file()
             raise

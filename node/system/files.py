@@ -219,9 +219,9 @@ class Files:
         """Return the absolute path with all symbolic links resolved."""
         return str(Path(path).resolve())
 
-    def make_folder(self, path: str) -> None:
-        """Create the folder and its parents, unless they exist."""
-        Path(path).mkdir(0o755, parents=True, exist_ok=True)
+    def create_folder(self, path: str, mode: int) -> None:
+        """Create the folder unless it exists. This is one step of :meth:`make_folder`."""
+        Path(path).mkdir(mode, exist_ok=True)
 
     def list_folder(self, path: str) -> list[str]:
         """Return the names in the folder, in no particular order."""
@@ -274,6 +274,26 @@ class Files:
             self.close(descriptor)
 
     # Helpers that combine several operations.
+
+    def make_folder(self, path: str | Path, mode: int = 0o777) -> None:
+        """Create the folder and its parents unless they exist, and flush their names to disk.
+
+        A new folder gets ``mode`` minus the umask, and its new parents get the default mode.
+        """
+        folder = Path(path)
+        try:
+            self.create_folder(str(folder), mode)
+        except FileNotFoundError:
+            self.make_folder(folder.parent)
+            self.create_folder(str(folder), mode)
+        # An existing folder is flushed too, because the process that created it may have ended
+        # before its own flush.
+        try:
+            self.sync_folder(str(folder.parent))
+        except OSError as error:
+            # The folder may be a volume or a home inside a parent that is closed to this process.
+            if error.errno not in (errno.EACCES, errno.EPERM, errno.EROFS):
+                raise
 
     def write_all(self, descriptor: int, data: bytes | memoryview) -> None:
         """Write all of ``data``. If it raises, a part of ``data`` may have been written."""

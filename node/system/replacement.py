@@ -200,6 +200,8 @@ def _write_in_place(path: str, content: bytes, files: Files) -> None:
         before = recover(found)
         if found != before:
             _put(descriptor, before, files)
+        # The last truncation may not be on disk yet. A power cut could then restore the old length,
+        # with the new journal somewhere other than at the end.
         files.fsync(descriptor)
         journal = b"\n\n%s%s\n\0" % (NOTICE, b64encode(zlib.compress(before)))
         half = max(len(before), len(content), len(journal)) + 1

@@ -322,9 +322,9 @@ class FolderFiles(DiskFullFiles):
         """Return the absolute path of a file, with symbolic links resolved."""
         return super().resolve(self._place(path))
 
-    def make_folder(self, path: str) -> None:
+    def create_folder(self, path: str, mode: int) -> None:
         """Create a folder unless it exists. Raises OSError."""
-        super().make_folder(self._place(path))
+        super().create_folder(self._place(path), mode)
 
     def list_folder(self, path: str) -> list[str]:
         """Return the names of a folder's entries. Raises OSError."""

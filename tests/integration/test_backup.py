@@ -291,6 +291,6 @@ def test_the_snapshots_are_on_disk_before_the_manifest(
     files = SyncedFiles(monkeypatch)
     unsynced: list[list[str]] = []
     monkeypatch.setattr(saving, "replace_file", check_and_replace)
-    expect(back_up(node, tmp_path, "--no-users"))
+    expect(back_up(node, tmp_path / "new/backup", "--no-users"))
     assert unsynced == [[]]
     assert files.list_unsynced(tmp_path) == []

@@ -3,8 +3,8 @@
 If only a process ends, everything that it has written remains. After a power failure, a file has
 the content of its last flush, with any subset of the sectors written since. Lost sectors beyond the
 flushed length are zeros. A name refers to the file to which it referred when its folder was last
-flushed, or to one to which it was changed since. A name may be a mount point, which no other file
-can replace.
+flushed, or to one to which it was changed since. A new folder may vanish with all its files until its
+parent is flushed. A name may be a mount point, which no other file can replace.
 """
 
 from __future__ import annotations
@@ -116,6 +116,18 @@ class Disk:
         else:
             self.names[name] = file
         self._unsettled.append((posixpath.dirname(name), undo))
+
+    def add_folder(self, name: str) -> None:
+        """Create the folder unless it exists. It is permanent when its parent is flushed."""
+
+        def undo() -> None:
+            del self.folders[name]
+            for each in [each for each in self.names if each.startswith(f"{name}/")]:
+                del self.names[each]
+
+        if name and name not in self.folders:
+            self.folders[name] = None
+            self._unsettled.append((posixpath.dirname(name), undo))
 
     def settle(self, folder: str) -> None:
         """Make the names of the folder permanent."""
@@ -512,8 +524,8 @@ class DiskFiles(Files):
     def resolve(self, path: str) -> str:
         return path
 
-    def make_folder(self, path: str) -> None:
-        self._do(lambda: self.disk.folders.setdefault(self._place(path)))
+    def create_folder(self, path: str, mode: int) -> None:
+        self._do(lambda: self.disk.add_folder(self._place(path)))
 
     def list_folder(self, path: str) -> list[str]:
         folder = self._place(path)

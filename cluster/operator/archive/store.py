@@ -123,9 +123,8 @@ class FolderStore(Store):
     def _put(self, name: str, file: IO[bytes]) -> None:
         path = self._root / name
         if not path.parent.exists():
-            self._root.mkdir(FOLDER_MODE, parents=True, exist_ok=True)
-            path.parent.mkdir(FOLDER_MODE, exist_ok=True)
-            SYSTEM_FILES.sync_folder(str(self._root))
+            SYSTEM_FILES.make_folder(self._root, FOLDER_MODE)
+            SYSTEM_FILES.make_folder(path.parent, FOLDER_MODE)
         # The temporary file's name begins with the object's name, so that pruning also deletes
         # temporary files left by a crash.
         descriptor, partial = tempfile.mkstemp(PARTIAL_SUFFIX, path.name, path.parent)

@@ -17,6 +17,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
+from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.node.system.replacement import read_file, replace_file
 
 MAX_AGE_SECONDS: Final = 24 * 3600
@@ -76,7 +77,7 @@ class CheckpointFile:
             "target": sorted(self._ids),
             "checkpoint": asdict(checkpoint),
         }
-        self.path.parent.mkdir(parents=True, exist_ok=True)
+        SYSTEM_FILES.make_folder(self.path.parent)
         replace_file(str(self.path), json.dumps(document).encode(), 0o600)
 
     def clear(self) -> None:

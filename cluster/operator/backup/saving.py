@@ -107,7 +107,7 @@ def _refuse_earlier_backup(folder: Path) -> None:
 def _claim(folder: Path) -> Iterator[None]:
     """Create the folder and lock it against other backups. Turn file errors into Failed."""
     try:
-        folder.mkdir(FOLDER_MODE, parents=True, exist_ok=True)
+        SYSTEM_FILES.make_folder(folder, FOLDER_MODE)
         descriptor = SYSTEM_FILES.open(str(folder))
     except OSError as error:
         raise Failed(f"Cannot create {folder}: {error.strerror}") from None

@@ -40,6 +40,7 @@ from sentrio.cluster.operator.model.authority import (
 )
 from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.node.client.address import Address
+from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.node.system.replacement import replace_file
 
 PLAN_NAME: Final = "deployment.json"
@@ -165,10 +166,10 @@ def _list_host_files(
 
 def _write_files(folder: Path, files: Mapping[str, bytes]) -> None:
     try:
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        SYSTEM_FILES.make_folder(folder, 0o700)
         for name, content in files.items():
             path = folder / name
-            path.parent.mkdir(parents=True, exist_ok=True)
+            SYSTEM_FILES.make_folder(path.parent)
             replace_file(str(path), content, 0o700 if path.name == INSTALLER_NAME else 0o600)
     except OSError as error:
         raise Failed(f"{error.filename or folder}: {error.strerror}") from None

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from sentrio.cluster.operator.model.errors import Failed
+from sentrio.node.system.files import SYSTEM_FILES
 
 MODULES_NAME: Final = "modules"
 
@@ -34,8 +35,8 @@ def add_modules(folder: Path, paths: Sequence[Path]) -> None:
         if path.resolve() == target.resolve():
             continue
         try:
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            target.parent.mkdir(exist_ok=True)
+            SYSTEM_FILES.make_folder(folder, 0o700)
+            SYSTEM_FILES.make_folder(target.parent)
             _copy(path, target)
         except OSError as error:
             raise Failed(f"The module {path} cannot be copied: {error}") from None

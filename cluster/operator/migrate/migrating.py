@@ -39,6 +39,8 @@ from sentrio.cluster.operator.model.retries import Backoff
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
 from sentrio.node.client.progress import format_seconds
+from sentrio.node.system.files import SYSTEM_FILES
+from sentrio.node.system.replacement import replace_file
 
 LAG_INTERVAL_SECONDS: Final = 5.0
 PAUSE_CHECK_INTERVAL_SECONDS: Final = 0.5
@@ -91,7 +93,7 @@ async def migrate(
             f"their writes. To overwrite it anyway, delete {folder / CUTOVER_MARKER}."
         )
     try:
-        folder.mkdir(0o700, parents=True, exist_ok=True)
+        SYSTEM_FILES.make_folder(folder, 0o700)
         with closing(Ledger(folder / "ledger.sqlite")) as ledger:
             target = Target(servers, ledger, request.replace, request.stall_timeout, display)
             migration = _Migration(source, target, folder, request, display)
@@ -403,7 +405,7 @@ class _Migration:
     async def _await_clients(self, pause: SourcePause) -> None:
         """Keep the source paused until the operator has moved the clients."""
         try:
-            (self._folder / CUTOVER_MARKER).touch()
+            replace_file(str(self._folder / CUTOVER_MARKER), b"")
         except OSError:
             # It is safe to end the pause, since no client has been told to move yet.
             await self._release()

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from sentrio.cluster.placement.balancing import Move
+from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.node.system.replacement import read_file, replace_file
 
 
@@ -53,7 +54,7 @@ class ReshardJournal:
     def save(self, request: dict[str, Any], begun: str, moves: Sequence[Move]) -> None:
         """Save a plan. Raises OSError."""
         document = {"request": request, "begun": begun, "moves": [astuple(m) for m in moves]}
-        self.path.parent.mkdir(parents=True, exist_ok=True)
+        SYSTEM_FILES.make_folder(self.path.parent)
         replace_file(str(self.path), json.dumps(document).encode(), 0o600)
 
     def clear(self) -> None:

@@ -27,6 +27,7 @@ from sentrio.cluster.operator.model.local.firewall import join_group
 from sentrio.cluster.operator.model.local.plan import ROUTER_PID_NAME
 from sentrio.node.client.address import Address
 from sentrio.node.client.progress import StallTimer, list_final_saves
+from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.node.system.parent import die_with_parent, is_running
 
 LOG_NAME: Final = "node.log"
@@ -145,7 +146,7 @@ def describe_end(code: int) -> str:
 
 def start(command: Sequence[str], folder: Path, address: Address) -> ManagedProcess:
     """Start a program in ``folder``, which is created if it does not exist. Raises OSError."""
-    folder.mkdir(parents=True, exist_ok=True)
+    SYSTEM_FILES.make_folder(folder)
     prepare = partial(_prepare_child, address.port)
     with (folder / LOG_NAME).open("ab") as log:
         handle = subprocess.Popen(

@@ -19,6 +19,7 @@ from sentrio.cluster.operator.up.processes import ManagedProcess
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.protocol.words import quote, split_words
+from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.node.system.replacement import replace_file
 
 CLUSTER_NAME: Final = "sentrio"
@@ -43,7 +44,7 @@ def prepare(folder: Path, plan: ClusterPlan) -> None:
     """
     for address in plan.sentinel_addresses:
         home = sentinel_home(folder, address)
-        home.mkdir(parents=True, exist_ok=True)
+        SYSTEM_FILES.make_folder(home)
         path = home / CONFIG_NAME
         has_tls = bool(read_directive(path, b"tls-port"))
         is_usable = bool(read_directive(path, b"port"))  # the file may be missing or damaged

@@ -73,6 +73,7 @@ from sentrio.node.client.errors import Unreachable
 from sentrio.node.config.credentials import CREDENTIALS_NAME
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 from sentrio.node.server import succession
+from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.node.system.replacement import replace_file
 
 STOP_SECONDS: Final = 2.0
@@ -422,7 +423,7 @@ class ClusterSupervisor:
             # A new server's command line has the credentials from before any password change. Give
             # it the first node's credentials file, which records the current ones.
             if changes.exists() and not (home / CREDENTIALS_NAME).exists():
-                home.mkdir(parents=True, exist_ok=True)
+                SYSTEM_FILES.make_folder(home)
                 replace_file(str(home / CREDENTIALS_NAME), changes.read_bytes(), 0o600)
             process = start(words, home, address)
         except OSError as error:

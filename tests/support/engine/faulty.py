@@ -115,9 +115,9 @@ class FaultyFiles(Files):
     def open_sync_thread(self, on_end: SyncListener) -> SyncThread:
         return SystemSyncThread(partial(serve_syncs, self.fdatasync), on_end)
 
-    def make_folder(self, path: str) -> None:
-        self._pass("make_folder")
-        super().make_folder(path)
+    def create_folder(self, path: str, mode: int) -> None:
+        self._pass("create_folder")
+        super().create_folder(path, mode)
 
     def rename(self, old: str, new: str) -> None:
         self._pass("rename")

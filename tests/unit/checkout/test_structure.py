@@ -149,3 +149,12 @@ def test_each_class_name_is_defined_once() -> None:
                     files[name].append(str(path.relative_to(ROOT)))
     shared = {name: sorted(paths) for name, paths in files.items() if len(paths) > 1}
     assert shared == SHARED_CLASS_NAMES
+
+
+def test_folders_are_created_only_by_the_helper_that_flushes_their_names() -> None:
+    creators = [
+        name
+        for name, path in list_modules().items()
+        if re.search(r"\.(mkdir|makedirs)\(", path.read_text(encoding="utf-8"))
+    ]
+    assert creators == ["sentrio.node.system.files"], "use Files.make_folder"

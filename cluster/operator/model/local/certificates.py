@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from sentrio.cluster.operator.model.encryption import open_network
+from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.node.system.network import Connector, SystemNetwork
 from sentrio.node.system.replacement import replace_file
 
@@ -35,13 +36,13 @@ def prepare(folder: Path) -> None:
     # Import here, because the module is slow to import and needed only once.
     from sentrio.cluster.operator.model import authority
 
-    home.mkdir(parents=True, exist_ok=True)
+    SYSTEM_FILES.make_folder(home)
     issuer = authority.create_authority("sentrio up")
     for name in ("server", "client"):
         issued = authority.issue_certificate(issuer, name, LOCAL_HOSTS, authority.AUTHORITY_DAYS)
         replace_file(str(home / f"{name}.key"), issued.key, 0o600)
-        (home / f"{name}.crt").write_bytes(issued.certificate)
-    (home / AUTHORITY).write_bytes(issuer.certificate)  # written last, to mark completion
+        replace_file(str(home / f"{name}.crt"), issued.certificate)
+    replace_file(str(home / AUTHORITY), issuer.certificate)  # written last, to mark completion
 
 
 def open_local_network(folder: Path, tls: bool) -> Connector:

@@ -27,6 +27,7 @@ from typing import Final
 from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.operator.model.local.plan import ClusterPlan
 from sentrio.node.client.address import Address
+from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.node.system.replacement import read_file, replace_file
 
 PLAN_NAME: Final = "up.json"
@@ -118,7 +119,7 @@ def claim_folder(folder: Path, plan: ClusterPlan) -> Iterator[None]:
     or a different first port.
     """
     try:
-        folder.mkdir(parents=True, exist_ok=True)
+        SYSTEM_FILES.make_folder(folder)
         lock = os.open(folder / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
     except OSError as error:
         raise Refused(f"{folder}: {error.strerror}") from None

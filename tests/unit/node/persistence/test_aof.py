@@ -311,9 +311,12 @@ def test_a_disk_that_works_again_ends_the_delay_after_failed_rewrites(fixture: L
     assert fixture.writer.make_durable()
 
 
-def test_a_sync_that_fails_as_a_rewrite_begins_confirms_nothing(fixture: LoggedNode) -> None:
-    """The only member of an in-sync set replies when its changes are durable."""
-    fixture.node.config.adopt("sync-replication", True)
+@pytest.mark.parametrize("is_synchronous", [False, True])
+def test_a_sync_that_fails_as_a_rewrite_begins_confirms_nothing(
+    fixture: LoggedNode, is_synchronous: bool
+) -> None:
+    """WAITAOF, and the only member of an in-sync set, reply when the changes are durable."""
+    fixture.node.config.adopt("sync-replication", is_synchronous)
     fixture.batch("SET a 1")
     fixture.files.fail("fdatasync", errno.EIO, times=1)
     assert fixture.client("BGREWRITEAOF") == STARTED
@@ -488,7 +491,7 @@ def test_killed_rewrite_loses_no_data(fixture: LoggedNode, folder: Path) -> None
 
 @pytest.mark.parametrize(
     ("operation", "at"),
-    [("create", 1), ("fsync", 1), ("rename", 1), ("make_folder", 1), ("sync_folder", 1)],
+    [("create", 1), ("fsync", 2), ("rename", 1), ("create_folder", 1), ("sync_folder", 2)],
 )
 def test_early_rewrite_failure_loses_no_data(
     fixture: LoggedNode, folder: Path, operation: str, at: int

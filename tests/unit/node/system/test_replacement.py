@@ -108,3 +108,24 @@ def test_recovery_strips_trailing_zeros(length: int) -> None:
 @pytest.mark.parametrize("content", [b"", b"a", b"a\n\n", b"# comment", b"a\0b\n", b"\n\n", NOTICE])
 def test_other_files_are_read_as_they_are(content: bytes) -> None:
     assert recover(content) == content
+
+
+def test_a_repair_is_on_disk_before_the_next_journal_is_written(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def check_and_overwrite(self: FaultyFiles, descriptor: int, data: bytes, offset: int) -> None:
+        if NOTICE in data:
+            lengths_at_journal.append(lengths[-1])
+        os.pwrite(descriptor, data, offset)
+
+    path = tmp_path / "file"
+    path.write_bytes(b"old\n")
+    interrupt_write(path, b"interrupted\n")
+    lengths: list[int] = []
+    lengths_at_journal: list[int] = []
+    monkeypatch.setattr(FaultyFiles, "fsync", lambda self, file: lengths.append(self.size_of(file)))
+    monkeypatch.setattr(FaultyFiles, "overwrite", check_and_overwrite)
+    files = FaultyFiles()
+    files.fail("rename", errno.EBUSY)
+    replace_file(str(path), b"new\n", files=files)
+    assert lengths_at_journal == [len(b"old\n")]

@@ -14,6 +14,6 @@ from tests.support.operator.fsyncs import SyncedFiles
 
 def test_a_stored_object_is_on_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     files = SyncedFiles(monkeypatch)
-    trio.run(FolderStore(str(tmp_path)).put, "log/segment", io.BytesIO(b"writes"))
-    assert (tmp_path / "log/segment").read_bytes() == b"writes"
+    trio.run(FolderStore(str(tmp_path / "new/root")).put, "log/segment", io.BytesIO(b"writes"))
+    assert (tmp_path / "new/root/log/segment").read_bytes() == b"writes"
     assert files.list_unsynced(tmp_path) == []

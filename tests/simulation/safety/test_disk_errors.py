@@ -1,0 +1,51 @@
+"""A failed fsync is never taken for a successful one, although the next one succeeds."""
+
+from __future__ import annotations
+
+import errno
+import os
+
+import pytest
+import trio
+
+from tests.simulation.disk import DiskFiles
+from tests.simulation.everything import Node
+from tests.simulation.safety.faults import STALL_SECONDS, attempt, cut_power
+from tests.simulation.safety.one_shard import OneShard, play
+
+
+def test_waitaof_confirms_no_write_that_a_failed_fsync_has_dropped() -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        (log,) = (file for name, file in a.disk.names.items() if name.endswith("incr.aof"))
+
+        def fail(_files: DiskFiles, _descriptor: int) -> None:
+            log.revert()  # Linux gives up on the dirty pages, and reports that only once
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+        async def rewrite() -> None:
+            await trio.sleep(0.01)
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(DiskFiles, "fdatasync", fail)
+                a.command("BGREWRITEAOF")
+            a.kill_child()
+
+        a.stall_disk(0.1, blocks_writes=False)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(rewrite)
+            replies = await attempt(a, ("SET", "new", 1), ("WAITAOF", 1, 0, 0), seconds=10)
+        assert replies == [b"OK", [1, 0]]
+        cut_power(a)
+        a.start()
+        assert await shard.order(a, "GET", "new") == b"1", "a confirmed write is lost"
+
+    play(scenario, names="a", sentinels=0)
+
+
+def test_a_snapshot_whose_fsync_fails_is_not_sent_to_a_replica() -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        a.fail_syncs(STALL_SECONDS)
+        replica = shard.add_node("b", f"replicaof {a.host} {shard.simulation.port}")
+        await shard.wait_for(replica, "master_link_status", "up")
+        assert not a.disk.has_failing_syncs, "the replica has loaded a file that may have gaps"
+
+    play(scenario, "appendonly no", "repl-diskless-sync no", names="a", sentinels=0)
