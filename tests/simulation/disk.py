@@ -3,8 +3,8 @@
 If only a process ends, everything that it has written remains. After a power failure, a file has
 the content of its last flush, with any subset of the sectors written since. Lost sectors beyond the
 flushed length are zeros. A name refers to the file to which it referred when its folder was last
-flushed, or to one to which it was changed since. A new folder may vanish with all its files until its
-parent is flushed. A name may be a mount point, which no other file can replace.
+flushed, or to one to which it was changed since. A new folder may vanish with all its files
+until its parent is flushed. A name may be a mount point, which no other file can replace.
 """
 
 from __future__ import annotations

@@ -141,6 +141,14 @@ def test_a_library_survives_the_master_that_proposes_it() -> None:
     play(scenario)
 
 
+def test_a_library_that_is_rolled_back_is_loaded_once() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        scene.lose_writes()
+        assert await scene.send_and_kill(client, [CHANGES["library"][0]]) == [b"shop"]
+
+    play(scenario)
+
+
 def test_concurrent_changes_of_a_user_all_take_effect_once() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         async def add_selector(node: Process, pattern: str) -> None:

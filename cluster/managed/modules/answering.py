@@ -110,7 +110,8 @@ class Answering:
         """Wait until the transactions that are now prepared on this node have ended.
 
         They may already have committed on other shards. Answering without waiting could therefore
-        show only a part of a transaction.
+        show only a part of a transaction. LockGuard has made the call wait only for those that may
+        have been acknowledged, but a client may have read the writes of any other.
         """
         engine, participant = self._cluster.engine, self._cluster.transactions.participant
         prepared = [txid for txid, part in participant.parts.items() if part.slots]

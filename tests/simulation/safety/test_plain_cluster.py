@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+import pytest
 import trio
 
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.protocol.slots import SLOTS, key_slot
 from tests.simulation.everything import Node
-from tests.simulation.safety.faults import HeldTraffic, separate
+from tests.simulation.safety.faults import HeldTraffic, attempt, separate
+from tests.simulation.safety.ledger import KEY
 from tests.simulation.safety.one_shard import OneShard, play
 
 
@@ -89,5 +91,61 @@ def test_a_replaced_master_does_not_regain_its_slots() -> None:
             await shard.read(a)
             await trio.sleep(0.1)
         await shard.verify(a, b)
+
+    play_plain(scenario)
+
+
+async def begin_move(shard: OneShard, source: Node, target: Node, word: bytes) -> HeldTraffic:
+    """Move the ledger's slot until one of the nodes sends this message, and hold that message."""
+    message = HeldTraffic([source, target], [source, target], word)
+    slot, name = key_slot(KEY.encode()), await shard.order(target, "CLUSTER", "MYID")
+    await shard.order(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", name)
+    await message.wait()
+    return message
+
+
+@pytest.mark.parametrize("word", ["REQUEST-PAUSE", "REQUEST-FAILOVER", "FAILOVER-GRANTED"])
+def test_a_slot_move_loses_no_write(word: str) -> None:
+    async def scenario(shard: OneShard, a: Node, _b: Node, c: Node, _d: Node) -> None:
+        message = await begin_move(shard, a, c, word.encode())
+        await shard.write(a)
+        message.release()
+        await shard.verify(c)
+
+    play_plain(scenario)
+
+
+def test_a_slot_move_cannot_be_cancelled_after_its_grant() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node, c: Node, d: Node) -> None:
+        grant = await begin_move(shard, a, c, b"FAILOVER-GRANTED")
+        claims = HeldTraffic([b, c, d], [a])
+        grant.release()
+        await shard.verify(c)
+        await attempt(a, ("CLUSTER", "CANCELSLOTMIGRATIONS"))
+        await shard.write(a, 0.1)
+        claims.release()
+        await shard.verify(c)
+
+    play_plain(scenario)
+
+
+def test_a_slot_move_does_not_undo_a_flush_of_its_source() -> None:
+    async def scenario(shard: OneShard, a: Node, _b: Node, c: Node, _d: Node) -> None:
+        message = await begin_move(shard, a, c, b"REQUEST-PAUSE")
+        await shard.order(a, "FLUSHALL")
+        message.release()
+        await trio.sleep(1)
+        assert await attempt(a, ("LLEN", KEY)) + await attempt(c, ("LLEN", KEY)) == [0]
+
+    play_plain(scenario)
+
+
+def test_a_target_that_is_flushed_takes_no_slot() -> None:
+    async def scenario(shard: OneShard, a: Node, _b: Node, c: Node, _d: Node) -> None:
+        message = await begin_move(shard, a, c, b"REQUEST-PAUSE")
+        await shard.order(c, "FLUSHALL")
+        message.release()
+        await trio.sleep(1)
+        await shard.verify(a, c)
 
     play_plain(scenario)

@@ -202,6 +202,18 @@ def test_export_fails_if_a_live_target_never_claims_the_slot() -> None:
     assert stage.machine.myself.config_epoch == 5  # the target could have taken 4
 
 
+def test_a_grant_that_arrives_too_late_is_not_used() -> None:
+    stage = Stage("abm")
+    begin(stage)
+    moves = stage.machine.slot_moves
+    move = moves.establish(NAME, [(0, 0)], full_name("a"), stage.now)
+    for word in ("ACK", "SNAPSHOT-EOF", "PAUSED"):
+        moves.receive(move, word, stage.now)
+    stage.run(GRANT_TIMEOUT_MS + TICK)
+    moves.receive(move, "FAILOVER-GRANTED", stage.now)
+    assert stage.owner(0) == "a"
+
+
 def test_a_silent_target_may_have_taken_the_slots() -> None:
     """The source waits while it cannot know: the majority of masters is out of reach, too."""
     stage = Stage("abm")

@@ -1,0 +1,105 @@
+"""A subscriber gets the messages of committed requests, all of them, and in order."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from sentrio.cluster.protocol.interest.updates import LEASE_MS
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.connection import AsyncConnection
+from tests.simulation.routed import Scene, play
+from tests.simulation.safety.faults import LATENCY_SECONDS, HeldTraffic, attempt
+
+CHANNEL: Final = "news"
+
+
+async def read_texts(subscriber: AsyncConnection) -> list[Reply]:
+    """Return the texts of the messages that arrive within a second."""
+    texts = []
+    with trio.move_on_after(1):
+        while True:
+            texts.append((await subscriber.read())[-1])
+    return texts
+
+
+def test_the_messages_of_a_transaction_keep_their_order_across_shards() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        with scene.connect() as subscriber:
+            await subscriber.pipeline([("SUBSCRIBE", CHANNEL), ("SUBSCRIBE", "__keyevent@0__:set")])
+            queue = [("SET", "a", 1), ("PUBLISH", CHANNEL, "one"), ("SET", "b", 1)]
+            queue += [("PUBLISH", CHANNEL, "two"), ("SET", "a", 2), ("SET", "b", 2)]
+            await client.pipeline([("MULTI",), *queue, ("EXEC",)])
+            assert await read_texts(subscriber) == [b"a", b"one", b"b", b"two", b"a", b"b"]
+
+    play(scenario, "notify-keyspace-events E$")
+
+
+def test_interleaved_scripts_publish_in_order() -> None:
+    """The first script waits for a read, while the second could publish at once."""
+    publish = f"redis.call('PUBLISH', '{CHANNEL}', ARGV[1])"
+    scripts = [f"if redis.call('GET', KEYS[1]) ~= redis.call('GET', KEYS[2]) then {publish} end"]
+    scripts += [f"{publish} redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2])"]
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        with scene.connect(scene.master) as subscriber:
+            await subscriber.call("SUBSCRIBE", CHANNEL)
+            for turn in range(3):
+                await client.call("MSET", "a", turn, "b", "other")
+                await client.pipeline(
+                    [("EVAL", scripts[0], 2, "a", "b", 0), ("EVAL", scripts[1], 2, "d", "c", 1)]
+                )
+            assert await read_texts(subscriber) == [b"0", b"1"] * 3
+
+    play(scenario)
+
+
+def test_an_aborted_transaction_publishes_nothing() -> None:
+    async def scenario(scene: Scene, _client: AsyncConnection) -> None:
+        other = scene.cluster.start_router("other")
+        await scene.cluster.order(other, "DBSIZE")
+        with scene.connect(other) as subscriber:
+            await subscriber.call("SUBSCRIBE", "__keyevent@0__:set")
+            prepare = HeldTraffic([scene.router], [scene.master], b"\nPREPARE")
+            queue = [("SET", "{a}", 1), ("SET", "{b}", 1)]
+            await attempt(scene.router, ("MULTI",), *queue, ("EXEC",))
+            await prepare.wait()
+            scene.router.crash(power=False)
+            assert await scene.cluster.order(other, "MGET", "{a}", "{b}") == [None, None]
+            assert await read_texts(subscriber) == []
+
+    play(scenario, "notify-keyspace-events E$")
+
+
+def test_subscribe_at_a_node_waits_for_a_publisher_that_holds_a_lease() -> None:
+    async def scenario(scene: Scene, _client: AsyncConnection) -> None:
+        scene.simulation.set_latency(LATENCY_SECONDS)
+        node = scene.cluster.second[1]
+        with scene.connect(scene.master) as publisher, scene.connect(node) as subscriber:
+            await subscriber.call("PING")
+            await publisher.call("PUBLISH", "nobody", "")
+            await trio.sleep(LEASE_MS / 1000 / 10)
+            announcement = HeldTraffic([node], [scene.master], CHANNEL.encode())
+            await subscriber.call("SUBSCRIBE", CHANNEL)
+            await publisher.call("PUBLISH", CHANNEL, "first")
+            announcement.release()
+            assert await read_texts(subscriber) == [b"first"]
+
+    play(scenario)
+
+
+def test_a_message_does_not_overtake_one_that_waits_for_a_lease() -> None:
+    async def scenario(scene: Scene, _client: AsyncConnection) -> None:
+        scene.simulation.set_latency(LATENCY_SECONDS)
+        node = scene.cluster.second[1]
+        with scene.connect(scene.replica) as publisher, scene.connect(node) as subscriber:
+            await subscriber.call("SUBSCRIBE", "known")
+            await trio.sleep(1)
+            announcement = HeldTraffic([node], [scene.replica], CHANNEL.encode())
+            await subscriber.call("SUBSCRIBE", CHANNEL)
+            await publisher.pipeline([("PUBLISH", CHANNEL, 0), ("PUBLISH", "known", 1)])
+            announcement.release()
+            assert await read_texts(subscriber) == [b"0", b"1"]
+
+    play(scenario)
