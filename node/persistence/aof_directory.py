@@ -277,7 +277,6 @@ class AofDirectory:
         try:
             files.rename(self.path_in_parent(name), self.path_of(name))
             files.sync_folder(self.path)
-            files.sync_folder(self.parent)
         except OSError as error:
             self._log.warning(
                 f"Error trying to move the old AOF file {name} into dir {self.dirname}: "

@@ -214,6 +214,7 @@ def close_log_unsynced(node: Node) -> None:
         patch.setattr(DiskFiles, "fdatasync", fail)
         node.command("BGREWRITEAOF")
     node.kill_child()
+    node.fork_failure_rate = 1  # the next rewrite would replace the old file
 
 
 @pytest.mark.parametrize("occasion", ["background", "shutdown"])

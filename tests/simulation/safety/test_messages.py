@@ -28,8 +28,8 @@ def test_the_messages_of_a_transaction_keep_their_order_across_shards() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         with scene.connect() as subscriber:
             await subscriber.pipeline([("SUBSCRIBE", CHANNEL), ("SUBSCRIBE", "__keyevent@0__:set")])
-            queue = [("SET", "a", 1), ("PUBLISH", CHANNEL, "one"), ("SET", "b", 1)]
-            queue += [("PUBLISH", CHANNEL, "two"), ("SET", "a", 2), ("SET", "b", 2)]
+            queue = [("SET", "a", "1"), ("PUBLISH", CHANNEL, "one"), ("SET", "b", "1")]
+            queue += [("PUBLISH", CHANNEL, "two"), ("SET", "a", "2"), ("SET", "b", "2")]
             await client.pipeline([("MULTI",), *queue, ("EXEC",)])
             assert await read_texts(subscriber) == [b"a", b"one", b"b", b"two", b"a", b"b"]
 
