@@ -18,6 +18,7 @@ from sentrio.cluster.transactions.protocol.messages import KEEP, TRY, make_reque
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.protocol.slots import key_slot
 from tests.simulation.everything import Node
 from tests.simulation.move_steps import open_slot, owns_slot
 from tests.simulation.routed import Pipeline, Scene, play
@@ -258,6 +259,83 @@ def test_a_shard_remembers_a_commit_that_the_other_has_not_synced(disks: str) ->
         await trio.sleep(6)
         cut_power(*scene.cluster.second)
         await bank.verify()
+
+    play_transfers(scenario)
+
+
+def test_a_shard_that_gains_the_other_account_does_not_answer_for_its_part() -> None:
+    async def scenario(scene: Scene, bank: TwoAccounts) -> None:
+        cluster, slot = scene.cluster, key_slot(KEYS[1].encode())
+        HeldTraffic([scene.router], cluster.second, PREPARE)
+        questions = HeldTraffic(cluster.first, cluster.second, QUESTION)
+        await bank.transfer(0.1)
+        scene.router.crash(power=False)
+        words = ("SLOTSRANGE", slot, slot, "NODE", await cluster.identify(scene.master))
+        await cluster.call(cluster.second[0], "CLUSTER", "MIGRATESLOTS", *words)
+        await cluster.wait_until(lambda: not get_participant(scene.master).prepared)
+        questions.release()
+        await bank.verify()
+
+    play_transfers(scenario)
+
+
+def test_a_transaction_that_needs_only_one_shard_waits_for_its_replica() -> None:
+    async def scenario(scene: Scene, _bank: TwoAccounts) -> None:
+        script = "redis.call('GET', ARGV[1]) return redis.call('INCR', KEYS[1])"
+        # Once a script has used another shard, the router always runs it as a transaction.
+        await scene.cluster.call(scene.router, "EVAL", script, 1, "b", KEYS[1])
+        await trio.sleep(0.1)
+        HeldTraffic([scene.master], [scene.replica])
+        replies = await attempt(scene.router, ("EVAL", script, 1, "b", KEYS[0]), seconds=0.05)
+        scene.router.crash(power=False)
+        await disturb_first_shard(scene, "failover")
+        count = int(await scene.cluster.order(scene.replica, "GET", "b"))
+        assert replies in ([], [count]), "the acknowledged INCR is lost"
+
+    play_transfers(scenario)
+
+
+def test_a_shard_remembers_a_commit_that_it_has_failed_to_sync() -> None:
+    """Without a working disk, its answer that it knows nothing of the transfer does not wait."""
+
+    async def scenario(scene: Scene, bank: TwoAccounts) -> None:
+        cluster = scene.cluster
+        questions = HeldTraffic(cluster.first, cluster.second, QUESTION)
+        await bank.transfer()
+        scene.router.crash(power=False)
+        for node in cluster.second:
+            get_host(node).stall_disk(1.5, blocks_writes=False)
+            get_host(node).fail_syncs(STALL_SECONDS)
+        await trio.sleep(2)
+        questions.release()
+        await trio.sleep(3)
+        cut_power(*cluster.second)
+        await bank.verify()
+
+    play_transfers(scenario)
+
+
+def test_a_later_job_does_not_overtake_one_whose_commit_the_replica_lacks() -> None:
+    async def scenario(scene: Scene, _bank: TwoAccounts) -> None:
+        async def produce() -> None:
+            push: Pipeline = [("MULTI",), ("RPUSH", "{b}first", "job"), *TRANSFER[1:]]
+            assert await attempt(scene.router, *push, seconds=10)
+            await scene.cluster.order(scene.router, "RPUSH", "{b}second", "job")
+
+        async def disturb() -> None:
+            await trio.sleep(0.1)
+            # Only the successor gets the second job, and it cannot commit by asking.
+            HeldTraffic([scene.router], [scene.master], b"RPUSH\r\n$9\r\n{b}second")
+            commit = HeldTraffic([scene.master], [scene.replica], b"outcome")
+            HeldTraffic(scene.cluster.first, scene.cluster.second, QUESTION)
+            nursery.start_soon(produce)
+            await commit.wait()
+            scene.kill()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(disturb)
+            replies = await attempt(scene.router, ("BLPOP", "{b}first", "{b}second", 0), seconds=10)
+        assert replies == [[b"{b}first", b"job"]], "the worker gets the later job"
 
     play_transfers(scenario)
 

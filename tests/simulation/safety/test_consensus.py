@@ -22,6 +22,7 @@ from tests.simulation.two_shards import (
     get_record,
 )
 from tests.workload.deployment import extend_config
+from tests.workload.platform import CONFIG_FILE
 
 PROPOSAL: Final = b'"proposal":{'
 
@@ -52,7 +53,7 @@ def test_a_proposal_that_no_majority_has_accepted_never_wins(sentinels: int) -> 
     play(scenario, sentinels=sentinels)
 
 
-@pytest.mark.parametrize("fault", ["none", "power-cut", "failed-save", "lost-file"])
+@pytest.mark.parametrize("fault", ["none", "power-cut", "failed-save", "lost-file", "flipped-bit"])
 def test_the_sentinel_in_both_majorities_keeps_the_decision(fault: str) -> None:
     async def scenario(shard: OneShard, a: Node, b: Node) -> None:
         first, shared, last = shard.sentinels
@@ -73,6 +74,9 @@ def test_the_sentinel_in_both_majorities_keeps_the_decision(fault: str) -> None:
             if fault == "lost-file":
                 get_host(shared).disk.names.clear()
                 extend_config(shared, ["hz 10"])
+            elif fault == "flipped-bit":
+                content = get_host(shared).disk.names[CONFIG_FILE].content
+                content[content.index(b"shop", content.index(b"sentinel sync-vote "))] ^= 1
             shared.start()
         shard.simulation.delay(shared.host, b.host, 0.02)
         await shard.order(shared, "PING")
@@ -131,3 +135,35 @@ def test_acceptances_of_different_proposals_make_no_majority() -> None:
         await shard.read(a)
 
     play(scenario)
+
+
+def test_a_late_acceptance_of_the_previous_record_completes_no_majority() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node, c: Node) -> None:
+        first, second, third = shard.sentinels
+        # A change without late responses lets the next one begin with the first ballot.
+        separate([a], [third])
+        await shard.order(c, "CONFIG", "SET", "sync-eligible", "no")
+        await shard.wait_for(a, "sync_replicas", 1)
+        shard.simulation.reset(a.host, third.host)
+        shard.simulation.heal()
+        await trio.sleep(5)
+        separate([b], [first])
+        separate([c], shard.sentinels)
+        late = HeldTraffic([third], [a], b'"accepted":{')
+        await shard.order(c, "CONFIG", "SET", "sync-eligible", "yes")
+        await late.wait()
+        # The master now proposes to remove a member, with the same ballot as before.
+        HeldTraffic([a], [second, third], PROPOSAL)
+        hide_decision(shard, a)
+        acceptance = HeldTraffic([first], [a], b'"accepted":{')
+        separate([a], [b])
+        shard.simulation.reset(a.host, b.host)
+        await acceptance.wait()
+        late.release()
+        await trio.sleep(0.01)
+        acceptance.release()
+        await shard.write(a)
+        await shard.promote(b)
+        await shard.verify(b)
+
+    play(scenario, names="abc")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -12,6 +13,7 @@ import trio
 from sentrio.catalog.messages import NodeReport
 from sentrio.catalog.topology import TopologyDraft, format_node
 from sentrio.cluster.managed.protocol.slot_moves import is_grant_valid
+from sentrio.node.protocol.slots import SLOTS
 from tests.simulation.everything import Node, Simulation
 from tests.simulation.move_steps import ATOMIC_STEPS, fail_over, open_slot
 from tests.simulation.safety.faults import (
@@ -19,6 +21,7 @@ from tests.simulation.safety.faults import (
     HeldTraffic,
     attempt,
     cut_power,
+    get_host,
     separate,
     stall_disks,
 )
@@ -138,6 +141,67 @@ def test_a_sentinel_remembers_who_has_taken_the_slot() -> None:
         await ledger.read(source)
 
     play_move(scenario)
+
+
+def test_a_sentinel_that_is_behind_skips_no_change() -> None:
+    """An older file puts the only sentinel where one of several would be after an outage."""
+
+    async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
+        source, target = cluster.first[0], cluster.second[0]
+        disk = get_host(cluster.sentinel).disk
+        backup = copy.deepcopy(disk.names)
+        requests = HeldTraffic(cluster.first, [cluster.sentinel], CATALOG)
+        await move_until(cluster, "taking", partial(separate, cluster.first, cluster.second))
+        await ledger.verify(target)
+        assert await ledger.write(target)
+        cut_power(cluster.sentinel)
+        disk.names = backup
+        cluster.sentinel.start()
+        await trio.sleep(12)  # until the new owner's shard has polled the sentinel
+        requests.release()
+        await trio.sleep(2)
+        await ledger.read(source)
+
+    play_move(scenario)
+
+
+def test_a_late_proposal_does_not_count_for_the_next_change() -> None:
+    async def scenario(cluster: TwoShards, ledger: AppendLedger) -> None:
+        source, target = cluster.first[0], cluster.second[0]
+        late = HeldTraffic([target], [cluster.sentinel], b'"proposal":{')
+        await cluster.call(target, "CONFIG", "SET", "cluster-announce-hostname", "target")
+        await late.wait()
+        await cluster.call(source, "CONFIG", "SET", "cluster-announce-hostname", "source")
+        await trio.sleep(0.4)
+        late.release()
+        await trio.sleep(0.1)
+        await move_until(cluster, "snapshot")
+        await trio.sleep(3)
+        assert await ledger.read(target), "the slot does not move"
+
+    play_move(scenario)
+
+
+def test_a_replica_of_a_dissolved_shard_does_not_pass_its_record_on() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        await fail_over(cluster, cluster.second, "")
+        master, (replica, other) = cluster.first[0], cluster.second
+        for value in ("no", "yes") * 2:  # the second shard gets the higher epoch
+            await cluster.call(replica, "CONFIG", "SET", "sync-eligible", value)
+            await trio.sleep(0.5)
+        replica.crash(power=False)
+        name = await cluster.identify(master)
+        await cluster.call(other, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", last, last, "NODE", name)
+        await cluster.wait_until(lambda: not get_machine(other).myself.slot_count)
+        await cluster.order(other, "CLUSTER", "REPLICATE", name)
+        await trio.sleep(1)
+        separate([replica], [cluster.sentinel])
+        replica.start()  # it still follows its former master
+        await trio.sleep(3)
+        assert await cluster.route(master, "INCR", "b") == 1, "the first shard is down"
+
+    last = SLOTS - 1
+    run_scenario(scenario, split=last)
 
 
 @pytest.mark.parametrize("kind", ["atomic", "keys"])

@@ -164,6 +164,27 @@ def test_a_removed_replica_is_not_promoted() -> None:
     play(scenario)
 
 
+def test_a_master_does_not_go_back_to_the_record_of_a_returning_replica() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node, c: Node) -> None:
+        for node in (b, c):
+            await shard.order(node, "CONFIG", "SET", "sync-eligible", "no")
+        await shard.wait_for(a, "sync_replicas", 0)
+        await shard.wait_for(c, "sync_replicas", 0)
+        shard.cut_off(c)
+        await shard.order(b, "CONFIG", "SET", "sync-eligible", "yes")
+        await shard.wait_for(b, "sync_member", 1)
+        shard.simulation.heal()
+        separate([a, c], [b, *shard.sentinels])
+        for node in (b, c):
+            shard.simulation.reset(a.host, node.host)
+        await trio.sleep(2)
+        await shard.write(a)
+        await shard.promote(b)
+        await shard.verify(b)
+
+    play(scenario, names="abc")
+
+
 def test_a_replica_that_has_copied_a_foreign_master_is_not_promoted() -> None:
     async def scenario(shard: OneShard, a: Node, b: Node) -> None:
         shard.cut_off(a)
@@ -520,6 +541,20 @@ def test_a_damaged_log_is_not_served(damage: str) -> None:
         a.start()
         await trio.sleep(2)
         await shard.read(a)
+
+    play(scenario, names="a")
+
+
+def test_a_damaged_node_is_not_promoted_in_a_shard_without_members() -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        await shard.order(a, "CONFIG", "SET", "sync-replication", "no")
+        assert await shard.write(a, 3)
+        await trio.sleep(2)
+        a.crash(power=False)
+        (log,) = (file for name, file in a.disk.names.items() if name.endswith("incr.aof"))
+        log.content[-3] ^= 1
+        a.start()  # with synchronous replication, as in its config file
+        await shard.try_to_promote(a)
 
     play(scenario, names="a")
 

@@ -130,6 +130,16 @@ def test_a_write_whose_reply_is_lost_at_a_failover_is_not_repeated() -> None:
     play(scenario)
 
 
+def test_a_transaction_that_has_run_without_multi_is_not_repeated() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await scene.cluster.call(scene.master, "ACL", "SETUSER", "default", "-multi")
+        scene.lose_replies()
+        await scene.send_and_kill(client, [("MULTI",), ("INCR", "b"), ("EXEC",)])
+        assert await client.call("GET", "b") == b"1", "the INCR has run twice"
+
+    play(scenario)
+
+
 def test_only_the_master_answers_a_fetch() -> None:
     async def scenario(cluster: TwoShards) -> None:
         master, replica = cluster.first
