@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
+from itertools import chain, pairwise
 from pathlib import Path
 from typing import Any
 
@@ -174,6 +175,29 @@ def test_the_router_knows_all_nodes(names: tuple[str, ...]) -> None:
     assert config.text("requirepass") == 'a "b'
     assert 6379 in (config.integer("port"), config.integer("tls-port"))
     assert not config.boolean("protected-mode")
+
+
+@pytest.mark.parametrize("role", ["node", "sentinel", "router"])
+@pytest.mark.parametrize("place", ["OPTIONS", "arguments"])
+def test_explicit_options_win_over_those_of_the_entry_point(role: str, place: str) -> None:
+    def read(*words: str) -> dict[str, str]:
+        variables = {"TLS": "/tls", "NODE_NAME": "own", "ANNOUNCE_IP": "10.0.0.1"}
+        variables |= {"NODES": "a:1"} if role == "router" else {}
+        variables |= {"OPTIONS": " ".join(words)} if place == "OPTIONS" else {}
+        arguments, _ = record([role, *(words if place == "arguments" else ())], variables)
+        return {name: value for name, value in pairwise(arguments) if name.startswith("--")}
+
+    explicit = dict.fromkeys(read(), "explicit")
+    assert "--tls-auth-clients" in explicit
+    assert read(*chain.from_iterable(explicit.items())) == explicit
+    assert read("--port", "7001").items() >= {("--port", "0"), ("--tls-port", "7001")}
+
+
+@pytest.mark.parametrize("role", ["console", "archiver", "workload"])
+def test_explicit_options_of_tools_come_last(role: str) -> None:
+    variables = {"TLS": "/tls", "NODES": "a:1", "ARCHIVE": "/archive"}
+    done = Programs(recorded=True).run(role, "--cacert", "own.crt", **variables)
+    assert json.loads(done.stdout)[0][-2:] == ["--cacert", "own.crt"]
 
 
 def test_the_archiver_follows_the_nodes(tmp_path: Path) -> None:
