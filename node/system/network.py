@@ -282,7 +282,8 @@ class SystemNetwork:
 class SecureConnector:
     """A connector that uses TLS for each new connection if ``get_context`` returns a context.
 
-    ``name`` is the server's name, for servers that have several certificates (SNI).
+    ``name`` is the server's name, for servers that have several certificates (SNI). If the
+    context checks host names, the certificate must have that name, or else the host's.
     """
 
     def __init__(
@@ -307,7 +308,7 @@ class SecureConnector:
         assert isinstance(stream, trio.SocketStream)
         try:
             with trio.fail_after(max(timeout_seconds, MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS)):
-                return await encrypt(stream, context, name=self._name)
+                return await encrypt(stream, context, name=self._choose_name(context, host))
         except trio.TooSlowError:
             raise TimeoutError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT)) from None
 
@@ -325,10 +326,15 @@ class SecureConnector:
         if context is None:
             return sock
         try:
-            return context.wrap_socket(sock, server_hostname=self._name or None)
+            return context.wrap_socket(
+                sock, server_hostname=self._choose_name(context, host) or None
+            )
         except BaseException:
             sock.close()
             raise
+
+    def _choose_name(self, context: SSLContext, host: str) -> str:
+        return self._name or (host if context.check_hostname else "")
 
 
 def socket_of(stream: trio.abc.Stream | None) -> trio.socket.SocketType | None:

@@ -19,6 +19,9 @@ def open_network(
 ) -> Connector:
     """Return a network that connects with TLS, and picks up renewed files.
 
+    Without ``cacert`` and ``cacertdir``, the system's authorities are trusted. They sign for
+    everybody, so the certificate must then name ``sni``, or else the host that is connected to.
+
     Raises UsageError if a file cannot be used.
     """
     # Import here, because most runs need no TLS and its modules are slow to import.
@@ -38,6 +41,7 @@ def open_network(
             context.verify_mode = ssl.CERT_NONE
         elif not cacert and not cacertdir:
             context.load_default_certs()
+            context.check_hostname = True
         return context
 
     authority = cacert or ssl.get_default_verify_paths().cafile or ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
 
@@ -21,13 +22,13 @@ class Certificates:
         self.issue("server")
         self.issue("client")
 
-    def issue(self, name: str, *, expired: bool = False) -> None:
+    def issue(
+        self, name: str, *, expired: bool = False, hosts: Sequence[str] = ("127.0.0.1", "localhost")
+    ) -> None:
         """Write the certificate and key of ``name`` to its files, in place of older ones."""
         # trustme expects local time without a zone.
         end = datetime.now() - timedelta(days=1) if expired else None  # noqa: DTZ005
-        issued = self.authority.issue_cert(
-            "127.0.0.1", "localhost", common_name=name, not_after=end
-        )
+        issued = self.authority.issue_cert(*hosts, common_name=name, not_after=end)
         issued.private_key_pem.write_to_path(str(self.folder / f"{name}.key"))
         issued.cert_chain_pems[0].write_to_path(str(self.folder / f"{name}.crt"))
 
