@@ -75,6 +75,7 @@ class DirectiveOptions(TypedDict, total=False):
     hidden: bool
     protected: bool
     sensitive: bool
+    is_path: bool
     deny_loading: bool
     has_effect: bool
 
@@ -92,6 +93,8 @@ class Directive:
     hidden        CONFIG GET returns it only for its exact name, not for a pattern
     protected     CONFIG SET may change it only as `enable-protected-configs` allows
     sensitive     the value is kept out of SLOWLOG and MONITOR
+    is_path       names a file or folder that the user provides or uses, rather than one that each
+                  server keeps for itself in `dir`
     deny_loading  CONFIG SET is refused while a dataset is being loaded
     multiple      takes any number of arguments; otherwise exactly one
     has_effect    if False, the value is accepted, kept and reported, but has no effect
@@ -105,6 +108,7 @@ class Directive:
         "help",
         "hidden",
         "has_effect",
+        "is_path",
         "multiple",
         "mutable",
         "name",
@@ -130,6 +134,7 @@ class Directive:
         hidden: bool = False,
         protected: bool = False,
         sensitive: bool = False,
+        is_path: bool = False,
         deny_loading: bool = False,
         multiple: bool = False,
         has_effect: bool = True,
@@ -144,6 +149,7 @@ class Directive:
         self.hidden = hidden
         self.protected = protected
         self.sensitive = sensitive
+        self.is_path = is_path
         self.deny_loading = deny_loading
         self.multiple = multiple
         self.has_effect = has_effect

@@ -8,7 +8,9 @@ from sentrio.node.protocol.ports import MAX_PORT
 
 def _file(name: str, help: str) -> Directive:
     """Return a directive for a file that CONFIG SET reloads even if the name is unchanged."""
-    return Text(name, "", help, absent_if_empty=True, volatile=True, scope=Scope.ENDPOINT)
+    return Text(
+        name, "", help, absent_if_empty=True, volatile=True, is_path=True, scope=Scope.ENDPOINT
+    )
 
 
 def _text(name: str, help: str, *, sensitive: bool = False) -> Directive:

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from difflib import get_close_matches
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -66,11 +67,31 @@ def parse_archive(_: click.Context, __: click.Parameter, value: str) -> str:
 
 def parse_directives(_: click.Context, __: click.Parameter, words: Sequence[str]) -> Sequence[str]:
     """Return the directives with absolute paths, since nodes run in their own folders."""
+    paths = {"--include", *(f"--{name}" for name in _list_path_directives(make_config()))}
     words = [
-        str(Path(word).absolute()) if option == "--include" and Path(word).exists() else word
+        str(Path(word).absolute()) if word and option.lower() in paths else word
         for option, word in zip(["", *words], words, strict=False)
     ]
     return tuple(resolve_module_options(words))
+
+
+def _list_path_directives(config: Config) -> list[str]:
+    return [directive.name for directive in config.directives() if directive.is_path]
+
+
+def _resolve_included_paths(config: Config, words: Sequence[str]) -> list[str]:
+    """Return directives that replace the relative paths in the files that ``words`` include.
+
+    A path starts in the current folder, as for a single server, or else beside an included file.
+    """
+    included = [word for option, word in pairwise(words) if option.lower() == "--include"]
+    folders = [Path.cwd(), *(Path(word).parent for word in included)]
+    resolved = []
+    for name in _list_path_directives(config):
+        if (text := config.text(name)) and not Path(text).is_absolute():
+            if found := [folder / text for folder in folders if (folder / text).exists()]:
+                resolved += [f"--{name}", str(found[0])]
+    return resolved
 
 
 def find_given(context: click.Context, options: Mapping[str, Any]) -> dict[str, Any]:
@@ -116,7 +137,8 @@ def make_plan(
     with suppress(ConfigFileError):  # the nodes report an invalid line when they start
         config = read_directives(["--cluster-databases", str(DATABASES), *plan.directives])
         check_applicable(config, plan)
-        plan = replace(plan, resolved=_list_inspected(config))
+        directives = (*plan.directives, *_resolve_included_paths(config, plan.directives))
+        plan = replace(plan, directives=directives, resolved=_list_inspected(config))
         if plan.router == ANY_PORT and "port" in config.loaded:
             plan = replace(plan, router=config.integer("port") or ANY_PORT)
     if plan.user and not plan.secret:
@@ -147,6 +169,11 @@ def check_applicable(config: Config, plan: ClusterPlan) -> None:
         raise click.UsageError(
             "The nodes cannot share one `dir`. Remove that directive from the included file, and "
             "name the cluster's folder with --dir."
+        )
+    if plan.nodes > 1 and not plan.router and Path(config.text("unixsocket")).is_absolute():
+        raise click.UsageError(
+            "The nodes cannot share one `unixsocket`. Remove that directive, or let a router listen "
+            "there with --router auto."
         )
     if "databases" in config.loaded and config.integer("databases") > config.integer(
         "cluster-databases"

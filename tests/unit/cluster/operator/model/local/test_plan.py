@@ -79,3 +79,27 @@ def test_directives_that_would_not_hold_are_refused(line: str) -> None:
 def test_the_router_has_as_many_databases_as_the_nodes() -> None:
     plan = ClusterPlan(3, 1, 7000, router=6379, directives=("--cluster-databases", "32"))
     assert find_directive(plan.router_words(), "databases") == "32"
+
+
+@pytest.mark.parametrize(
+    "name", ["aclfile", "ACLFILE", "tls-key-file", "tls-ca-cert-dir", "unixsocket", "include"]
+)
+def test_paths_start_in_the_folder_of_the_command(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    unchanged = "--logfile", "own.log", "--cluster-config-file", "own.conf", f"--{name}", ""
+    directives = up.make_context("up", [f"--{name}", "a*", *unchanged]).params["directives"]
+    assert directives == (f"--{name}", str(tmp_path / "a*"), *unchanged)
+
+
+def test_paths_in_an_included_file_are_found_beside_it(tmp_path: Path) -> None:
+    (tmp_path / "users.acl").touch()
+    plan = plan_with_file(tmp_path, "aclfile users.acl\n")
+    node = read_directives(plan.node_words(plan.addresses[0])[3:])
+    assert node.text("aclfile") == str(tmp_path / "users.acl")
+
+
+def test_nodes_cannot_share_a_unix_socket() -> None:
+    with pytest.raises(click.UsageError, match="--router"):
+        check_applicable(read_directives(["--unixsocket", "/r.sock"]), ClusterPlan(3, 1, 7000))
