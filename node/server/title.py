@@ -62,18 +62,18 @@ class Title:
         """Set the process title, if `set-proc-title` is on. A child process passes its own name."""
         if not self._config.boolean("set-proc-title"):
             return
-        _set_title(self.describe(name))
+        set_title(self.describe(name))
 
 
 if sys.platform == "darwin":
 
-    def _set_title(title: str) -> None:
+    def set_title(title: str) -> None:
         """Do nothing, because processes on macOS have no titles."""
 
 else:
     import setproctitle
 
-    def _set_title(title: str) -> None:
+    def set_title(title: str) -> None:
         """Set the title, and the name of the main thread, which `pgrep` and `top` use."""
         # The title overwrites the command line in memory. It also overwrites the environment that
         # /proc/PID/environ shows, unless SPT_NOENV is set when the first title is set.

@@ -255,6 +255,26 @@ def test_one_shard_with_a_password(tmp_path: Path) -> None:
         assert run.end() == 0
 
 
+@pytest.mark.skipif(sys.platform == "darwin", reason="processes on macOS have no titles")
+def test_no_command_line_shows_a_secret(tmp_path: Path) -> None:
+    port = free_port_range(NODES)
+    words = ["--password", "sesame 1", "--protected-control", "no", "--set-proc-title", "no"]
+    words += ["--tls-key-file-pass", "sesame 2", "--", "--user", "shop", "on", ">sesame3", "+ping"]
+    with up(port, tmp_path / "cluster", *SMALL, *words, "--hz", "20") as run:
+        run.wait_for("For a prompt")
+        command = psutil.Process(run.process.pid)
+        lines = [" ".join(each.cmdline()) for each in (command, *command.children(recursive=True))]
+        assert len(lines) >= 6  # `up`, the supervisor, two nodes, the sentinel and the router
+        assert [line for line in lines if "sesame" in line] == []
+        with Client(("127.0.0.1", port)) as client:
+            assert client("AUTH", "sesame 1") == OK
+            assert client("CONFIG", "GET", "hz") == [b"hz", b"20"]
+            assert client("AUTH", "shop", "sesame3") == OK
+        files = [path for path in tmp_path.rglob("*.conf") if "sesame" in path.read_text()]
+        assert {path.stat().st_mode & 0o77 for path in files} == {0}
+        assert run.end() == 0
+
+
 @pytest.mark.long
 def test_a_new_password_keeps_the_users_in_the_catalog(tmp_path: Path) -> None:
     port = free_port_range(NODES)

@@ -44,6 +44,7 @@ from sentrio.cluster.operator.model.local.plan import (
     SENTINELS,
 )
 from sentrio.cluster.operator.model.remedies import add_option
+from sentrio.cluster.operator.up.concealment import find_first_secret
 from sentrio.cluster.operator.up.foreground import Foreground, await_result
 from sentrio.cluster.operator.up.kind import check_kind
 from sentrio.cluster.operator.up.launch import launch
@@ -66,6 +67,7 @@ from sentrio.cluster.operator.up.saved_options import (
 from sentrio.cluster.operator.up.supervisor import NOT_READY
 from sentrio.help import CliCommand
 from sentrio.node.protocol.ports import MAX_PORT
+from sentrio.node.server.title import set_title
 from sentrio.node.system.compilation import explain_fallback
 
 
@@ -259,6 +261,9 @@ def up(
         report = partial(click.echo, err=True)
         context.exit(run_reporting_errors(partial(trio.run, print_url, folder), report))
     given = find_given(context, options)
+    if "secret" in given or find_first_secret(options["directives"]) is not None:
+        # The supervisor is forked from this process, and would show its command line, too.
+        set_title(f"sentrio up{describe_folder(folder)}")
     if unset:
         given["unset"] = unset
     printed: list[object] = []

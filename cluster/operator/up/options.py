@@ -172,8 +172,8 @@ def check_applicable(config: Config, plan: ClusterPlan) -> None:
         )
     if plan.nodes > 1 and not plan.router and Path(config.text("unixsocket")).is_absolute():
         raise click.UsageError(
-            "The nodes cannot share one `unixsocket`. Remove that directive, or let a router listen "
-            "there with --router auto."
+            "The nodes cannot share one `unixsocket`. Remove that directive, or let a router "
+            "listen there with --router auto."
         )
     if "databases" in config.loaded and config.integer("databases") > config.integer(
         "cluster-databases"

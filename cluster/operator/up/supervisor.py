@@ -50,6 +50,7 @@ from sentrio.cluster.operator.model.local.plan import (
     ClusterPlan,
 )
 from sentrio.cluster.operator.model.node_pool import NodePool, pause_polling
+from sentrio.cluster.operator.up.concealment import conceal_secrets
 from sentrio.cluster.operator.up.formation import form, reconcile
 from sentrio.cluster.operator.up.ports import claim_ports
 from sentrio.cluster.operator.up.processes import (
@@ -365,7 +366,9 @@ class ClusterSupervisor:
         if plan.console:
             folder, address = self.folder.absolute(), Address(LOOPBACK, plan.console)
             self._consoles.append(
-                self._start(plan.console_words(folder), folder / CONSOLE_HOME, address)
+                self._start(
+                    plan.console_words(folder), folder / CONSOLE_HOME, address, has_directives=False
+                )
             )
         await self.await_answers(self.routers)
         self.state = "running"
@@ -416,7 +419,9 @@ class ClusterSupervisor:
         else:
             self.log(f"Warning: the archive is not current yet. See {archiver.folder / LOG_NAME}")
 
-    def _start(self, words: Sequence[str], home: Path, address: Address) -> ManagedProcess:
+    def _start(
+        self, words: Sequence[str], home: Path, address: Address, *, has_directives: bool = True
+    ) -> ManagedProcess:
         changes = node_home(self.folder, self.plan.addresses[0]) / CREDENTIALS_NAME
         try:
             # A new server's command line has the credentials from before any password change. Give
@@ -424,7 +429,9 @@ class ClusterSupervisor:
             if changes.exists() and not (home / CREDENTIALS_NAME).exists():
                 home.mkdir(parents=True, exist_ok=True)
                 replace_file(str(home / CREDENTIALS_NAME), changes.read_bytes(), 0o600)
-            process = start(words, home, address)
+            process = start(
+                conceal_secrets(words, home) if has_directives else words, home, address
+            )
         except OSError as error:
             raise Failed(f"Cannot start {words[0]}: {error.strerror}") from None
         self.log(f"{address} started (process {process.pid}, folder {home})")

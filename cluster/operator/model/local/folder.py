@@ -9,6 +9,7 @@
 | `up.log` | the supervisor's log |
 | `secret.conf` | the generated `cluster-secret`, if the cluster has a password |
 | `7001`, `sentinel-27001` ... | the folders of the nodes and sentinels, by port |
+| `*/arguments.conf` | the part of a server's command line that has secrets |
 | `router`, `console`, `archiver` | the folders of these processes |
 | `backups` | the backups that were taken in the console |
 """
