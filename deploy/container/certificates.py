@@ -17,7 +17,7 @@ def main(folder: Path, hosts: list[str]) -> None:
     if (folder / "ca.crt").exists():
         return
     issuer = authority.create_authority("Sentrio")
-    names = [*hosts, *LOCAL_HOSTS]
+    names = list(dict.fromkeys([*hosts, *LOCAL_HOSTS]))
     issued = authority.issue_certificate(issuer, "server", names, authority.AUTHORITY_DAYS)
     key = folder / "tls.key"
     key.touch(mode=0o600)

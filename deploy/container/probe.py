@@ -6,11 +6,24 @@ import socket
 import sys
 
 
+def connect() -> socket.socket:
+    """Return a connection to the server's HTTP port. Raises OSError."""
+    address = ("127.0.0.1", int(os.environ.get("METRICS_PORT", "9121")))
+    connection = socket.create_connection(address, 2.0)
+    if not os.environ.get("PROBE_TLS"):
+        return connection
+    import ssl  # slow to import, and most probes do not need it
+
+    # The probe sends no secret, and an operator's own certificate need not name this address.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context.wrap_socket(connection)
+
+
 def ask(path: str) -> tuple[bool, str]:
     """Return whether the status is 200, and the body. Raises OSError."""
-    address = ("127.0.0.1", int(os.environ.get("METRICS_PORT", "9121")))
     answer = b""
-    with socket.create_connection(address, 2.0) as connection:
+    with connect() as connection:
         connection.sendall(f"GET {path} HTTP/1.0\r\n\r\n".encode())
         while part := connection.recv(4096):
             answer += part

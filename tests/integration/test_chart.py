@@ -300,6 +300,14 @@ def test_a_node_forgets_what_config_rewrite_has_saved(tmp_path: Path) -> None:
     assert "user shop" not in (tmp_path / "sentrio.conf").read_text()
 
 
+@pytest.mark.parametrize(("has_tls", "scheme"), [(False, "HTTP"), (True, "HTTPS")])
+def test_the_console_is_probed_with_its_scheme(has_tls: bool, scheme: str) -> None:
+    pod = render(tls={"enabled": has_tls})["Deployment/shop-sentrio-console"]["spec"]["template"]
+    (container,) = pod["spec"]["containers"]
+    assert container["readinessProbe"]["httpGet"]["scheme"] == scheme
+    assert ({"name": "TLS", "value": "/tls"} in container["env"]) == has_tls
+
+
 def test_one_value_starts_the_archiver() -> None:
     assert not [name for name in render() if "archiver" in name]
     objects = render(archive={"url": "s3://backups/shop"})

@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import signal
+import ssl
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from sentrio.testing import Cluster, SentinelProcess, free_port, scale_timeout, wait_until
+from tests.conftest import StartServer
 from tests.support.checkout.installation import ROOT
 from tests.support.checkout.pages import list_command_lines
 from tests.support.clients.scraping import find, http_get, scrape
@@ -27,6 +29,7 @@ from tests.support.machines.containers import (
     read_compose,
     record,
 )
+from tests.support.operator.consoles import Visitor
 
 KEYS = 60
 
@@ -486,5 +489,37 @@ def test_the_console_waits_for_its_nodes(containers: Containers) -> None:
             containers.form(0)
             wait_until(lambda: "Healthy" in http_get(port, "/")[1], "the console")
             assert containers.programs.run("ready", METRICS_PORT=str(port)).returncode == 0
+        finally:
+            console.terminate()
+
+
+def test_the_console_has_the_certificate_of_the_deployment(
+    start_node: StartServer, tmp_path: Path
+) -> None:
+    programs, node_port, port = Programs(), free_port(), free_port()
+    assert programs.run("certificates", TLS=str(tmp_path)).returncode == 0
+    start_node(
+        *("--tls-port", str(node_port), "--tls-ca-cert-file", str(tmp_path / "ca.crt")),
+        *(
+            "--tls-cert-file",
+            str(tmp_path / "tls.crt"),
+            "--tls-key-file",
+            str(tmp_path / "tls.key"),
+        ),
+    )
+    service = read_compose(["docker-compose.yml", "deploy/compose-tls.yml"])["services"]["console"]
+    variables = {name: str(value) for name, value in service["environment"].items() if value}
+    variables |= {
+        "TLS": str(tmp_path),
+        "METRICS_PORT": str(port),
+        "NODES": f"127.0.0.1:{node_port}",
+    }
+    words = [CONTAINER / "sentrio-container", "console", "--bind", "127.0.0.1", "--port", str(port)]
+    with subprocess.Popen(words, env=programs.environment(**variables)) as console:
+        try:
+            wait_until(lambda: programs.run("ready", **variables).returncode == 0, "the console")
+            trust = ssl.create_default_context(cafile=tmp_path / "ca.crt")
+            with Visitor(f"https://localhost:{port}/", verify=trust) as visitor:
+                assert visitor.get("/").status_code == 200
         finally:
             console.terminate()

@@ -8,6 +8,7 @@ import os
 import pty
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import termios
@@ -30,10 +31,18 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.login import Credentials
 from sentrio.node.system.compilation import explain_fallback
 from sentrio.node.system.network import SystemNetwork
-from sentrio.testing import SENTRIO, ServerProcess, free_port_range, scale_timeout, wait_until
+from sentrio.testing import (
+    SENTRIO,
+    ServerProcess,
+    free_port,
+    free_port_range,
+    scale_timeout,
+    wait_until,
+)
 from sentrio.testing.ports import is_free
 from tests.support.clients.wire import OK, Client, Error, info
 from tests.support.deployments.sentinels import fields
+from tests.support.operator.consoles import Visitor
 from tests.support.operator.local_clusters import LIMIT, up, up_words
 
 NODES = 6
@@ -272,6 +281,20 @@ def test_no_command_line_shows_a_secret(tmp_path: Path) -> None:
             assert client("AUTH", "shop", "sesame3") == OK
         files = [path for path in tmp_path.rglob("*.conf") if "sesame" in path.read_text()]
         assert {path.stat().st_mode & 0o77 for path in files} == {0}
+        assert run.end() == 0
+
+
+def test_the_console_has_the_certificate_of_the_cluster(tmp_path: Path) -> None:
+    folder, port = tmp_path / "cluster", free_port()
+    words = "--shards", "1", "--replicas", "0", "--sentinels", "1", "--router", "no", "--tls"
+    with up("auto", folder, *words, "--console", str(port), "--password", "sesame") as run:
+        run.wait_for("In a browser: ")
+        url = f"https://127.0.0.1:{port}/"
+        assert url in run.output
+        trust = ssl.create_default_context(cafile=folder / "tls" / "ca.crt")
+        with Visitor(url, verify=trust) as visitor:
+            visitor.log_in("default", "sesame")
+            assert [cookie.secure for cookie in visitor.cookies.jar] == [True]
         assert run.end() == 0
 
 

@@ -17,7 +17,7 @@ from sentrio.node.system.replacement import replace_file
 LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
 FOLDER: Final = "tls"
 AUTHORITY: Final = "ca.crt"
-# The paths are relative to the folder of a node or sentinel.
+# The paths are relative to the folder of a node, a sentinel or the console.
 DIRECTIVES: Final = {
     "tls-cert-file": f"../{FOLDER}/server.crt",
     "tls-key-file": f"../{FOLDER}/server.key",

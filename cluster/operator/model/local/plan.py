@@ -228,11 +228,15 @@ class ClusterPlan:
     @property
     def console_url(self) -> str:
         """The address of the console for a browser."""
-        return f"http://{LOOPBACK}:{self.console}/"
+        return f"http{'s' if self.tls else ''}://{LOOPBACK}:{self.console}/"
 
     def console_words(self, folder: Path) -> list[str]:
         """Return the command line of the console for the cluster in ``folder``."""
-        return [*PROGRAM, "console", "--playground", f"--dir={folder}", f"--port={self.console}"]
+        words = [*PROGRAM, "console", "--playground", f"--dir={folder}", f"--port={self.console}"]
+        if self.tls:
+            words += ["--https-cert", DIRECTIVES["tls-cert-file"]]
+            words += ["--https-key", DIRECTIVES["tls-key-file"]]
+        return words
 
     def archiver_words(self, folder: Path) -> list[str]:
         """Return the command line of the archiver for the cluster in ``folder``."""

@@ -40,7 +40,7 @@ spec:
   commonName: {{ $name }}
   dnsNames:
     - localhost
-    {{- range list $name (printf "%s-cluster" $name) }}
+    {{- range list $name (printf "%s-cluster" $name) (printf "%s-console" $name) }}
     - {{ . }}
     - {{ . }}.{{ $.Release.Namespace }}
     - {{ . }}.{{ $.Release.Namespace }}.svc

@@ -29,7 +29,7 @@ spec:
             - {name: http, containerPort: 8379}
           # It listens once it has reached the cluster.
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: /readyz, port: http, scheme: {{ ternary "HTTPS" "HTTP" .Values.tls.enabled }}}
             periodSeconds: 5
           {{- include "sentrio.container" (list . "console" .Values.console.resources) | nindent 10 }}
             # Any pod that is ready, whatever the cluster's size and addresses.
@@ -44,5 +44,5 @@ spec:
   selector:
     {{- $labels | nindent 4 }}
   ports:
-    - {name: http, port: 8379, targetPort: http}
+    - {name: http, port: 8379, targetPort: http, appProtocol: {{ ternary "https" "http" .Values.tls.enabled }}}
 {{- end }}
