@@ -6,8 +6,9 @@
 #   http://127.0.0.1:8379                                 (the console, in a browser)
 #   docker-compose exec node-1 sentrio cluster check node-1:7001
 #
-# The settings are in .env. docs/how-to/docker-compose.md says more. Clients in containers are redirected to the
-# containers' addresses, and all others to the published ports.
+# The settings go into .env, a copy of .env.example. docs/how-to/docker-compose.md says more.
+# Clients in containers are redirected to the containers' addresses, and all others to the published
+# ports.
 
 # Only node-1 builds the image, because builds of the same tag at the same time can fail. The other
 # services use that image, and must not look for one of the same name in a registry.
@@ -42,6 +43,7 @@ x-node: &node
 
 x-access: &access
   PASSWORD: ${PASSWORD:-}
+  PUBLISH_ADDRESS: ${PUBLISH_ADDRESS:-127.0.0.1}
   CLUSTER_SECRET: ${CLUSTER_SECRET:-}
   PREVIOUS_CLUSTER_SECRET: ${PREVIOUS_CLUSTER_SECRET:-}
   PROTECTED_CONTROL: ${PROTECTED_CONTROL:-yes}

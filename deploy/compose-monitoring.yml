@@ -3,6 +3,7 @@
 #   docker-compose -f docker-compose.yml -f deploy/compose-monitoring.yml up -d
 #
 # Grafana is at http://127.0.0.1:3000 (admin, admin), Prometheus at http://127.0.0.1:9090.
+# Neither has a secret password, so they ignore PUBLISH_ADDRESS.
 
 services:
   prometheus:
@@ -10,7 +11,7 @@ services:
     restart: unless-stopped
     networks: [cluster]
     mem_limit: 512m
-    ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:9090:9090"]
+    ports: ["127.0.0.1:9090:9090"]
     volumes:
       - ./deploy/prometheus.yml:/etc/prometheus/prometheus.yml:ro
       - ./deploy/alerts.yml:/etc/prometheus/alerts.yml:ro
@@ -21,7 +22,7 @@ services:
     restart: unless-stopped
     networks: [cluster]
     mem_limit: 256m
-    ports: ["${PUBLISH_ADDRESS:-127.0.0.1}:3000:3000"]
+    ports: ["127.0.0.1:3000:3000"]
     volumes:
       - ./deploy/grafana/datasources.yml:/etc/grafana/provisioning/datasources/sentrio.yml:ro
       - ./deploy/grafana/dashboards.yml:/etc/grafana/provisioning/dashboards/sentrio.yml:ro

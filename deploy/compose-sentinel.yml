@@ -1,6 +1,6 @@
 # One master, two replicas and three sentinels, without cluster mode:
 #
-#   docker-compose --env-file .env -f deploy/compose-sentinel.yml up -d
+#   docker-compose -f deploy/compose-sentinel.yml up -d   (add --env-file .env if you have one)
 #
 # The servers know each other by host names, since addresses can change. Clients in containers get these
 # names from the sentinels, and all others the published ports on this machine.
@@ -35,6 +35,7 @@ x-node: &node
 
 x-access: &access
   PASSWORD: ${PASSWORD:-}
+  PUBLISH_ADDRESS: ${PUBLISH_ADDRESS:-127.0.0.1}
   CLUSTER_SECRET: ${CLUSTER_SECRET:-}
   PREVIOUS_CLUSTER_SECRET: ${PREVIOUS_CLUSTER_SECRET:-}
   PROTECTED_CONTROL: ${PROTECTED_CONTROL:-yes}

@@ -33,8 +33,8 @@ COMPOSE_FILES: Final = (
 
 
 def read_settings() -> dict[str, str]:
-    """Return the variables that .env sets."""
-    lines = (ROOT / ".env").read_text().splitlines()
+    """Return the variables that .env.example sets."""
+    lines = (ROOT / ".env.example").read_text().splitlines()
     return dict(line.split("=", 1) for line in lines if line and not line.startswith("#"))
 
 

@@ -212,7 +212,7 @@ def test_the_archiver_follows_the_nodes(tmp_path: Path) -> None:
 def test_one_setting_starts_the_archiver(archive: str) -> None:
     compose = require_fetched(locate(CLIENTS["docker-compose"]))
     done = subprocess.run(
-        [compose, "config", "--services"],
+        [compose, "--env-file", ".env.example", "config", "--services"],
         cwd=ROOT,
         env={**os.environ, "ARCHIVE": archive},
         capture_output=True,
@@ -237,7 +237,7 @@ def test_nodes_are_the_same_everywhere(names: tuple[str, ...]) -> None:
 
 @files
 def test_settings_are_in_the_env_file(names: tuple[str, ...]) -> None:
-    """Each variable has the same default everywhere, which is that of .env."""
+    """Each variable has the same default everywhere, which is that of .env.example."""
     settings = read_settings()
     own = {"COMPOSE_PROJECT_NAME", "CHAOS_IMAGE", "CHAOS_SEED", "CHAOS_EVERY", "CHAOS_DOWN"}
     own |= {"PROMETHEUS_IMAGE", "GRAFANA_IMAGE"}
@@ -245,6 +245,25 @@ def test_settings_are_in_the_env_file(names: tuple[str, ...]) -> None:
         for match in VARIABLE.finditer((ROOT / name).read_text()):
             if match[1] not in own:
                 assert settings[match[1]] == (match[2] or ""), match[0]
+
+
+def test_the_file_with_the_secrets_is_not_tracked() -> None:
+    assert "/.env" in (ROOT / ".gitignore").read_text().split()
+
+
+@files
+@pytest.mark.parametrize("address", ["0.0.0.0", "[::]", "192.168.0.7"])
+def test_nothing_is_published_beyond_loopback_without_a_password(
+    names: tuple[str, ...], address: str, tmp_path: Path
+) -> None:
+    programs = Programs(recorded=True)
+    for name, service in read_compose(names, {"PUBLISH_ADDRESS": address})["services"].items():
+        if any(not port.startswith("127.0.0.1:") for port in service.get("ports", ())):
+            variables = {key: str(value or "") for key, value in service["environment"].items()}
+            done = programs.run(*service["command"].split(), **variables, DATA=str(tmp_path))
+            assert (done.returncode, done.stdout) == (2, ""), name
+            assert "Set PASSWORD" in done.stderr
+    assert record(["node"], {"PUBLISH_ADDRESS": address, "PASSWORD": "sesame"})
 
 
 @files
@@ -260,7 +279,7 @@ def test_compose_accepts_the_files(names: tuple[str, ...]) -> None:
         tried = True
         options = [word for name in names for word in ("-f", name)]
         done = subprocess.run(
-            [*command, "--env-file", ".env", *options, "config", "-q"],
+            [*command, "--env-file", ".env.example", *options, "config", "-q"],
             cwd=ROOT,
             capture_output=True,
             text=True,
