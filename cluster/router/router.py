@@ -101,6 +101,7 @@ class Router(Component):
         handlers: Handlers = {}
         broadcasting = Broadcasting(dispatcher, self.discovery, broadcasts, self._start)
         broadcasting.reply_filters[b"config|resetstat"] = self._reset_statistics
+        broadcasting.user_filters[b"info"] = self._info.adapt_to_user
         self._subscriptions = Subscriptions(server, handlers, dispatcher)
         logins = Logins(handlers, dispatcher, auth_gate, self._subscriptions.note_login)
         self.rights = Rights(server, dispatcher, broadcasting)

@@ -6,17 +6,22 @@ Each field's declaration says whose values count, and how they are merged
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.router.encoded import read_text, write_text
+from sentrio.cluster.router.execution.key_patterns import FIELD_PREFIX
+from sentrio.node.acl.selector import READ
 from sentrio.node.engine.component import find_component
 from sentrio.node.module_api.component import Modules
+from sentrio.node.protocol.replies import ERROR
 from sentrio.node.services.diagnostics.info import Information
 from sentrio.node.telemetry.catalogue import FIELDS, SECTION_FIELDS
 from sentrio.node.telemetry.fields import InfoField, Reporter, Values
 
 if TYPE_CHECKING:
+    from sentrio.cluster.router.client import Client
     from sentrio.node.engine.engine import Engine
 
 # Parsed INFO replies: section name -> field name -> the value from each server that has the field.
@@ -25,6 +30,7 @@ Sections = dict[str, Values]
 NodeCounts = dict[str, dict[str, int]]
 
 ROUTER_SECTION: Final = "Router"
+KEY_PATTERNS: Final = re.compile(rb"(?m)^%b.*\n" % FIELD_PREFIX.encode())
 DEFAULT_REQUESTS: Final = frozenset((b"default", b"all", b"everything"))
 # The sections that come from the router alone. They are appended after the merged sections.
 ADDED_SECTIONS: Final = ("TLS", ROUTER_SECTION)
@@ -61,7 +67,21 @@ class RouterInfo:
             sections.pop(title, None)
             if title in own and requests & {title.lower().encode(), *DEFAULT_REQUESTS}:
                 sections[title] = {}
-        return write_text(self._format_with_own(sections, own), parts[0])
+        return write_text(KEY_PATTERNS.sub(b"", self._format_with_own(sections, own)), parts[0])
+
+    def adapt_to_user(self, client: Client, wire: bytes) -> bytes:
+        """Return a reply to INFO with key patterns only if the client's user may read all keys.
+
+        :meth:`merge` leaves them out, since its result also reaches transactions and scripts.
+        """
+        if wire[0] == ERROR:
+            return wire
+        text = KEY_PATTERNS.sub(b"", read_text(wire))
+        if f"# {ROUTER_SECTION}\r\n".encode() in text and _may_read_all_keys(client):
+            own = self.totals or parse_sections(self.print([ROUTER_SECTION]))
+            lines = self._format_with_own({ROUTER_SECTION: {}}, own)
+            text += b"".join(KEY_PATTERNS.findall(lines))  # that section is the last one
+        return write_text(text, wire)
 
     def insert_own(self, wire: bytes) -> bytes:
         """Return an encoded reply to INFO with the router's current figures."""
@@ -132,6 +152,14 @@ class RouterInfo:
         """Return sections of this process's own INFO."""
         information = find_component(self._engine.components, Information)
         return information.print([title.lower() for title in titles])
+
+
+def _may_read_all_keys(client: Client) -> bool:
+    user = client.confirmed_user
+    return client.login.is_operator or (
+        user is not None
+        and any(each.databases is None and each.allows_all_keys(READ) for each in user.selectors)
+    )
 
 
 def parse_sections(text: bytes) -> Sections:

@@ -70,6 +70,7 @@ class Broadcasting:
 
     - ``reply_filters`` take the arguments and the merged reply, and return the client's reply.
     - ``relays`` then take the client, too, and involve the router's other processes.
+    - ``user_filters`` take the client and the final reply, and adapt it to what the user may see.
     - ``observers`` get the client, the arguments and the merged reply, once the reply is queued.
     - ``own_parts`` return the router's own contribution, which is merged with the nodes' replies.
     """
@@ -86,6 +87,7 @@ class Broadcasting:
         self.own_parts: dict[bytes, Callable[[Client, list[bytes]], bytes]] = {}
         self.reply_filters: dict[bytes, Callable[[list[bytes], bytes], bytes]] = {}
         self.relays: dict[bytes, Callable[[Client, list[bytes], bytes], Awaitable[bytes]]] = {}
+        self.user_filters: dict[bytes, Callable[[Client, bytes], bytes]] = {}
         self._dispatcher = dispatcher
         self._discovery = discovery
         self._start = start
@@ -105,9 +107,7 @@ class Broadcasting:
         return NO_REPLY
 
     def answer_locally(self, client: Client, call: Call, reply: Reply) -> Reply:
-        """Answer a request without the nodes. Return ``reply``, or NO_REPLY if it is relayed."""
-        if call.command.name not in self.relays:
-            return reply
+        """Answer a request without the nodes, but with its callbacks. Return NO_REPLY."""
         wire = encode(reply, client.session.protocol)
         self._reply(_Broadcast(client, call, *client.add(), 0, False), wire)
         return NO_REPLY
@@ -278,6 +278,9 @@ class Broadcasting:
                 replies[at] = self.reply_filters[command.name](argv, merged[at])
 
         def reply() -> None:
+            for at, (command, _) in requests.items():
+                if command.name in self.user_filters:
+                    replies[at] = self.user_filters[command.name](client, replies[at])
             fulfill(replies)
             for at, (command, argv) in requests.items():
                 if command.name in self.observers:
