@@ -77,7 +77,7 @@ def _list_managed_commands(engine: Engine, node: NodeComponents) -> list[Compone
     return [
         CatalogCommands(engine, None),
         CompletionCommands(engine, None, None),
-        SessionCommands(engine, node.tracking, None),
+        SessionCommands(engine, node.tracking, node.access.log, None),
         CoverageCommand(engine, None),
         SettingsCommand(engine, None),
         FeedCommand(engine, None),

@@ -65,7 +65,7 @@ def install_managed(server: Server, node: NodeComponents) -> list[Component]:
         SlotReturns(server, cluster),
         DirectClients(cluster, node.pubsub),
         CompletionCommands(engine, cluster, completions),
-        SessionCommands(engine, node.tracking, cluster.transactions.workspace),
+        SessionCommands(engine, node.tracking, node.access.log, cluster.transactions.workspace),
         CoverageCommand(engine, cluster),
         RoutedScans(engine, cluster),
         cluster.sharing,

@@ -27,6 +27,7 @@ from sentrio.cluster.router.sessions.blocking.routing import BlockingRouter
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
 from sentrio.cluster.router.sessions.caching import Caching
 from sentrio.cluster.router.sessions.cross_slot import CrossSlotRequests
+from sentrio.cluster.router.sessions.denials import DenialReporter
 from sentrio.cluster.router.sessions.guard import RouterGuard
 from sentrio.cluster.router.sessions.logins import Logins
 from sentrio.cluster.router.sessions.module_commands import KeylessModuleRouter
@@ -105,6 +106,8 @@ class Router(Component):
         self._subscriptions = Subscriptions(server, handlers, dispatcher)
         logins = Logins(handlers, dispatcher, auth_gate, self._subscriptions.note_login)
         self.rights = Rights(server, dispatcher, broadcasting)
+        denials = DenialReporter(server, dispatcher)
+        server.engine.observers.forwarded_errors.append(denials.note_error)
         cross_slot = CrossSlotRequests(self.coordination, scripts, broadcasting)
         transactions = TransactionRouter(handlers, cross_slot, broadcasting)
         self._watches = transactions.watches

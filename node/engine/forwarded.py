@@ -64,6 +64,8 @@ class ForwardedCall:
         self.discard()
         if len(wire) > 0 and wire[0] == ERROR:
             engine.statistics.count_error(wire[1:-2])
+            for observer in engine.observers.forwarded_errors:
+                observer(session, command, argv, wire)
             if wire.startswith(REJECTIONS):
                 command.rejected += 1
                 return

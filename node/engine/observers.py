@@ -36,6 +36,7 @@ class EngineObservers:
         "commands",
         "reads",
         "denials",
+        "forwarded_errors",
         "import_errors",
         "flushes",
         "stalls",
@@ -49,6 +50,8 @@ class EngineObservers:
         self.reads: list[CommandObserver] = []
         # Called for each ACL denial, with the ACL LOG context: toplevel, multi, lua or module.
         self.denials: list[Callable[[Session, Denial, bytes], None]] = []
+        # Called in a router for each forwarded request that has failed, with the encoded error.
+        self.forwarded_errors: list[Callable[[Session, Command, list[bytes], bytes], None]] = []
         # Called for each error reply to a session with GATE_IMPORT (an incoming slot migration).
         self.import_errors: list[Callable[[Session, Error], None]] = []
         # Called before FLUSHDB or FLUSHALL, with the databases that will be emptied.

@@ -23,6 +23,7 @@ from sentrio.node.keyspace.watches import WatchedKeys
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import convert_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
+from sentrio.node.services.access.log import AclLog
 from sentrio.node.services.tracking.commands import Tracking
 
 GROUP: Final = Group("cluster")
@@ -33,9 +34,12 @@ NOT_BEGUN: Final = b"ERR This connection is not a router's. Send CLUSTER IMPERSO
 class SessionCommands(Component):
     """Implements CLUSTER IMPERSONATE and SESSIONS. ``workspace`` is None on an unmanaged node."""
 
-    def __init__(self, engine: Engine, tracking: Tracking, workspace: Workspace | None) -> None:
+    def __init__(
+        self, engine: Engine, tracking: Tracking, acl_log: AclLog, workspace: Workspace | None
+    ) -> None:
         super().__init__(engine)
         self._tracking = tracking
+        self._acl_log = acl_log
         self._is_managed = workspace is not None
         # The watches of routers' clients by their IDs, each with the connection that has set it.
         self._watches: dict[bytes, tuple[Session, WatchedKeys]] = {}
@@ -145,11 +149,14 @@ class SessionCommands(Component):
         "admin " + FLAGS,
         since="8.8.0",
         complexity="O(N) for N arguments",
-        summary="Ends the watches of a router's clients, or changes the prefixes that they track.",
+        summary="Reports the ended watches, tracked prefixes and denials of a router's clients.",
         doc_flags=("syscmd",),
     )
     def update(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """Execute ``UNWATCH watch ...``, ``FOLLOW prefix ...`` or ``UNFOLLOW prefix ...``."""
+        """Execute ``UNWATCH watch ...``, ``FOLLOW prefix ...`` or ``UNFOLLOW prefix ...``.
+
+        ``DENIED user client-info word ...`` names the client of an entry in ACL LOG.
+        """
         if ctx.impersonation is None:
             raise ReplyError(NOT_BEGUN) if self._is_managed else refuse_unmanaged(self.engine)
         word = argv[2].upper()
@@ -157,6 +164,8 @@ class SessionCommands(Component):
             self._unwatch(argv[3:])
         elif word in (b"FOLLOW", b"UNFOLLOW"):
             self._tracking.follow_for_router(ctx, argv[3:], word == b"FOLLOW")
+        elif word == b"DENIED" and len(argv) > 4:
+            self._acl_log.name_client(ctx.now, argv[3], argv[4], argv[5:])
         else:
             raise ReplyError(SYNTAX_ERROR)
         return OK

@@ -4,6 +4,7 @@
 forward or postpone the request through its :class:`..client.Client`.
 
 - :mod:`.auth_gate`, :mod:`.logins` and :mod:`.rights`: passwords, identities and the ACL.
+- :mod:`.denials`: the clients in the ACL LOG of the nodes.
 - :mod:`.cross_slot` and :mod:`.transactions`: requests with keys in several slots, and MULTI.
 - :mod:`.watches`: WATCH.
 - :mod:`.broadcasting` and :mod:`.scans`: requests for all masters, at once or in turn.

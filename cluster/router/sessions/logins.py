@@ -156,7 +156,7 @@ class Logins:
         """Log in first if HELLO has credentials. The engine does the rest."""
         argv = call.argv
         client.has_current_identity = False
-        at = _find_credentials(argv)
+        at = find_credentials(argv)
         if not at or parse_integer(argv[1]) not in (2, 3):
             return None
         return self._log_in(client, call, argv[at + 1], argv[at + 2])
@@ -202,7 +202,7 @@ def _finish_select(client: Client, wait: Wait, index: int, wire: bytes) -> None:
         session.engine.blocking.end(wait, Encoded(wire))
 
 
-def _find_credentials(argv: list[bytes]) -> int:
+def find_credentials(argv: list[bytes]) -> int:
     """Return the position of HELLO's AUTH option, or 0 if there is none."""
     args = ArgumentCursor(argv, 2)
     while args.remaining() >= 3:
@@ -216,5 +216,5 @@ def _find_credentials(argv: list[bytes]) -> int:
 
 def _without_credentials(argv: list[bytes]) -> list[bytes] | None:
     """Return HELLO without its credentials, or None if it has none."""
-    at = _find_credentials(argv)
+    at = find_credentials(argv)
     return argv[:at] + argv[at + 3 :] if at else None

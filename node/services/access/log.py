@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.user import CHANNEL, COMMAND, DATABASE, KEY, Denial
 from sentrio.node.engine.arguments import integer, subcommand_error
+from sentrio.node.engine.proxies import serves_router
 from sentrio.node.protocol.resp import OK, Map, Reply
 from sentrio.node.services.clients.description import describe
 
@@ -25,6 +26,9 @@ MAX_MERGE_CANDIDATES: Final = 10
 # the log outlasts the connection.
 MAX_FIELD_BYTES: Final = 4096
 DEFAULT_LOG_COUNT: Final = 10
+# A router reports the client of a denied request within this time, with this much of each word.
+MAX_REPORT_DELAY_MS: Final = 5000
+MAX_REPORTED_WORD_BYTES: Final = 256
 
 REASONS: Final = {COMMAND: b"command", KEY: b"key", CHANNEL: b"channel", DATABASE: b"database"}
 COUNTERS: Final = {
@@ -38,7 +42,7 @@ COUNTERS: Final = {
 class AclLogEntry:
     """One or more denials that differ only in time and client."""
 
-    __slots__ = ("id", "identity", "count", "created", "updated", "client")
+    __slots__ = ("id", "identity", "count", "created", "updated", "client", "lacks_client")
 
     def __init__(self, id: int, identity: tuple[bytes, ...], now: int, client: bytes) -> None:
         self.id = id
@@ -47,6 +51,7 @@ class AclLogEntry:
         self.created = now  # Unix milliseconds
         self.updated = now
         self.client = client  # the line of CLIENT LIST for the last client
+        self.lacks_client = False  # the last denial came through a router, which knows the client
 
     def describe(self, now: int) -> Reply:
         """Return the entry in the format of ACL LOG."""
@@ -92,7 +97,28 @@ class AclLog:
             self._counts[reason] += 1
         client = describe(session.caller or session, self._loop)[:MAX_FIELD_BYTES]
         identity = (reason, context, subject[:MAX_FIELD_BYTES], name[:MAX_FIELD_BYTES])
-        self._add(identity, session.now, client)
+        entry = self._add(identity, session.now, client)
+        # A session without an ID runs a part of a router's transaction, or its blocking command.
+        entry.lacks_client = serves_router(session) or not (session.caller or session).id
+        if session.is_routed or not entry.lacks_client:
+            entry.client = client
+
+    def name_client(self, now_ms: int, user: bytes, client: bytes, words: list[bytes]) -> None:
+        """Put a router's client in the entry for its denied request, if this server has logged it.
+
+        ``client`` is a line of CLIENT LIST. ``words`` are the command's name and its arguments.
+        Without any, the denial came from a script or a module, whose arguments need not have the
+        entry's object.
+        """
+        for entry in self.entries:
+            if now_ms - entry.updated > MAX_REPORT_DELAY_MS:
+                return
+            _, context, subject, name = entry.identity
+            is_inner = context in (b"lua", b"module")
+            is_match = subject[:MAX_REPORTED_WORD_BYTES] in words if words else is_inner
+            if entry.lacks_client and name == user and is_match:
+                entry.client, entry.lacks_client = client[:MAX_FIELD_BYTES], False
+                return
 
     def collect(self) -> Fields:
         """Return the counters for INFO stats."""
@@ -114,14 +140,15 @@ class AclLog:
             count = integer(argv[2])
         return [entry.describe(now_ms) for entry in self.entries[: max(count, 0)]]
 
-    def _add(self, identity: tuple[bytes, ...], now: int, client: bytes) -> None:
+    def _add(self, identity: tuple[bytes, ...], now: int, client: bytes) -> AclLogEntry:
         for index, entry in enumerate(self.entries[:MAX_MERGE_CANDIDATES]):
             if entry.identity == identity and now - entry.updated <= MERGE_WINDOW_MS:
                 entry.count += 1
                 entry.updated = now
-                entry.client = client
                 self.entries.insert(0, self.entries.pop(index))
-                return
-        self.entries.insert(0, AclLogEntry(self._next, identity, now, client))
+                return entry
+        entry = AclLogEntry(self._next, identity, now, client)
+        self.entries.insert(0, entry)
         self._next += 1
         del self.entries[self._config.integer("acllog-max-len") :]
+        return entry
