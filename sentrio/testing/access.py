@@ -21,11 +21,20 @@ REPLY_TIMEOUT: Final = 20.0
 
 
 class Access:
-    """The servers' password ("" for none) and their CA certificate file (None without TLS)."""
+    """The servers' password ("" for none) and their CA certificate file (None without TLS).
 
-    def __init__(self, password: str = "", authority: Path | None = None) -> None:
+    ``secret`` is the `cluster-secret` of all servers of a managed cluster, or "".
+    """
+
+    def __init__(self, password: str = "", authority: Path | None = None, secret: str = "") -> None:
         self.password = password
         self.authority = authority
+        self.secret = secret
+
+    @property
+    def credentials(self) -> Credentials:
+        """The login for the fixtures' own requests."""
+        return Credentials(password=self.secret or self.password)
 
     @property
     def options(self) -> dict[str, Any]:
@@ -54,10 +63,9 @@ class Access:
 
     def connect(self, host: str, port: int) -> BlockingConnection:
         """Return a connection for the fixtures' own requests. It opens on first use."""
-        credentials = Credentials(password=self.password)
         return BlockingConnection(
             Address(host, port),
-            credentials,
+            self.credentials,
             scale_timeout(REPLY_TIMEOUT),
             tls=self._context,
             decode=True,

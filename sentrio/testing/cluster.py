@@ -90,6 +90,9 @@ class Cluster(ServerGroup[ClusterNode]):
     ``sentinels=0`` or an engine other than `sentrio` and `embedded`. Then it is *plain*: it has no
     sentinels and no router, replicates asynchronously, and its nodes elect new masters themselves.
 
+    A test that restricts the default user or changes its password needs a ``secret``, which becomes
+    the `cluster-secret` of all servers. The servers' ``call`` then logs in with it.
+
     :class:`ServerGroup` describes the other arguments. To build a cluster step by step, from nodes
     that may run different programs, use :meth:`of`.
     """
@@ -105,10 +108,12 @@ class Cluster(ServerGroup[ClusterNode]):
         sentinels: int = 3,
         directives: Directives | None = None,
         password: str = "",
+        secret: str = "",
         tls: bool = False,
         engine: str | Command = "",
     ) -> None:
         super().__init__(directives=directives, password=password, tls=tls, engine=engine)
+        self.access.secret = secret
         self._shard_count = shards
         self._replica_count = replicas
         self._sentinel_count = sentinels
@@ -118,7 +123,7 @@ class Cluster(ServerGroup[ClusterNode]):
 
     def _create_node(self, command: Command, *directives: str) -> ClusterNode:
         node = super()._create_node(command, *directives)
-        if self._is_fixture and self.access.password:
+        if self._is_fixture and self.access.password and not self.access.secret:
             self._close_bus(node)
         return node
 
@@ -223,12 +228,14 @@ class Cluster(ServerGroup[ClusterNode]):
         down_after_ms: int | None = None,
         failover_timeout_ms: int = FAILOVER_TIMEOUT_MS,
         periods: Mapping[str, int] = PERIODS,
+        secret: str = "",
     ) -> Self:
         """Make a cluster from :meth:`of` a managed one with ``count`` sentinels, and return it.
 
         All nodes must run Sentrio. They get append-only files, and the sentinels get the cluster's
-        password. :meth:`Sentinels.monitor` describes the other arguments. Raises ValueError if the
-        nodes have started, since the kind of a cluster cannot change.
+        password. All servers get the ``secret``. :meth:`Sentinels.monitor` describes the other
+        arguments. Raises ValueError if the nodes have started, since the kind of a cluster cannot
+        change.
 
         Example::
 
@@ -237,6 +244,9 @@ class Cluster(ServerGroup[ClusterNode]):
         """
         if not self.nodes or self._list_running():
             raise ValueError("Call with_sentinels() on Cluster.of(...), before its nodes start.")
+        self.access.secret = secret
+        for node in self.nodes if secret else ():
+            node.directives += ["--cluster-secret", secret]
         commands = [SENTINEL] * count
         for sentinel in self._create_sentinels(commands, down_after_ms, failover_timeout_ms):
             sentinel.directives += directives
@@ -561,7 +571,7 @@ class Cluster(ServerGroup[ClusterNode]):
             )
         if self._router is None:
             router = RouterProcess(self.nodes, parent_folder=self._folder)
-            if self.access.password:
+            if self.access.password and not self.access.secret:
                 router.directives += ["--requirepass", self.access.password]
             if self.tls:
                 router.directives += ["--tls-cluster", "yes"]

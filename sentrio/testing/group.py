@@ -217,7 +217,7 @@ class ServerGroup(FaultTarget, Generic[N]):
 
             certificates.prepare(self._folder)
             authority = self._folder / certificates.FOLDER / certificates.AUTHORITY
-            self.access = Access(self.access.password, authority)
+            self.access = Access(self.access.password, authority, self.access.secret)
             self._encryption = dict(certificates.DIRECTIVES)
         self._prepare_fixture(command)
         for node in self.nodes:
@@ -313,6 +313,8 @@ class ServerGroup(FaultTarget, Generic[N]):
     def _adopt(self, server: ServerProcess) -> None:
         """Attach a new server to this group. In a fixture, also prepare it for fault injection."""
         server.group, server.access = self, self.access
+        if self.access.secret:
+            server.directives += ["--cluster-secret", self.access.secret]
         if not self._is_fixture:
             return
         server.directives += format_directives(self._encryption)

@@ -14,7 +14,6 @@ from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.mover import execute_moves
 from sentrio.cluster.placement.balancing import Move
 from sentrio.node.client.address import Address
-from sentrio.node.client.login import Credentials
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing.access import Access
 
@@ -45,7 +44,7 @@ async def _move_slots(
 ) -> None:
     authority = access.authority
     network = SystemNetwork() if authority is None else open_network(cacert=str(authority))
-    pool = NodePool(network, Address(*entry), Credentials("", access.password), TIMEOUT)
+    pool = NodePool(network, Address(*entry), access.credentials, TIMEOUT)
     try:
         topology = await pool.survey()
         owners = topology.effective_owners()

@@ -423,6 +423,9 @@ def test_a_sentinel_has_its_own_users_only_while_it_monitors_something_else() ->
         await scene.send(scene.router, "CONFIG", "SET", "requirepass", "new")
         sentinel.crash(power=False)
         scene.cluster.start_own_sentinel("user own on >own &* +@all")
+        await scene.cluster.order(sentinel, "SENTINEL", "FLUSHCONFIG")
+        sentinel.crash(power=False)
+        sentinel.start()
         await scene.cluster.order(sentinel, "PING")
         assert await scene.try_login(sentinel, "own", "own") == "WRONGPASS"
         await scene.send(sentinel, "SENTINEL", "MONITOR", "other", "10.9.9.9", 6379, 1)
@@ -548,6 +551,7 @@ def test_a_secret_for_the_bus_alone_keeps_working(sentinel_lines: tuple[str, ...
                     "sync-sentinel-pass",
                     "theirs" * len(sentinel_lines),
                 )
+        await trio.sleep(2)  # for the restarted sentinel to see the shard
         scene.kill()
         await cluster.wait_until(lambda: is_recorded(scene.replica))
         assert (await scene.describe_users(scene.replica))["obstacle"] == "sentinel"
