@@ -2,7 +2,7 @@
 
 `form.py form` can be run at any time, in whatever state the nodes are. It waits for all of them,
 tells them each other's current addresses, and leaves the rest to `sentrio cluster form`, with
-$REPLICAS replicas for each master.
+$REPLICAS replicas for each master. That command also applies a changed password or ACL file.
 
 `form.py rejoin HOST:PORT` only tells one node the addresses. Nodes save the addresses of
 the others in nodes.conf. If all addresses change at once (`docker-compose down` and `up`), no
@@ -39,7 +39,8 @@ MEET_INTERVAL_SECONDS: Final = 3.0
 """Seconds before CLUSTER MEET is sent again for the same node."""
 REPLY_TIMEOUT_SECONDS: Final = 5.0
 PASSWORD: Final = os.environ.get("OPERATOR_PASSWORD", "")
-CREDENTIALS: Final = Credentials(password=PASSWORD)
+CREDENTIALS: Final = Credentials("default", PASSWORD)
+"""With a name, the login also succeeds at an open server that lacks the secret so far."""
 ANNOUNCE_IP: Final = os.environ.get("ANNOUNCE_IP", "")
 TLS: Final = os.environ.get("TLS", "")
 """The folder with the certificates, if the nodes speak TLS."""
@@ -210,6 +211,8 @@ class Reconnector:
 def run_tool(*words: str) -> None:
     """Run `sentrio cluster`. Raises FormationError if it failed."""
     command = [sys.executable, "-m", "sentrio", "cluster", *words, "--yes"]
+    if PASSWORD:
+        command += ["--user", CREDENTIALS.user]
     if TLS:
         command += ["--tls", "--cacert", f"{TLS}/ca.crt"]
         command += ["--cert", f"{TLS}/tls.crt", "--key", f"{TLS}/tls.key"]

@@ -2,6 +2,7 @@
 
 - `manager` runs for as long as the release exists. It forms the cluster, adds new pods and those
   that have lost their volumes, tells nodes of changed addresses, and removes pods that are gone.
+  It also applies a changed password or ACL file, once all nodes have it.
 - `drain` runs before an upgrade. It leaves no slots on the pods that the upgrade will remove.
 - `rebalance` runs after an upgrade. It gives new shards their share of the slots.
 - `restore` runs after the first installation. It fills the cluster from an archive.
@@ -18,7 +19,7 @@ import contextlib
 import os
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from form import (
@@ -32,6 +33,7 @@ from form import (
 )
 from membership import Layout, Views, list_owners, make_plan
 
+from sentrio.cluster.operator.model.users import diagnose_users, is_pending, parse_user_report
 from sentrio.node.client.address import Address
 from sentrio.node.client.blocking import BlockingConnection
 from sentrio.node.client.errors import ErrorReply
@@ -90,11 +92,13 @@ def manage(layout: Layout) -> None:
                     survey.connections[host].call("CLUSTER", *words)
                 except (ErrorReply, OSError) as error:
                     say(f"{host}: {error}")
+            findings = [] if steps else apply_users(survey.connections)
         situation = [*warnings, *survey.refusals, *_find_silent_sentinels()]
         if not steps and not situation:
             situation = [
                 f"all {len(survey.views)} pods are in their shards, and all sentinels answer"
             ]
+        situation += findings
         if os.environ.get("SINGLE_HOST"):
             situation.append("with singleHost, the loss of a host is not covered")
         for line in situation:
@@ -102,6 +106,22 @@ def manage(layout: Layout) -> None:
                 say(line)
         reported = situation
         time.sleep(INTERVAL_SECONDS)
+
+
+def apply_users(connections: Mapping[str, BlockingConnection]) -> list[str]:
+    """Apply a change of the nodes' configured users. Return what an operator should know."""
+    reports = {}
+    for host, connection in connections.items():
+        with contextlib.suppress(ErrorReply, OSError):
+            reports[Address(host, PORT)] = parse_user_report(connection.call("CLUSTER", "USERS"))
+    if not is_pending(reports):
+        return [finding.text for finding in diagnose_users(reports)]
+    try:
+        names = connections[next(iter(reports)).host].call("CLUSTER", "DECLARE-USERS")
+    except (ErrorReply, OSError) as error:
+        return [f"the configured users are not applied yet: {error}"]
+    changed = b", ".join(names).decode(errors="replace")
+    return [f"applied the configured users, which has changed: {changed or 'none'}"]
 
 
 def _find_silent_sentinels() -> Iterator[str]:

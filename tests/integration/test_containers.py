@@ -287,6 +287,22 @@ def test_containers_that_start_together_generate_one_secret(tmp_path: Path) -> N
     assert programs.run("secret", **{**variables, "PROTECTED_CONTROL": "no"}).stdout == "sesame\n"
 
 
+def test_a_cluster_without_a_password_has_a_secret(tmp_path: Path) -> None:
+    variables = {"PROTECTED_CONTROL": "yes", "SECRET_FILE": str(tmp_path / "secret")}
+    for role in ("node", "sentinel"):
+        assert (
+            "cluster-secret" not in record([role], {**variables, "SENTINEL": "sentinel monitor"})[1]
+        )
+    secret = Programs().run("secret", **variables, NODES="a:1").stdout.strip()
+    assert len(secret) == 64
+    for role, own in (
+        ("sentinel", {"SENTINEL": "sentinel monitor-cluster"}),
+        ("router", {"NODES": "a:1"}),
+    ):
+        _, text = record([role], variables | own)
+        assert {f'cluster-secret "{secret}"', "protected-control no"} <= {*text.split("\n")}
+
+
 @pytest.mark.parametrize("names", COMPOSE_FILES, ids=lambda names: names[-1])
 def test_all_containers_with_the_password_share_the_secret(names: tuple[str, ...]) -> None:
     for name, service in read_compose(names)["services"].items():

@@ -54,7 +54,6 @@ def test_the_password_and_the_secret_change_under_load(tmp_path: Path, protected
     ) as cluster:
         secret = cluster.secret
         with Client(cluster.router) as client:
-            # From now on, starting nodes take these from the catalog.
             assert client("AUTH", OLD) == client("CONFIG", "SET", "requirepass", OLD) == OK
             assert client("ACL", "SETUSER", "default", "-lolwut") == OK
         worker = start_worker(use_redis_py(cluster.router, OLD), 0)
@@ -140,7 +139,7 @@ def test_refusals_and_the_folder_of_a_deployment(tmp_path: Path) -> None:
                 lambda: "master,router" in repr(client("SENTINEL", "MASTERS")), "the router", 60
             )
         assert "SENTRIO_NEW_PASSWORD" in refuse(*ADD)  # the folder is another cluster's
-        assert "password add" in refuse(*RETIRE)
+        assert "password add" in refuse(*RETIRE, "--secret")
         assert "16 to 512" in refuse(*ADD, new="short")
         for port in (cluster.router, *cluster.list_ports()[1:3]):
             with Client(port) as client:
@@ -156,33 +155,34 @@ def test_refusals_and_the_folder_of_a_deployment(tmp_path: Path) -> None:
         cluster.run(*ADD)
         new = json.loads((folder / "deployment.json").read_text())["password"]
         assert read_folder() == {path: text.replace(OLD, new) for path, text in before.items()}
-        assert "Finish that change" in refuse(*ADD, new=NEW)
-        with Client(cluster.router) as client:
-            assert client("AUTH", OLD) == OK
-            assert "pending_rotations:password" in repr(client("INFO", "router"))
-        assert "The old password is still valid" in cluster.attempt("cluster", "check").stdout
+        assert not json.loads(cluster.run(*ADD, "--json"))["changed"]
+        assert "The old password still works" in cluster.attempt("cluster", "check").stdout
+        assert "The old password still works" in cluster.run("status")
+        assert list_accepted(cluster, OLD, new) == {(OLD, new)}
 
+        # A server that is down prevents a change of the secret, but not of the password.
         sentinel = cluster.describe()["sentinels"][0]
         os.kill(sentinel["process_id"], signal.SIGKILL)
-        assert sentinel["address"] in refuse(*RETIRE)
-        cluster.run("up", "--start", str(sentinel["port"]))
-        assert list_accepted(cluster, OLD, new) == {(OLD, new)}
+        assert sentinel["address"] in refuse(*ADD, "--secret")
         cluster.run(*RETIRE)
+        cluster.run("up", "--start", str(sentinel["port"]))
+        wait_until(lambda: accepts(sentinel["port"], new), "the users at the sentinel")
         assert list_accepted(cluster, OLD, new) == {(new,)}
         assert not json.loads(cluster.run(*RETIRE, "--json"))["changed"]
         assert new not in cluster.output
 
-        # This is the state after `add --secret`, if the password was also the secret.
-        for node in cluster.describe()["nodes"]:
-            with Client(node["port"]) as client:
-                assert client("AUTH", cluster.secret) == OK
-                assert client("CONFIG", "SET", "cluster-previous-secret", new) == OK
-        assert f"retire --dir {tmp_path}/up --secret" in refuse(*ADD, new=NEW)
+        # An `add` that was interrupted has left a password that the folder lacks.
+        with Client(cluster.router) as client:
+            assert client("AUTH", new) == client("ACL", "SETUSER", "default", f">{NEW}") == OK
+        assert "lacks the password that was added last" in refuse(*RETIRE)
+
+        # The folder of `sentrio up` has followed, so its next start declares no revoked password.
+        cluster.run("down")
+        assert "revoked" not in cluster.run("up", "--wait")
 
 
 def test_a_sentinel_shows_neither_values_nor_their_hashes() -> None:
     with SentinelProcess(sentinel_command(), []) as sentinel, Client(sentinel) as client:
-        for kind in ("PASSWORD", "SECRET"):
-            assert client("CREDENTIALS", kind, "ADD", NEW) == OK
-            assert client("CREDENTIALS", kind) == [b"stage", b"add", b"value", b"", b"hashes", []]
-            assert [client("CREDENTIALS", kind, "CHECK", value) for value in (OLD, NEW)] == [0, 1]
+        assert client("CREDENTIALS", "SECRET", "ADD", NEW) == OK
+        assert client("CREDENTIALS", "SECRET") == [b"stage", b"add", b"value", b"", b"hashes", []]
+        assert [client("CREDENTIALS", "SECRET", "CHECK", value) for value in (OLD, NEW)] == [0, 1]

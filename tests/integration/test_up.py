@@ -342,7 +342,8 @@ def test_the_folder_remembers_its_options(tmp_path: Path) -> None:
     assert "hidden" not in resumed
     opened = run("--unset", "password", "--unset", "tls", "--unset", "archive")
     assert "is ready" in opened
-    assert not any(sign in opened for sign in signs), opened
+    assert [sign for sign in signs if sign in opened] == ["--askpass"], opened
+    assert "removes no password" in opened
 
 
 @pytest.fixture

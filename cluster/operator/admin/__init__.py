@@ -5,7 +5,8 @@
 
 - :mod:`.membership` creates clusters and changes their members, as :mod:`.layout` plans.
 - :mod:`.forming` makes a cluster match a list of nodes, with :mod:`.placement` and :mod:`.quorum`.
-- :mod:`.inspection` checks a cluster, and :mod:`.passwords` changes its credentials.
+- :mod:`.inspection` checks a cluster, and :mod:`.users` applies its nodes' configured users.
+- :mod:`.passwords` changes its password, and :mod:`.secret_rotation` its secret.
 
 Each command asks every node for its view (`model/`), and shows its plan before it acts.
 """

@@ -185,8 +185,10 @@ def form(
 
     This creates the cluster, adds new nodes and moves slots to them, or replaces nodes that have
     lost their data. It is safe to run whenever a host starts, and on several hosts at once.
+    Like `users --apply`, it then applies changes of the nodes' configured users and password.
     """
     from sentrio.cluster.operator.admin import forming
+    from sentrio.cluster.operator.admin.users import apply_declaration
     from sentrio.cluster.operator.resharding import journal
 
     moves = take_move_options(options, REPORT)
@@ -196,7 +198,49 @@ def form(
     places = [runner.place(node) for node in nodes]
     voters = [runner.place(sentinel) for sentinel in sentinels]
     request = forming.FormRequest(places, replicas, journal.default_folder(), prune, wait, voters)
-    runner(lambda: forming.form(runner.pool, request, moves, runner.display))
+
+    async def work() -> tuple[dict[str, Any], bool]:
+        document, is_complete = await forming.form(runner.pool, request, moves, runner.display)
+        if document["state"] != "created":  # a new cluster has its nodes' users
+            await apply_declaration(runner.pool, runner.display)
+        return document, is_complete
+
+    runner(work)
+
+
+@cluster.command(
+    cls=EntryCommand,
+    exit_codes=EXIT_CODES,
+    examples={
+        "sentrio cluster users 7001": "Show how the users differ from the nodes' configuration.",
+        "sentrio cluster users 7001 --apply": "Apply an edit of the nodes' ACL file.",
+    },
+)
+@click.argument("entry", type=ADDRESS)
+@click.option(
+    "--apply",
+    "applies",
+    is_flag=True,
+    help="Apply the users whose lines have changed, and add a changed password to the old one.",
+)
+@click.option(
+    "--restore",
+    "restores",
+    is_flag=True,
+    help="Also bring back the configured users and passwords that a command has revoked.",
+)
+@confirmation_options
+@common_options
+def users(entry: Address | None, applies: bool, restores: bool, **options: Any) -> None:
+    """Compare a managed cluster's users with the nodes' ACL file and `requirepass`.
+
+    A node that starts with another configuration changes no user. `sentrio up`, `deploy`, Compose
+    and the Helm chart apply the change once all nodes have it.
+    """
+    from sentrio.cluster.operator.admin.users import manage_users
+
+    runner = start_run(options, entry)
+    runner(lambda: manage_users(runner.pool, applies, restores, runner.display))
 
 
 @cluster.command(

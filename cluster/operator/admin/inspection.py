@@ -31,6 +31,7 @@ from sentrio.cluster.operator.model.sentinels import (
     list_shards,
 )
 from sentrio.cluster.operator.model.topology import Topology
+from sentrio.cluster.operator.model.users import diagnose_users
 from sentrio.cluster.operator.observer.health import HEALTHY, assess
 from sentrio.cluster.operator.observer.observer import DeploymentObserver, observe_once
 from sentrio.cluster.operator.observer.survey import Severity
@@ -105,6 +106,9 @@ async def examine(pool: NodePool, request: CheckRequest, display: Display) -> tu
         risk for risk in diagnose_risks(topology, inventory) if risk.kind not in request.ignored
     ]
     show_findings(found, display)
+    for finding in diagnose_users(inventory.users):
+        if not finding.is_risk:
+            display.say(finding.text)
     if topology.agreed():
         display.good("All nodes agree on the slots")
     if not topology.open_slots():

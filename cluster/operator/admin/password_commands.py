@@ -78,15 +78,16 @@ def retire(entry: Address | None, **options: Any) -> None:
 
 def _change(entry: Address | None, is_retiring: bool, options: dict[str, Any]) -> None:
     # Imported late, because shell completion imports this module and must stay fast.
-    from sentrio.cluster.operator.admin import passwords
+    from sentrio.cluster.operator.admin.password_files import NEW_VARIABLE, PasswordRequest
+    from sentrio.cluster.operator.admin.passwords import change_password
+    from sentrio.cluster.operator.admin.secret_rotation import change_secret
     from sentrio.cluster.operator.cli.run import CommandRunner
-    from sentrio.node.config.credentials import PASSWORD, SECRET
 
-    request = passwords.PasswordRequest(
-        SECRET if options.pop("secret") else PASSWORD,
+    change = change_secret if options.pop("secret") else change_password
+    request = PasswordRequest(
         is_retiring,
-        "" if is_retiring else os.environ.get(passwords.NEW_VARIABLE, ""),
+        "" if is_retiring else os.environ.get(NEW_VARIABLE, ""),
         [options.pop("deployment") or Path("sentrio-deployment"), options["up_folder"]],
     )
     runner = CommandRunner(options, entry)
-    runner(lambda: passwords.change_password(runner.pool, request, runner.display))
+    runner(lambda: change(runner.pool, request, runner.display))

@@ -1,56 +1,112 @@
-"""The files on the operator's machine that hold a cluster's password or secret."""
+"""New passwords and cluster secrets, and the files on the operator's machine that hold them."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+import re
+import secrets
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.cluster.operator.model.local.plan import SECRET_NAME
-from sentrio.node.config.credentials import PASSWORD, SECRET
+from sentrio.cluster.operator.model.local.saved_options import (
+    merge_options,
+    read_options,
+    write_options,
+)
 from sentrio.node.protocol.words import split_words
 from sentrio.node.system.replacement import replace_file
 
+NEW_VARIABLE: Final = "SENTRIO_NEW_PASSWORD"
+VALID_VALUE: Final = re.compile(r"[A-Za-z0-9._~-]{16,512}")
+"""The allowed passwords and secrets. They need no quoting in URLs, shells or files."""
+GENERATED_BYTES: Final = 32
 PLAN_NAME: Final = "deployment.json"
-PLAN_FIELDS: Final = {PASSWORD: "password", SECRET: "cluster_secret"}
 TEXT_SUFFIXES: Final = (".conf", ".env")
 
 
 @dataclass(frozen=True, slots=True)
-class CredentialFiles:
-    """A folder whose files contain the password or cluster secret ``value``.
+class PasswordRequest:
+    """The options of `password add` and `password retire`.
 
-    The folder belongs to `sentrio deploy` if ``has_hosts`` is set, and otherwise to `sentrio up`.
+    ``new`` is the value of the environment variable NEW_VARIABLE. ``folders`` are the places to
+    look for the files of `sentrio deploy` and `sentrio up`.
+    """
+
+    is_retiring: bool
+    new: str
+    folders: Sequence[Path]
+
+
+def choose_value(given: str, can_store: bool, noun: str) -> str:
+    """Return ``given``, or else a random value if there is a place to store it. Raises Refused."""
+    if not given and not can_store:
+        raise Refused(
+            f"Set {NEW_VARIABLE} to the new {noun}, or name the folder of `sentrio deploy` with "
+            "--deployment, so that a generated one can be stored there."
+        )
+    if given and not VALID_VALUE.fullmatch(given):
+        raise Refused(
+            f"{NEW_VARIABLE} must have 16 to 512 letters, digits or any of `._~-`. Try the "
+            "output of `openssl rand -hex 32`."
+        )
+    return given or secrets.token_hex(GENERATED_BYTES)
+
+
+@dataclass(frozen=True, slots=True)
+class CredentialFiles:
+    """A folder whose files contain a cluster's secret and password.
+
+    The folder belongs to `sentrio deploy` if ``has_hosts`` is set. Otherwise it belongs to `sentrio
+    up`, and ``password`` is empty, since an included file may have it.
     """
 
     folder: Path
     has_hosts: bool
-    value: str
+    secret: str
+    password: str = ""
 
     @property
     def readable(self) -> Path:
-        """The file from which the operator can read the password or secret."""
+        """The file from which the operator can read a generated value."""
         return self.folder / ("admin.env" if self.has_hosts else SECRET_NAME)
 
-    def replace_value(self, new: str) -> None:
-        """Replace ``value`` in all files by ``new``, which must not need quoting. Raises Failed."""
-        try:
-            if not self.has_hosts:
+    def replace_secret(self, new: str) -> None:
+        """Replace the secret by ``new``, which must not need quoting. Raises Failed."""
+        with self._report_errors():
+            if self.has_hosts:
+                self._replace_text(self.secret, new)
+            else:
                 replace_file(str(self.readable), f"cluster-secret {new}\n".encode(), 0o600)
-                return
-            # Edit the files in place, because regenerating the folder would issue new certificates
-            # and lose the archiver's access keys for its object store. `deployment.json` is changed
-            # last, since a repeated run reads the old value from it.
-            paths = [path for path in self.folder.rglob("*") if path.suffix in TEXT_SUFFIXES]
-            for path in (*filter(Path.is_file, paths), self.folder / PLAN_NAME):
-                content = path.read_bytes()
-                if self.value.encode() in content:
-                    replace_file(
-                        str(path), content.replace(self.value.encode(), new.encode()), 0o600
-                    )
+
+    def replace_password(self, new: str) -> None:
+        """Replace the password by ``new``, which must not need quoting. Raises Failed, Refused."""
+        if self.has_hosts:
+            with self._report_errors():
+                self._replace_text(self.password, new)
+        elif saved := read_options(self.folder):
+            # Unlike --password, the directive overrides an included file, and spares --user.
+            explicit = {"directives": ("--requirepass", new)}
+            write_options(self.folder, merge_options(saved, explicit, ()))
+
+    def _replace_text(self, old: str, new: str) -> None:
+        # Edit the files in place, because regenerating the folder would issue new certificates and
+        # lose the archiver's access keys for its object store. `deployment.json` is changed last,
+        # since a repeated run reads the old value from it.
+        paths = [path for path in self.folder.rglob("*") if path.suffix in TEXT_SUFFIXES]
+        for path in (*filter(Path.is_file, paths), self.folder / PLAN_NAME):
+            content = path.read_bytes()
+            if old.encode() in content:
+                replace_file(str(path), content.replace(old.encode(), new.encode()), 0o600)
+
+    @contextmanager
+    def _report_errors(self) -> Iterator[None]:
+        try:
+            yield
         except OSError as error:
             raise Failed(
                 f"{error.filename or self.folder}: {error.strerror}. Run this command again once "
@@ -58,15 +114,17 @@ class CredentialFiles:
             ) from None
 
 
-def find_files(folders: Sequence[Path], kind: str) -> list[CredentialFiles]:
-    """Return the folders that contain a credential of this ``kind``. Raises Refused."""
+def find_files(folders: Sequence[Path]) -> list[CredentialFiles]:
+    """Return those of the folders that belong to `sentrio deploy` or `up`. Raises Refused."""
     found = []
     for folder in folders:
         try:
             if (folder / PLAN_NAME).exists():
-                value = json.loads((folder / PLAN_NAME).read_bytes())[PLAN_FIELDS[kind]]
-                found.append(CredentialFiles(folder, True, value))
-            elif kind == SECRET and (folder / SECRET_NAME).exists():
+                plan = json.loads((folder / PLAN_NAME).read_bytes())
+                found.append(
+                    CredentialFiles(folder, True, plan["cluster_secret"], plan["password"])
+                )
+            elif (folder / SECRET_NAME).exists():
                 word = (split_words((folder / SECRET_NAME).read_bytes().strip()) or [])[1]
                 found.append(CredentialFiles(folder, False, word.decode(errors="surrogateescape")))
         except (OSError, ValueError, LookupError, TypeError) as error:

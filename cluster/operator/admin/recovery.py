@@ -18,6 +18,7 @@ from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.cluster.operator.model.guarantees import ACTING_STATES, find_newest
 from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.model.topology import Member
+from sentrio.cluster.operator.model.users import OPENING, SEEDED, fetch_user_reports
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import parse_info
 from sentrio.node.protocol.slots import format_slots, parse_slots
@@ -55,10 +56,12 @@ async def recover(
     display.table(["master", "slots"], rows, "The new catalog")
     infos = {m.id: parse_info(await pool.call(m.address, "CLUSTER", "INFO")) for m in members}
     writer = max(members, key=lambda member: int(infos[member.id]["cluster_catalog_epoch"]))
-    if infos[writer.id]["cluster_catalog_epoch"] == "0":
+    is_lost = infos[writer.id]["cluster_catalog_epoch"] == "0"
+    if is_lost:
         display.warn(
             "No copy of the catalog is left. Afterwards, set the users and settings again that "
-            "were changed through a router."
+            "commands have changed. If the servers have a cluster secret, only the secret will "
+            "log in until then."
         )
     document = {"masters": [master.id for master in masters], "changed": not display.dry_run}
     if display.dry_run:
@@ -78,6 +81,13 @@ async def recover(
     )
     if sentinels:
         await quorum.dismiss_others(pool, sentinels, display)
+    reports = await fetch_user_reports(pool, [writer.address]) if is_lost else {}
+    if any(report.state == SEEDED for report in reports.values()):
+        display.warn(
+            "Only the cluster secret logs in now, because the nodes' configured users may have "
+            "been revoked. Check them, and then run `sentrio cluster users --restore`. If the "
+            f"cluster had no password, send {OPENING} too."
+        )
     if lost := (await pool.survey()).uncovered():
         raise Failed(
             f"The sentinels have a majority again, but {len(lost)} slots have no master. To assign "

@@ -132,7 +132,7 @@ def find_working_node(observer: DeploymentObserver, master: Address | None = Non
 
 
 class Accounts:
-    """All login sessions. If no login is required, everyone shares the console's own account."""
+    """All login sessions. If no login is required, everyone shares an anonymous account."""
 
     def __init__(
         self,
@@ -144,16 +144,40 @@ class Accounts:
         self._settings = settings
         self._observer = observer
         self._create = partial(Account, settings, observer, nursery, on_change)
-        self._shared = None if settings.needs_login else self._create(settings.credentials)
+        # Visitors never act with the console's own login, which may be the cluster secret.
+        self._anonymous = self._create(Credentials())
+        self._is_open = not settings.credentials.password
         # Each session's account and the time of its last request, by token. The least recently used
         # session comes first.
         self._sessions: dict[str, tuple[Account, float]] = {}
         self._login_lock = trio.Lock()
 
+    async def is_open(self) -> bool:
+        """Return whether visitors need no login. If no node tells, the last answer holds."""
+        settings, now = self._settings, trio.current_time()
+        is_due = now - self._anonymous.verified_at > VERIFY_INTERVAL_SECONDS
+        if is_due and settings.credentials.password and not settings.needs_login:
+            limit = VERIFY_TIMEOUT_SECONDS if self._is_open else math.inf
+            with trio.move_on_after(limit), suppress(Failed, Unreachable):
+                node = find_working_node(self._observer)
+                pool = self._anonymous.pool
+                # An earlier connection would still be logged in.
+                with closing(pool.open_anonymous(node, pool.timeout)) as connection:
+                    replies = await connection.pipeline(self._list_requests())
+                codes = {reply.code for reply in replies if isinstance(reply, ErrorReply)}
+                if "LOADING" not in codes:
+                    self._is_open = not codes
+            self._anonymous.verified_at = trio.current_time()
+        return self._is_open and not settings.needs_login
+
+    def _list_requests(self) -> list[tuple[str, str]]:
+        """Return the commands whose results the console shows to every user."""
+        return [("INFO", "cluster"), *[("CLUSTER", "NODES")] * self._observer.survey.is_cluster]
+
     async def find(self, token: str) -> Account | None:
         """Return the account of a session, or None if its user has to log in."""
-        if self._shared is not None:
-            return self._shared
+        if await self.is_open():
+            return self._anonymous
         now = trio.current_time()
         account, used_at = self._sessions.get(token, (None, now))
         if account is None:
@@ -208,9 +232,7 @@ class Accounts:
         fails.
         """
         name = credentials.user or "default"
-        requests = [("INFO", "cluster")]
-        if self._observer.survey.is_cluster:
-            requests.append(("CLUSTER", "NODES"))
+        requests = self._list_requests()
         node = find_working_node(self._observer)
         login, *replies = await _try_password(
             self._settings, node, name, credentials.password, requests

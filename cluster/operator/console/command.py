@@ -77,7 +77,7 @@ FILE: Final = click.Path(path_type=Path, exists=True, dir_okay=False)
 @click.option(
     "--no-login",
     is_flag=True,
-    help="Let everyone in, on any address. This is only for a deployment without a password.",
+    help="Let everyone in, on any address, as long as the deployment needs no password.",
 )
 @click.option("--read-only", is_flag=True, help="Offer nothing that changes the deployment.")
 @click.option(
@@ -122,10 +122,8 @@ def console(entry: Address | None, playground: bool, wait: float, **options: Any
             found, observer = await _enter_local(settings, folder, processes)
         else:
             found, observer = await _enter(settings, run, wait)
-        has_password = bool(found.credentials.password)
-        if is_open and has_password:
-            raise click.UsageError("--no-login would let everyone use the console's password.")
-        found = replace(found, needs_login=has_password or not (is_loopback or is_open))
+        has_user = found.credentials.user not in ("", "default")
+        found = replace(found, needs_login=has_user or not (is_loopback or is_open))
         await serve(found, observer, processes, partial(_announce, is_json=is_json))
         return EXIT_DONE
 

@@ -15,10 +15,10 @@ from sentrio.node.system.network import Connector
 class ConsoleSettings:
     """The options of `sentrio console`.
 
-    The console polls the servers with ``credentials``. All users share these credentials, unless
-    ``needs_login`` is set. ``timeout`` is in seconds. ``host_names`` are the names by which
-    browsers may address the console, besides `localhost` and IP addresses. ``up_folder`` is the
-    folder of the `sentrio up` cluster into which the :class:`Playground` may inject faults.
+    The console polls the servers with ``credentials``. Unless ``needs_login`` is set, users need no
+    login while the servers need none. ``timeout`` is in seconds. ``host_names`` are the names by
+    which browsers may address the console, besides `localhost` and IP addresses. ``up_folder`` is
+    the folder of the `sentrio up` cluster into which the :class:`Playground` may inject faults.
     """
 
     network: Connector

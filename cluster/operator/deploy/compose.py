@@ -59,7 +59,7 @@ def _describe(plan: DeploymentPlan, service: Service) -> Iterator[str]:
     yield "volumes:"
     yield f"  - {service.folder}:{service.folder}"
     if not service.config:
-        # `form` and the archiver read a changed password from a file in the router's folder.
+        # `form` and the archiver read a changed secret from a file in the router's folder.
         yield f"  - {ROUTER_FOLDER}:{ROUTER_FOLDER}:ro"
     if service.archive:
         yield f"  - {service.archive}:{service.archive}"

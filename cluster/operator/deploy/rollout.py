@@ -7,7 +7,8 @@ idempotent, so an interrupted run is simply repeated:
 2. `form` adds the nodes and sentinels to the cluster, and removes those of retired hosts.
 3. The retired hosts stop.
 4. Each host in turn starts the rest of its services, and upgrades if its version differs.
-5. The masters are spread over the hosts.
+5. A changed password is added to the cluster's.
+6. The masters are spread over the hosts.
 
 With --overwrite, the nodes also get the plan's directives. `maxmemory` must always fit into the
 limit of its process, so it is lowered before the limits change, and raised afterwards.
@@ -28,7 +29,7 @@ from typing import IO, Final
 
 import trio
 
-from sentrio.cluster.operator.admin import forming, membership, quorum
+from sentrio.cluster.operator.admin import forming, membership, quorum, users
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.deploy import settings
 from sentrio.cluster.operator.deploy.address import ADDRESS_UNIT
@@ -256,6 +257,7 @@ class Rollout:
                 display.step("Applying the settings")
                 await self._apply_maxmemory(pool)
                 await settings.verify_settings(pool, plan)
+            await users.apply_declaration(pool, display)
             display.step("Spreading the masters")
             await membership.balance_masters(pool, forming.FAILOVER_TIMEOUT_SECONDS, display)
 

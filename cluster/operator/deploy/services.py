@@ -46,7 +46,7 @@ ARCHIVER_ENVIRONMENT: Final = f"{CONFIG_FOLDER}/archiver.env"
 ROUTER_FOLDER: Final = f"{DATA_FOLDER}/router"
 FOLLOW_LINE: Final = f"{FOLLOW_VARIABLE}={ROUTER_FOLDER}/{CREDENTIALS_NAME}"
 """The environment setting that lets `sentrio cluster form` and the archiver pick up a changed
-password from the router's credentials file. Every host has a router.
+secret from the router's credentials file. Every host has a router.
 """
 ARCHIVE_VARIABLES: Final = (
     *("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_ENDPOINT_URL", "AWS_REGION"),
@@ -108,6 +108,7 @@ def _describe_node(plan: DeploymentPlan, host: Host, number: int) -> Service:
     lines = [
         "# A node. CONFIG REWRITE saves changed settings in this file.",
         *_describe_access(plan, host, name, port, metrics_port),
+        f"requirepass {plan.password}",
         *(["tls-cluster yes"] if plan.tls else []),
         f"bind-source-addr {host.ip}",
         "",
@@ -237,7 +238,6 @@ def _describe_access(
     yield f"metrics-port {metrics_port}"
     yield f"bind {host.ip}"
     yield f"port {0 if plan.tls else port}"
-    yield f"requirepass {plan.password}"
     yield f"cluster-secret {plan.cluster_secret}"
     yield "protected-control yes"
     if plan.tls:

@@ -12,6 +12,7 @@ import trio
 from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.model.routers import RouterReport
 from sentrio.cluster.operator.model.topology import Topology
+from sentrio.cluster.operator.model.users import UserReports, fetch_user_reports
 from sentrio.node.client.address import Address, parse_address
 from sentrio.node.client.codec import parse_pairs
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -52,11 +53,12 @@ class ServerFacts:
 
 @dataclass(frozen=True, slots=True)
 class Inventory:
-    """All servers of a cluster."""
+    """All servers of a cluster, and what the nodes of a managed one report about its users."""
 
     nodes: Sequence[ServerFacts]
     sentinels: Sequence[ServerFacts] = ()
     routers: Sequence[ServerFacts] = ()
+    users: UserReports = field(default_factory=dict)
 
     @property
     def servers(self) -> list[ServerFacts]:
@@ -78,7 +80,8 @@ async def take_inventory(
     known = [] if sentinel is None else [sentinel]
     for node in nodes:
         known += map(parse_address, node.settings.get("sync-sentinels", "").split())
-    return Inventory(nodes, await _inspect_sentinels(pool, topology, known), others)
+    users = await fetch_user_reports(pool, [n.address for n in nodes if topology.is_managed])
+    return Inventory(nodes, await _inspect_sentinels(pool, topology, known), others, users)
 
 
 async def _is_open(pool: NodePool, address: Address, limit: float) -> bool:

@@ -97,7 +97,7 @@ class NodePool:
 
     @property
     def credentials(self) -> Credentials:
-        """The login for new connections, updated after a password rotation (:mod:`.renewal`)."""
+        """The login for new connections, updated after a change of the secret (:mod:`.renewal`)."""
         return renew_credentials(self._credentials)
 
     @credentials.setter

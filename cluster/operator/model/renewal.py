@@ -1,8 +1,8 @@
-"""Lets a program that runs next to a server pick up a rotated password or cluster secret.
+"""Lets a program that runs next to a server pick up a rotated cluster secret.
 
-The archiver, the console and `sentrio cluster form` read their password once, from a file that is
-never rewritten. If FOLLOW_VARIABLE names a server's `credentials.json`, each new connection looks
-up the password in that file, and uses its replacement if it has been rotated.
+The archiver, the console and `sentrio cluster form` read the secret once, from a file that is never
+rewritten. If FOLLOW_VARIABLE names a server's `credentials.json`, each new connection looks up the
+secret in that file, and uses its replacement if it has been rotated.
 """
 
 from __future__ import annotations
@@ -15,36 +15,31 @@ import trio
 
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.login import Credentials
-from sentrio.node.config.credentials import PASSWORD, SECRET, read_changes
+from sentrio.node.config.credentials import SECRET, read_changes
 
 FOLLOW_VARIABLE: Final = "SENTRIO_CREDENTIALS_FILE"
 
 
-def renew_value(value: str, kinds: tuple[str, ...]) -> str:
-    """Return the replacement for a rotated credential, or ``value`` itself if there is none.
-
-    ``kinds`` are the kinds of credential that ``value`` may be. The first replacement found is
-    used.
-    """
+def renew_secret(value: str) -> str:
+    """Return the replacement for a rotated secret, or ``value`` itself if there is none."""
     path = os.environ.get(FOLLOW_VARIABLE)
     if path and value:
         # If the file is unreadable, keep the old value. If that value is no longer valid, the login
         # will report the error.
         with contextlib.suppress(OSError, ValueError):
-            changes = read_changes(path)
-            renewed = (changes[kind].renew(value) for kind in kinds if kind in changes)
-            return next((each for each in renewed if each != value), value)
+            if change := read_changes(path).get(SECRET):
+                return change.renew(value)
     return value
 
 
 def renew_credentials(credentials: Credentials) -> Credentials:
-    """Return the credentials with the default user's current password.
+    """Return the credentials with the current cluster secret in place of a former one.
 
-    The credentials of any other user are returned unchanged.
+    The credentials of a user other than the default one are returned unchanged.
     """
     if credentials.user not in ("", "default"):
         return credentials
-    return credentials._replace(password=renew_value(credentials.password, (PASSWORD, SECRET)))
+    return credentials._replace(password=renew_secret(credentials.password))
 
 
 class RenewingConnection(AsyncConnection):

@@ -15,6 +15,7 @@ from sentrio.cluster.operator.model.balance import plan_promotions
 from sentrio.cluster.operator.model.diagnosis import Finding
 from sentrio.cluster.operator.model.inventory import Inventory, ServerFacts
 from sentrio.cluster.operator.model.topology import Topology
+from sentrio.cluster.operator.model.users import SEEDED, diagnose_users
 
 MAX_NAMES: Final = 3
 """The maximum number of servers that one finding names."""
@@ -169,7 +170,7 @@ def _listens_to_others(server: ServerFacts) -> bool:
     return not bound or not all(map(_is_loopback, bound.split()))
 
 
-def _check_passwords(_: Topology, inventory: Inventory) -> Iterator[str]:
+def _check_passwords(topology: Topology, inventory: Inventory) -> Iterator[str]:
     exposed = [server for server in inventory.servers if _listens_to_others(server)]
     if unguarded := [s for s in exposed if s.is_open and s.settings.get("protected-mode") != "yes"]:
         yield (
@@ -190,17 +191,18 @@ def _check_passwords(_: Topology, inventory: Inventory) -> Iterator[str]:
             "and take over its slots. Set the same `cluster-secret` on all nodes, and then "
             "`cluster-secret-optional no`."
         )
-    if nodes := list(filter(_lacks_masterauth, _select(inventory, "masteruser", "", "default"))):
+    replicating = _select(inventory, "masteruser", "", "default")
+    if nodes := [node for node in replicating if _lacks_masterauth(node, topology.is_managed)]:
         yield (
             f"On {_list_names(nodes)}, `masterauth` is not the nodes' password, so replication "
             "fails once a replica has to connect again. Set it to the value of `requirepass`."
         )
-    for kind, option in (("password", ""), ("secret", " --secret")):
-        if pending := [s for s in inventory.servers if kind in s.info.get("pending_rotations", "")]:
-            yield (
-                f"The old {kind} is still valid on {_list_names(pending)}. Once all clients have "
-                f"the new one, run `sentrio cluster password retire{option}`."
-            )
+    if pending := [s for s in inventory.servers if "secret" in s.info.get("pending_rotations", "")]:
+        yield (
+            f"The old secret is still valid on {_list_names(pending)}. Once all clients have the "
+            "new one, run `sentrio cluster password retire --secret`."
+        )
+    yield from (finding.text for finding in diagnose_users(inventory.users) if finding.is_risk)
 
 
 def _admits_plain_links(node: ServerFacts) -> bool:
@@ -208,8 +210,10 @@ def _admits_plain_links(node: ServerFacts) -> bool:
     return settings.get("cluster-secret") == "" or settings.get("cluster-secret-optional") == "yes"
 
 
-def _lacks_masterauth(node: ServerFacts) -> bool:
-    if node.settings.get("protected-control") == "yes":
+def _lacks_masterauth(node: ServerFacts, is_managed: bool) -> bool:
+    # A node does not show its secret to other clients than the secret's holder.
+    has_secret = node.settings.get("cluster-secret") not in ("", node.settings.get("requirepass"))
+    if node.settings.get("protected-control") == "yes" or (is_managed and has_secret):
         return False
     expected, found = node.settings.get("requirepass"), node.settings.get("masterauth")
     return found != expected if expected else not node.is_open and not found
@@ -220,10 +224,13 @@ def _check_settings(_: Topology, inventory: Inventory) -> Iterator[str]:
 
     Only nodes of the same program and version are compared, since defaults differ between programs.
     """
+    is_seeded = any(report.state == SEEDED for report in inventory.users.values())
     holders: dict[tuple[str, str], dict[str, list[ServerFacts]]] = defaultdict(dict)
     for node in inventory.nodes:
         for name, value in node.settings.items():
-            if not any(part in name for part in INDIVIDUAL):
+            # In a seeded cluster, `requirepass` is a part of the declaration, which has its rule.
+            is_declared = name == "requirepass" and is_seeded
+            if not is_declared and not any(part in name for part in INDIVIDUAL):
                 holders[name, node.program].setdefault(value, []).append(node)
     for (name, _program), values in sorted(holders.items()):
         if len(values) > 1:

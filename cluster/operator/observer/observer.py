@@ -14,9 +14,10 @@ import trio
 
 from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.operator.model.guarantees import NO_SPARE, STOPS, WAITING
-from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.node_pool import FAILED_NODE_TIMEOUT_SECONDS, NodePool
 from sentrio.cluster.operator.model.remedies import is_deployed
 from sentrio.cluster.operator.model.routers import RouterReport, fetch_routers
+from sentrio.cluster.operator.model.users import UserFinding, diagnose_users, fetch_user_reports
 from sentrio.cluster.operator.observer.changes import compare
 from sentrio.cluster.operator.observer.failovers import (
     DetectedFailover,
@@ -69,6 +70,8 @@ ALERT_SECONDS: Final = 20.0
 console.
 """
 REENTRY_INTERVAL_SECONDS: Final = 5.0
+USERS_INTERVAL_SECONDS: Final = 5.0
+"""The interval between requests for CLUSTER USERS, for which each node reads its ACL file."""
 SENTINEL_DISCOVERY_TIMEOUT_SECONDS: Final = 1.5 * HELLO_INTERVAL_SECONDS
 """How long to wait for all sentinels' hello messages."""
 MAX_FAILOVERS: Final = 50
@@ -111,6 +114,8 @@ class DeploymentObserver:
         self._changed_at = -math.inf
         self._interval = PROBE_INTERVAL_SECONDS
         self._routers: list[RouterReport] | None = None  # None until the nodes were first asked
+        self._users: list[UserFinding] = []
+        self._users_due = -math.inf
         self._detector = FailoverDetector()
         self._failovers: deque[FailoverEvent] = deque(maxlen=MAX_FAILOVERS)
         self._events: deque[LogEvent] = deque(maxlen=MAX_EVENTS)
@@ -303,7 +308,7 @@ class DeploymentObserver:
                     self._has_no_sentinel = not await self._count_sentinels(nodes[0])
 
     async def _poll_routers(self) -> None:
-        """Keep asking a node of a managed cluster for its routers, and the owner for exits."""
+        """Keep asking a managed cluster for its routers and users, and the owner for exits."""
         while True:
             now = trio.current_time()
             probes = self._nodes.probes
@@ -318,6 +323,10 @@ class DeploymentObserver:
             # Nodes forget a dead router when they restart, so the oldest one knows the most.
             nodes.sort(key=lambda each: -get_integer(probes[each].info, "uptime_in_seconds"))
             is_first = self._routers is None
+            if nodes and now >= self._users_due:
+                self._users_due = now + USERS_INTERVAL_SECONDS
+                with trio.move_on_after(FAILED_NODE_TIMEOUT_SECONDS):
+                    self._users = diagnose_users(await fetch_user_reports(self._pool, nodes))
             self._routers = await fetch_routers(self._pool, nodes) or []
             if is_first:
                 self._wake()
@@ -416,6 +425,7 @@ class DeploymentObserver:
         is_any_up = any(each.is_up and not self._describe_end(each.address) for each in routers)
         problems = list_sync_problems(nodes, self._nodes.probes)
         skews = tuple(list_clock_problems(self._nodes.probes.values(), routers))
+        faults = tuple(each.text for each in self._users if each.is_fault)
         survey = Survey(
             routers=tuple(
                 read_router(each, is_any_up, self._describe_end(each.address)) for each in routers
@@ -426,8 +436,13 @@ class DeploymentObserver:
             is_cluster=bool(lines),
             is_deployed=any(is_deployed(each.server) for each in self._nodes.probes.values()),
             outages=tuple(each.text for each in problems if each.kind in (*STOPS, WAITING)),
-            warnings=tuple(each.text for each in problems if each.kind != NO_SPARE) + skews,
-            notes=tuple(list_notes(nodes, self._nodes.probes, problems)),
+            warnings=tuple(each.text for each in problems if each.kind != NO_SPARE)
+            + skews
+            + faults,
+            notes=(
+                *list_notes(nodes, self._nodes.probes, problems),
+                *(each.text for each in self._users if not each.is_fault),
+            ),
             skews=skews,
         )
         found = probes if probes or self._has_no_sentinel else None

@@ -172,7 +172,7 @@ class Survey:
     events: tuple[LogEvent, ...] = ()
     is_cluster: bool = False
     warnings: tuple[str, ...] = ()
-    notes: tuple[str, ...] = ()  # consequences of deliberate settings, which are not faults
+    notes: tuple[str, ...] = ()  # consequences of settings and of unfinished changes, not faults
     outages: tuple[str, ...] = ()  # the warnings about outages that only an operator can end
     routers: tuple[NodeStatus, ...] = ()
     obstacles: tuple[str, ...] = ()

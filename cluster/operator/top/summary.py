@@ -49,23 +49,23 @@ def format_summary(survey: Survey, width: int, folder_option: str = "") -> list[
     }
     lines += [Text.assemble((f"{name:<11}", "dim"), text) for name, text in facts.items() if text]
     for note in survey.notes:
-        lines += [Text(), *map(Text, textwrap.wrap(note, width))]
+        lines += [Text(), *map(Text, _wrap_commands(add_option(note, folder_option), width))]
     if problems:
         lines += [Text(), *map(Text, textwrap.wrap(health.summary, width))]
     for problem in problems[:MAX_PROBLEMS]:
-        lines += map(Text, _wrap_problem(problem, width))
+        lines += map(Text, _wrap_commands(problem, width, "- "))
     if len(problems) > MAX_PROBLEMS:
         lines.append(Text(f"- and {len(problems) - MAX_PROBLEMS} more, which --json lists"))
     return lines
 
 
-def _wrap_problem(text: str, width: int) -> list[str]:
-    """Return the lines of a list item. A command in backticks stays on one line, to be copied."""
+def _wrap_commands(text: str, width: int, bullet: str = "") -> list[str]:
+    """Return the lines of a paragraph. A command in backticks stays on one line, to be copied."""
     lines = textwrap.wrap(
         re.sub("`.*?`", lambda command: command[0].replace(" ", "\N{NO-BREAK SPACE}"), text),
         width,
-        initial_indent="- ",
-        subsequent_indent="  ",
+        initial_indent=bullet,
+        subsequent_indent=" " * len(bullet),
         break_long_words=False,
         break_on_hyphens=False,
     )

@@ -43,6 +43,13 @@ from sentrio.cluster.operator.model.local.plan import (
     ROUTER_PORT,
     SENTINELS,
 )
+from sentrio.cluster.operator.model.local.saved_options import (
+    describe_changes,
+    group_directives,
+    merge_options,
+    name_option,
+    read_options,
+)
 from sentrio.cluster.operator.model.remedies import add_option
 from sentrio.cluster.operator.up.concealment import find_first_secret
 from sentrio.cluster.operator.up.foreground import Foreground, await_result
@@ -56,13 +63,6 @@ from sentrio.cluster.operator.up.options import (
     parse_directives,
     parse_optional_port,
     parse_port,
-)
-from sentrio.cluster.operator.up.saved_options import (
-    describe_changes,
-    group_directives,
-    merge_options,
-    name_option,
-    read_options,
 )
 from sentrio.cluster.operator.up.supervisor import NOT_READY
 from sentrio.help import CliCommand
@@ -189,7 +189,7 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
 @click.option(
     "--user",
     default="",
-    help="The user that this command, the nodes and the sentinels log in as. Define it in a file: "
+    help="The user that operators log in as, in place of the default user. Define it in a file: "
     "--aclfile FILE.",
 )
 @click.option(
@@ -198,8 +198,8 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     "secret",
     default="",
     envvar=["SENTRIO_AUTH", "REDISCLI_AUTH"],
-    help="The password for all nodes, the sentinels, the router and --user. It is safer to set "
-    "SENTRIO_AUTH or REDISCLI_AUTH.",
+    help="The password of the default user and of --user. A changed one is added to the old one. "
+    "It is safer to set SENTRIO_AUTH or REDISCLI_AUTH.",
 )
 @click.option(
     "--unset",

@@ -31,14 +31,14 @@ from sentrio.cluster.operator.model.local.plan import (
     ROUTER_PORT,
     ClusterPlan,
 )
-from sentrio.cluster.operator.model.renewal import FOLLOW_VARIABLE
-from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports, describe_conflict
-from sentrio.cluster.operator.up.requests import FOLLOWING_REQUESTS, ControlHandlers
-from sentrio.cluster.operator.up.saved_options import (
+from sentrio.cluster.operator.model.local.saved_options import (
     check_protections,
     check_sentinels,
     write_options,
 )
+from sentrio.cluster.operator.model.renewal import FOLLOW_VARIABLE
+from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports, describe_conflict
+from sentrio.cluster.operator.up.requests import FOLLOWING_REQUESTS, ControlHandlers
 from sentrio.cluster.operator.up.secret import add_cluster_secret
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
@@ -147,8 +147,8 @@ async def _supervise(
             os.write(1, os.fsencode(line))
         control.log(event)
 
-    # This variable makes the supervisor, the web console and the archiver read the current password
-    # from the first node's credentials file, so that they follow a password change.
+    # This variable makes the supervisor, the web console and the archiver read the current secret
+    # from the first node's credentials file, so that they follow a change of the secret.
     os.environ[FOLLOW_VARIABLE] = str(node_home(folder, plan.addresses[0]) / CREDENTIALS_NAME)
     supervisor = ClusterSupervisor(plan, folder, claims, log)
     supervisor.on_nodes_started.append(partial(write_options, folder, options))

@@ -32,13 +32,12 @@ from sentrio.cluster.operator.admin.membership import describe_member
 from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.cluster.operator.model.local.control import Handler
 from sentrio.cluster.operator.model.local.folder import UP_LOG_NAME
-from sentrio.cluster.operator.model.renewal import renew_value
+from sentrio.cluster.operator.model.renewal import renew_secret
 from sentrio.cluster.operator.up.options import check_size
 from sentrio.cluster.operator.up.processes import LOG_NAME, ManagedProcess
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.client.errors import Unreachable
-from sentrio.node.config.credentials import PASSWORD, SECRET
 from sentrio.node.system.clock import SHIFT_VARIABLE
 
 MEMBER_FIELDS: Final = ("id", "role", "master", "slots", "slots_count", "keys", "epoch", "state")
@@ -82,7 +81,7 @@ class ControlHandlers:
                 "port": plan.port,
                 "url": plan.make_url(plan.port),
                 "command": plan.connect_command(folder),
-                "password_required": bool(plan.password),
+                "password_required": plan.is_closed,
             },
             "nodes": [
                 {**_describe(node), "metrics_port": metrics.get(node.address)}
@@ -122,16 +121,9 @@ class ControlHandlers:
         return document
 
     async def list_options(self, _: Sequence[str]) -> dict[str, Any]:
-        """Return the cluster's options, with the password and cluster secret that are valid now."""
+        """Return the cluster's options, with the cluster secret that is valid now."""
         plan = self._supervisor.plan
-        plan = replace(plan, cluster_secret=renew_value(plan.cluster_secret, (SECRET,)))
-        password = renew_value(plan.requirepass, (PASSWORD,))
-        if password != plan.requirepass:
-            words = "--requirepass", password
-            plan = replace(
-                plan, directives=(*plan.directives, *words), resolved=(*plan.resolved, *words)
-            )
-        return asdict(plan)
+        return asdict(replace(plan, cluster_secret=renew_secret(plan.cluster_secret)))
 
     async def await_ready(self, words: Sequence[str]) -> dict[str, Any]:
         """Wait until the cluster is ready, and describe it. Raises ToolError."""
@@ -143,6 +135,7 @@ class ControlHandlers:
             raise supervisor.failure or Failed("The cluster was stopped before it was ready.")
         if problem:
             raise Failed(f"The cluster is running, but not ready: {problem}")
+        await supervisor.read_default_user()
         return await self.describe_cluster(words)
 
     async def start(self, words: Sequence[str]) -> list[str]:

@@ -19,16 +19,19 @@ SECRET_BYTES: Final = 32
 def add_cluster_secret(plan: ClusterPlan, folder: Path) -> ClusterPlan:
     """Return the plan with the cluster secret, which is generated and saved if necessary.
 
-    A cluster has no secret if it has no password. Raises Refused.
+    Raises Refused.
     """
-    if not plan.password:
-        return plan
     path = folder / SECRET_NAME
     secret = (
         plan.find_value("cluster-secret")
         or read_directive(path, b"cluster-secret")
         or secrets.token_hex(SECRET_BYTES)
     )
+    if secret == plan.requirepass:
+        raise Refused(
+            "The cluster secret is also the password, which applications know. Choose another "
+            "password, or another `cluster-secret`."
+        )
     quoted = quote_if_needed(secret.encode(errors="surrogateescape"))
     try:
         replace_file(str(path), b"cluster-secret %b\n" % quoted, 0o600)

@@ -18,7 +18,7 @@ from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.up.processes import ManagedProcess
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
-from sentrio.node.protocol.words import quote, split_words
+from sentrio.node.protocol.words import split_words
 from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.node.system.replacement import replace_file
 
@@ -39,8 +39,8 @@ def prepare(folder: Path, plan: ClusterPlan) -> None:
 
     Call this only while none of the cluster's processes is running. Raises OSError.
 
-    If the password has changed, or TLS was switched on or off, the config files are regenerated,
-    and keep only each sentinel's ID, epochs, votes and peers.
+    If TLS was switched on or off, the config files are regenerated, and keep only each sentinel's
+    ID, epochs, votes and peers.
     """
     for address in plan.sentinel_addresses:
         home = sentinel_home(folder, address)
@@ -48,9 +48,9 @@ def prepare(folder: Path, plan: ClusterPlan) -> None:
         path = home / CONFIG_NAME
         has_tls = bool(read_directive(path, b"tls-port"))
         is_usable = bool(read_directive(path, b"port"))  # the file may be missing or damaged
-        if not is_usable or (read_password(path), has_tls) != (plan.password, plan.tls):
+        if not is_usable or has_tls != plan.tls:
             content = describe(plan, address).encode() + _read_state(path)
-            replace_file(str(path), content, 0o600)  # private, since it contains the password
+            replace_file(str(path), content, 0o600)  # private, since it may get the secret
 
 
 def _read_state(path: Path) -> bytes:
@@ -64,11 +64,6 @@ def _read_state(path: Path) -> bytes:
     # together with their checksum.
     lines = [] if b"\0" in content else content.splitlines(keepends=True)
     return b"".join(line for line in lines if line.startswith(STATE_STATEMENTS))
-
-
-def read_password(path: Path) -> str:
-    """Return the `requirepass` of a config file, or "" if the directive or file is missing."""
-    return read_directive(path, b"requirepass")
 
 
 def read_directive(path: Path, name: bytes) -> str:
@@ -92,16 +87,6 @@ def describe(plan: ClusterPlan, address: Address) -> str:
         f"sentinel down-after-milliseconds {name} {plan.down_after}",
         f"sentinel failover-timeout {name} {FAILOVER_TIMEOUT_MS}",
     ]
-    if plan.password:
-        quoted = quote(plan.password.encode(errors="surrogateescape")).decode()
-        lines += [f"requirepass {quoted}", f"sentinel auth-pass {name} {quoted}"]
-    if plan.user:
-        # Define the nodes' user on the sentinel too, so that the same login works there.
-        user, rule = [
-            quote(word.encode(errors="surrogateescape")).decode()
-            for word in (plan.user, f">{plan.password}")
-        ]
-        lines += [f"sentinel auth-user {name} {user}", f"user {user} on {rule} &* +@all"]
     return "".join(f"{line}\n" for line in lines)
 
 

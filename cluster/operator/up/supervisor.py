@@ -11,7 +11,7 @@ import os
 import shutil
 import signal
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -19,6 +19,8 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.admin.forming import check_memory
+from sentrio.cluster.operator.admin.users import apply_declaration
+from sentrio.cluster.operator.cli.display import EventDisplay
 from sentrio.cluster.operator.cli.options import describe_folder
 from sentrio.cluster.operator.model.deadline import ProgressDeadline
 from sentrio.cluster.operator.model.errors import (
@@ -70,7 +72,8 @@ from sentrio.cluster.operator.up.readiness import (
 )
 from sentrio.cluster.operator.up.sentinels import CLUSTER_NAME, CONFIG_NAME, prepare, set_down_after
 from sentrio.node.client.address import LOOPBACK, Address
-from sentrio.node.client.errors import Unreachable
+from sentrio.node.client.codec import parse_pairs
+from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.config.credentials import CREDENTIALS_NAME
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 from sentrio.node.server import succession
@@ -377,11 +380,14 @@ class ClusterSupervisor:
         if problem:
             self.log(f"{NOT_READY}{problem}")
         else:
+            await self._apply_users()
             seconds = trio.current_time() - began
             self.log(f"The cluster is ready after {seconds:.1f} s: {await self._describe_size()}")
         if plan.archive:
             await self._start_archiver()
-        if plan.is_control_protected:
+        await self.read_default_user()
+        plan = self.plan
+        if plan.is_closed:
             self.log(f"The password for operators is the secret in {self.folder / SECRET_NAME}")
         self.log(f"Connect with: {plan.connect_command(self.folder)}")
         if plan.router:
@@ -395,6 +401,21 @@ class ClusterSupervisor:
         self.settled.set()
         await self._all_nodes_exited.wait()
         raise Failed("All nodes have exited.")
+
+    async def _apply_users(self) -> None:
+        try:
+            await apply_declaration(self.pool, EventDisplay(self.log))
+        except EXPECTED_ERRORS as error:
+            self.log(f"Warning: {error}")
+
+    async def read_default_user(self) -> None:
+        """Note in ``plan`` how clients log in. The plan stays as it is if no node tells."""
+        for node in self.nodes:
+            with suppress(ErrorReply, Unreachable):
+                user = parse_pairs(await self.pool.call(node.address, "ACL", "GETUSER", "default"))
+                flags = tuple(flag.decode() for flag in user["flags"])
+                self.plan = replace(self.plan, default_flags=flags)
+                return
 
     async def _describe_size(self) -> str:
         """Describe the actual size of the cluster, which `sentrio cluster` may have changed."""
@@ -425,8 +446,8 @@ class ClusterSupervisor:
     ) -> ManagedProcess:
         changes = node_home(self.folder, self.plan.addresses[0]) / CREDENTIALS_NAME
         try:
-            # A new server's command line has the credentials from before any password change. Give
-            # it the first node's credentials file, which records the current ones.
+            # A new server's command line may have a former secret. Give it the first node's
+            # credentials file, which records the current one.
             if changes.exists() and not (home / CREDENTIALS_NAME).exists():
                 SYSTEM_FILES.make_folder(home)
                 replace_file(str(home / CREDENTIALS_NAME), changes.read_bytes(), 0o600)
@@ -442,10 +463,7 @@ class ClusterSupervisor:
         """Start the sentinels. Raises Failed."""
         for address in self.plan.sentinel_addresses:
             home = sentinel_home(self.folder, address)
-            # Without a cluster secret, turn `protected-control` off explicitly, because the
-            # sentinel may have saved `yes` in its config file during an earlier run.
-            secret_words = self.plan.secret_words or ["--protected-control", "no"]
-            words = [*SENTINEL_COMMAND, str(home / CONFIG_NAME), *secret_words]
+            words = [*SENTINEL_COMMAND, str(home / CONFIG_NAME), *self.plan.secret_words]
             self.sentinels.append(self._start(words, home, address))
 
     async def _adjust_sentinels(self) -> None:

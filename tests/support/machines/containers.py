@@ -68,10 +68,10 @@ class Programs:
     """A folder with the programs that a container finds in its PATH.
 
     `sentrio` is the program under test. If ``recorded``, it only prints its arguments and its
-    input.
+    input. ``source`` is the folder of another version to run.
     """
 
-    def __init__(self, recorded: bool = False) -> None:
+    def __init__(self, recorded: bool = False, source: Path | None = None) -> None:
         self._folder = tempfile.TemporaryDirectory(prefix="programs-")
         folder = Path(self._folder.name)
         python = shlex.quote(sys.executable)
@@ -79,8 +79,13 @@ class Programs:
         if recorded:
             program = "import json, sys; print(json.dumps([sys.argv[1:], sys.stdin.read()]))"
             self._add("sentrio", f'exec {python} -c {shlex.quote(program)} "$@"')
+        elif source:
+            self._add(
+                "sentrio", f'exec {python} {shlex.quote(str(source))}/sentrio/__main__.py "$@"'
+            )
         else:
             self._add("sentrio", f'exec {python} -P -m sentrio "$@"')
+        self.scripts = source / CONTAINER.relative_to(ROOT) if source else CONTAINER
         self.path = f"{folder}{os.pathsep}{os.environ['PATH']}"
 
     def _add(self, name: str, command: str) -> None:
@@ -90,12 +95,12 @@ class Programs:
 
     def environment(self, **variables: str) -> dict[str, str]:
         """Return the environment variables of a container."""
-        return {**os.environ, "PATH": self.path, "SENTRIO_SHARE": str(CONTAINER), **variables}
+        return {**os.environ, "PATH": self.path, "SENTRIO_SHARE": str(self.scripts), **variables}
 
     def run(self, *words: str, **variables: str) -> subprocess.CompletedProcess[str]:
         """Run a container until it ends."""
         return subprocess.run(
-            [str(CONTAINER / "sentrio-container"), *words],
+            [str(self.scripts / "sentrio-container"), *words],
             env=self.environment(**variables),
             capture_output=True,
             text=True,

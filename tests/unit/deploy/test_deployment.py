@@ -125,7 +125,7 @@ def test_command_lines_are_those_of_a_node(names: tuple[str, ...]) -> None:
             continue
         variables = environment_of(service)
         wanted = variables.pop("NODES", "")  # no other nodes run here
-        arguments, text = record(words, variables)
+        arguments, text = record(words, {**variables, "CLUSTER_SECRET": "sesame"})
         assert arguments[0] == "node"
         assert arguments[-1] == "-"
         config = make_config()
@@ -135,12 +135,14 @@ def test_command_lines_are_those_of_a_node(names: tuple[str, ...]) -> None:
         config.check()
         port = config.integer("port") or config.integer("tls-port")
         assert any(f":{port}:{port}" in published for published in service["ports"])
-        assert config.text("requirepass") == config.text("masterauth") == 'a "b'
+        assert config.text("requirepass") == 'a "b'
         assert config.integer("metrics-port") == 9121
         assert config.values("metrics-bind") == ("*", "-::*")
         assert not config.boolean("protected-mode")
         assert config.boolean("appendonly")
-        assert config.text("sync-sentinel-pass") == 'a "b'
+        # A cluster's nodes log in with its secret.
+        login = "" if wanted else 'a "b'
+        assert config.text("masterauth") == config.text("sync-sentinel-pass") == login
         assert list(config.values("sync-sentinels")) == list_sentinels(document)
         if not wanted:
             assert config.boolean("sync-replication")
@@ -165,14 +167,14 @@ def test_the_router_knows_all_nodes(names: tuple[str, ...]) -> None:
         return
     router = services["router"]
     variables = environment_of(router)
-    arguments, text = record(router["command"].split(), variables)
+    arguments, text = record(router["command"].split(), {**variables, "CLUSTER_SECRET": "sesame"})
     assert arguments[0] == "router"
     assert arguments[-1] == "-"
     config = make_config()
     config.read_text(text.encode(), "the file and standard input")
     config.read_options([os.fsencode(word) for word in arguments[2:-1]])
     assert config.text("cluster").split(",") == variables["NODES"].split()
-    assert config.text("requirepass") == 'a "b'
+    assert (config.text("requirepass"), config.text("cluster-secret")) == ("", "sesame")
     assert 6379 in (config.integer("port"), config.integer("tls-port"))
     assert not config.boolean("protected-mode")
 

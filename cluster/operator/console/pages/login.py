@@ -23,7 +23,7 @@ async def log_in(request: Request) -> Response:
     # Redirect only to local paths. Browsers treat a leading `//` or `/\` as the start of another
     # host's name.
     response = RedirectResponse(following if re.fullmatch(r"/\w[!-~]*", following) else "/", 303)
-    if not console.settings.needs_login:
+    if await console.accounts.is_open():
         return response
     if request.method != "POST":
         return render(request, None, "login.html", error="")

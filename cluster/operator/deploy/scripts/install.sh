@@ -9,7 +9,8 @@
 #   --wait SECONDS        How long an upgrade waits for a cluster that makes no progress (600).
 #   --prepare             Only start the servers: upgrade nothing, and do not join the cluster.
 #
-# Data is never replaced, and in config files only addresses are, since the servers maintain them.
+# Data is never replaced, and in config files only addresses and the password are, since the
+# servers maintain them.
 set -eu
 umask 022
 
@@ -126,6 +127,14 @@ adopt 'cluster ' router.conf "$CONFIG/router.conf" || true
 # The file `rebind` makes the next run restart the router if this one is interrupted.
 grep -qxF "$(grep '^bind ' router.conf)" "$CONFIG/router.conf" || touch "$CONFIG/rebind"
 adopt 'bind ' router.conf "$CONFIG/router.conf" || true
+# Nodes read their password only when they start, which the file `redeclare` asks for.
+for path in $CONFIGS; do
+    password=$(sed -n 's/^requirepass //p' "$(basename "$path")")
+    if [ -n "$password" ] && ! grep '^requirepass ' "$path" | grep -qFe "$password"; then
+        touch "$CONFIG/redeclare"
+        adopt 'requirepass ' "$(basename "$path")" "$path" || true
+    fi
+done
 
 # Without this, the kernel may refuse the fork for a snapshot.
 install -d /etc/sysctl.d
@@ -222,7 +231,13 @@ if [ -e "$unfinished" ]; then
         has_failed=yes
     fi
     rm "$unfinished"
+elif [ -e "$CONFIG/redeclare" ]; then
+    hand_over "$release"
+    echo "Restarting the servers with the new password"
+    { restart && operate "$release" status --wait "$wait"; } ||
+        fail "The cluster is not healthy yet. See: $logs"
 fi
+rm -f "$CONFIG/redeclare"
 start
 if [ -n "$ADDRESS" ]; then
     systemctl enable --quiet "$ADDRESS_UNIT"

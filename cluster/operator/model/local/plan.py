@@ -71,7 +71,8 @@ class ClusterPlan:
     - ``resolved`` has the values in effect of INSPECTED_DIRECTIVES, which may come from included
       files. It has the form of ``directives``, but stays off the command lines.
     - ``secret`` is the value of --password.
-    - ``cluster_secret`` is generated when a cluster with a password starts.
+    - ``cluster_secret`` is generated when a cluster first starts.
+    - ``default_flags`` are the default user's flags in ACL GETUSER, once the cluster runs.
     - ``port_conflicts`` has a warning for each default port that was in use at the start.
     """
 
@@ -91,6 +92,7 @@ class ClusterPlan:
     archive: str = ""
     port_conflicts: tuple[str, ...] = ()
     resolved: tuple[str, ...] = ()
+    default_flags: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         each = "1 replica" if self.replicas == 1 else f"{self.replicas or 'no'} replicas"
@@ -142,38 +144,30 @@ class ClusterPlan:
 
     @property
     def credentials(self) -> Credentials:
-        """The user and password with which this program and the servers log in."""
-        if self.is_control_protected:
-            return Credentials("", self.cluster_secret)
-        return Credentials(self.user, self.password)
+        """The login of this program and the other tools, which no change of users affects."""
+        return Credentials("", self.cluster_secret)
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether clients must log in. An ACL file or a command may have decided that."""
+        flags = self.default_flags
+        return ("off" in flags or "nopass" not in flags) if flags else bool(self.password)
 
     @property
     def is_control_protected(self) -> bool:
-        """Whether `protected-control` is on, so that servers log in with the cluster secret.
+        """Whether `protected-control` is on, so that the password is for applications only.
 
-        The password is then for applications only. The directive is off if ``user`` is set, because
-        the operator has then chosen an ACL user for the servers to log in as.
+        The directive is off if ``user`` is set, because the operator has then chosen an ACL user to
+        administer the cluster with.
         """
         is_declined = self.find_value("protected-control").lower() == "no"
-        return bool(self.cluster_secret) and not self.user and not is_declined
+        return bool(self.password) and not self.user and not is_declined
 
     @property
     def secret_words(self) -> list[str]:
-        """The command-line arguments that give a server the cluster secret, if there is one."""
-        if not self.cluster_secret:
-            return []
+        """The command-line arguments that give a server the cluster secret."""
         protection = "yes" if self.is_control_protected else "no"
         return ["--include", f"../{SECRET_NAME}", "--protected-control", protection]
-
-    def _login_words(self, user: str, password: str) -> list[str]:
-        """Return the arguments with which a server logs in to other servers.
-
-        ``user`` and ``password`` are the names of the two directives. The result is empty if there
-        is no password, or if the servers log in with the cluster secret.
-        """
-        if self.is_control_protected or not self.password:
-            return []
-        return [*((user, self.user) if self.user else ()), password, self.password]
 
     def connect_command(self, folder: Path) -> str:
         """Return the redis-cli command that connects to the cluster in ``folder``."""
@@ -185,8 +179,9 @@ class ClusterPlan:
 
     def _describe_login(self, folder: Path) -> str:
         options = describe_options(folder, self.tls)
-        user = f" --user {shlex.quote(self.user)}" if self.user else ""
-        return f"{options}{user}{' --askpass' if self.password else ''}"
+        name = self.user or ("USER" if "off" in self.default_flags else "")
+        user = f" --user {shlex.quote(name)}" if name else ""
+        return f"{options}{user}{' --askpass' if name or self.is_closed else ''}"
 
     def make_url(self, port: int) -> str:
         """Return the URL of a port of the cluster, without a password."""
@@ -207,11 +202,8 @@ class ClusterPlan:
             *("--appendonly", "yes", "--repl-diskless-sync-delay", "0"),
             *(("--metrics-port", str(metrics)) if self.metrics_port else ()),
             *(("--requirepass", self.secret) if self.secret else ()),
-            # A replica logs in to its master, which has the same users.
-            *self._login_words("--masteruser", "--masterauth"),
             *self.secret_words,
             *("--sync-sentinels", *map(str, self.sentinel_addresses)),
-            *self._login_words("--sync-sentinel-user", "--sync-sentinel-pass"),
             *self.directives,
             # With a router, the user's `bind`, `unixsocket` and `tls-port` apply only to it.
             *(
@@ -260,7 +252,6 @@ class ClusterPlan:
             *("--bind", LOOPBACK),
             *("--pidfile", ROUTER_PID_NAME),
             *(TLS_ARGUMENTS if self.tls else ()),
-            *self._login_words("--masteruser", "--masterauth"),
             *self.secret_words,
             *("--databases", str(config.integer("cluster-databases"))),
             *list_router_words(config),

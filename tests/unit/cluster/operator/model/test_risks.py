@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 from typing import Final
 
 import pytest
@@ -16,6 +17,7 @@ from sentrio.cluster.operator.model.guarantees import SyncReport
 from sentrio.cluster.operator.model.inventory import Inventory, ServerFacts
 from sentrio.cluster.operator.model.risks import RULES, diagnose_risks
 from sentrio.cluster.operator.model.topology import Topology
+from sentrio.cluster.operator.model.users import UserReport
 from sentrio.node.client.address import Address
 from tests.unit.cluster.operator.model.drawn import Node, topology
 
@@ -113,8 +115,12 @@ def test_zones_count_in_place_of_hosts() -> None:
         ({"cluster-secret": "", "tls-cluster": "yes"}, ""),
         ({"cluster-secret": "", "bind": "127.0.0.1 -::1"}, ""),
         ({"cluster-secret-optional": "yes"}, "password: Anyone who can reach the cluster bus"),
-        ({"requirepass": "new"}, "`masterauth` is not the nodes' password"),
-        ({"requirepass": "", "masterauth": ""}, "`masterauth` is not the nodes' password"),
+        ({"requirepass": "new"}, ""),
+        ({"requirepass": "sesame"}, "`masterauth` is not the nodes' password"),
+        (
+            {"requirepass": "", "masterauth": "", "cluster-secret": "", "bind": "127.0.0.1"},
+            "`masterauth` is not the nodes' password",
+        ),
         ({"masteruser": "replica", "masterauth": "other"}, ""),
         ({"sync-replica-timeout": "3000"}, "timeouts: `sync-replica-timeout` is 3000 ms"),
         ({"repl-timeout": "10"}, "timeouts: `repl-timeout` (10 s) does not exceed"),
@@ -149,9 +155,10 @@ def test_servers_without_a_password() -> None:
 def test_an_unfinished_rotation_is_reported() -> None:
     inventory = describe(draw(RING))
     sentinel = inventory.sentinels[0]
-    sentinel.info = {**sentinel.info, "pending_rotations": "password,secret"}
-    password, secret = report(draw(RING), inventory).splitlines()
-    assert password.startswith("password: The old password is still valid on 10.0.0.1:26379.")
+    sentinel.info = {**sentinel.info, "pending_rotations": "secret"}
+    inventory = replace(inventory, users={inventory.nodes[0].address: UserReport(passwords=2)})
+    secret, password = report(draw(RING), inventory).splitlines()
+    assert password.startswith("password: The old password still works.")
     assert "`sentrio cluster password retire --secret`" in secret
 
 

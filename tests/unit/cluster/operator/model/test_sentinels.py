@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
 from sentrio.cluster.operator.model.diagnosis import Finding
@@ -15,7 +13,7 @@ from sentrio.cluster.operator.model.sentinels import (
     parse_cluster,
 )
 from sentrio.cluster.operator.up.readiness import check_sentinel
-from sentrio.cluster.operator.up.sentinels import describe, read_password
+from sentrio.cluster.operator.up.sentinels import describe
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, parse_pairs
 from tests.unit.cluster.operator.model.drawn import Node, node_id, topology
@@ -120,12 +118,3 @@ def test_config_files() -> None:
     assert lines[0] == "port 27001"
     assert "sentinel monitor-cluster sentrio 127.0.0.1 7000 2" in lines
     assert "sentinel down-after-milliseconds sentrio 700" in lines
-
-
-def test_a_password_survives_the_config_file(tmp_path: Path) -> None:
-    path = tmp_path / "sentinel.conf"
-    for password in ("", "plain", 'a "b" \\ \x01 é'):
-        plan = ClusterPlan(3, 1, 7000, sentinels=1, directives=("--requirepass", password))
-        path.write_text(describe(plan, plan.sentinel_addresses[0]))
-        assert read_password(path) == password
-    assert read_password(tmp_path / "missing") == ""

@@ -9,9 +9,9 @@ from click.testing import CliRunner
 
 from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.operator.model.local.plan import ClusterPlan
+from sentrio.cluster.operator.model.local.saved_options import check_sentinels, write_options
 from sentrio.cluster.operator.up.command import up
 from sentrio.cluster.operator.up.kind import check_kind
-from sentrio.cluster.operator.up.saved_options import check_sentinels, write_options
 from sentrio.cluster.operator.up.sentinels import prepare
 from tests.unit.cluster.operator.model.drawn import Node
 

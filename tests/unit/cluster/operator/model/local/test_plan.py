@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 import pytest
 
+from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.operator.model.local.directives import read_directives
 from sentrio.cluster.operator.model.local.folder import SAVED_FIELDS, write_size
 from sentrio.cluster.operator.model.local.plan import ClusterPlan, find_directive
@@ -62,6 +63,32 @@ def test_secrets_in_an_included_file_are_used_and_stay_off_command_lines(tmp_pat
     plan = add_cluster_secret(plan_with_file(tmp_path, text), tmp_path)
     assert (plan.password, plan.credentials.password) == (password, secret)
     assert not {password, secret} & {*plan.node_words(plan.addresses[0]), *plan.router_words()}
+
+
+@pytest.mark.parametrize(
+    ("plan", "protection"),
+    [
+        (ClusterPlan(1, 1, 7000, router=6379), "no"),
+        (ClusterPlan(1, 1, 7000, router=6379, secret="a"), "yes"),
+        (ClusterPlan(1, 1, 7000, router=6379, secret="a", user="admin"), "no"),
+        (ClusterPlan(1, 1, 7000, secret="a", directives=("--protected-control", "no")), "no"),
+    ],
+)
+def test_servers_and_tools_always_log_in_with_the_secret(
+    plan: ClusterPlan, protection: str, tmp_path: Path
+) -> None:
+    plan = add_cluster_secret(plan, tmp_path)
+    assert plan.credentials == ("", (tmp_path / "secret.conf").read_text().split()[1])
+    for words in (plan.node_words(plan.addresses[0]), plan.router_words()):
+        assert find_directive(words, "include") == "../secret.conf"
+        assert find_directive(words, "protected-control") == protection
+        assert not {"--masterauth", "--masteruser", "--sync-sentinel-pass"} & set(words)
+
+
+def test_the_password_cannot_be_the_secret(tmp_path: Path) -> None:
+    plan = ClusterPlan(1, 1, 7000, secret="a", directives=("--cluster-secret", "a"))
+    with pytest.raises(Refused, match="also the password"):
+        add_cluster_secret(plan, tmp_path)
 
 
 @pytest.mark.parametrize(("line", "remedy"), [("daemonize yes", "--wait"), ("dir /", "--dir")])

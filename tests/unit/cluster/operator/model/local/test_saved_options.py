@@ -9,7 +9,7 @@ import pytest
 
 from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.operator.model.local.plan import ClusterPlan
-from sentrio.cluster.operator.up.saved_options import (
+from sentrio.cluster.operator.model.local.saved_options import (
     check_protections,
     merge_options,
     read_options,
@@ -61,6 +61,9 @@ def test_the_file_is_private_and_never_ignored(tmp_path: Path) -> None:
 
 def test_a_folder_without_the_file_drops_protections_only_on_request(tmp_path: Path) -> None:
     (tmp_path / "secret.conf").touch()
+    check_protections(tmp_path, ClusterPlan(1, 0, 7000), ())
+    (tmp_path / "sentinel-27000").mkdir()
+    (tmp_path / "sentinel-27000" / "sentinel.conf").write_text("port 27000\nrequirepass a\n")
     (tmp_path / "archiver").mkdir()
     with pytest.raises(Refused, match="--unset password --unset archive"):
         check_protections(tmp_path, ClusterPlan(1, 0, 7000), ())

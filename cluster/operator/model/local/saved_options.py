@@ -17,14 +17,15 @@ from sentrio.cluster.operator.model.local import certificates
 from sentrio.cluster.operator.model.local.folder import (
     ARCHIVER_HOME,
     OPTIONS_NAME,
+    SENTINEL_PREFIX,
     list_sentinel_ports,
 )
-from sentrio.cluster.operator.model.local.plan import SECRET_NAME, SENTINELS, ClusterPlan
+from sentrio.cluster.operator.model.local.plan import SENTINELS, ClusterPlan
 from sentrio.node.config.settings import STATEMENTS
 from sentrio.node.system.replacement import read_file, replace_file
 
-PROTECTIONS: Final = {"password": SECRET_NAME, "tls": certificates.FOLDER, "archive": ARCHIVER_HOME}
-"""Maps each option that protects the data to what it leaves in the cluster's folder."""
+PROTECTIONS: Final = ("password", "tls", "archive")
+"""The options that protect the data."""
 
 
 def read_options(folder: Path) -> dict[str, Any]:
@@ -123,10 +124,18 @@ def check_protections(folder: Path, plan: ClusterPlan, unset: Collection[str]) -
     """Raise Refused if a folder without saved options has had a protection that the plan lacks."""
     if (folder / OPTIONS_NAME).exists():
         return
+    # The catalog keeps a password in force. Folders whose catalog may lack the users are from an
+    # earlier version, which also gave the password to the sentinels.
+    sentinels = folder.glob(f"{SENTINEL_PREFIX}*/*.conf")
+    traces = {
+        "password": any(b"\nrequirepass " in path.read_bytes() for path in sentinels),
+        "tls": (folder / certificates.FOLDER).exists(),
+        "archive": (folder / ARCHIVER_HOME).exists(),
+    }
     missing = [
         name
-        for name, trace in PROTECTIONS.items()
-        if (folder / trace).exists() and not getattr(plan, name) and name not in unset
+        for name, has_trace in traces.items()
+        if has_trace and not getattr(plan, name) and name not in unset
     ]
     if missing:
         raise Refused(

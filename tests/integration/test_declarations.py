@@ -1,0 +1,100 @@
+"""`sentrio up` and the tools apply a changed password or ACL file, and never open a door."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from sentrio.testing import free_port, wait_until
+from tests.support.clients.scraping import http_get
+from tests.support.clients.wire import OK, Client
+from tests.support.operator.rotations import NEW, OLD, RotatedCluster, accepts
+
+SHOP = "user shop on >sesame ~* +@all\n"
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[RotatedCluster]:
+    cluster = RotatedCluster(tmp_path / "up", 1)
+    yield cluster
+    cluster.attempt("down")
+
+
+def start(cluster: RotatedCluster, *words: str) -> str:
+    """Start the smallest cluster anew, and return the output."""
+    cluster.attempt("down")
+    size = "--shards", "1", "--replicas", "0", "--sentinels", "1", "--port", "auto"
+    ports = "--router", str(cluster.router), "--console", "no"
+    return cluster.run("up", "--wait", *size, *ports, *words)
+
+
+def can_log_in(cluster: RotatedCluster, user: str, password: str) -> bool:
+    with Client(cluster.router) as client:
+        return client("AUTH", user, password) == OK
+
+
+def test_a_changed_password_is_added_and_a_retired_one_withheld(cluster: RotatedCluster) -> None:
+    assert "--askpass" not in start(cluster)
+    assert "--askpass" in start(cluster, "--password", OLD)
+    assert not can_log_in(cluster, "default", "anything")
+    assert "The old password still works" in start(cluster, "--password", NEW)
+    assert accepts(cluster.router, OLD)
+    assert accepts(cluster.router, NEW)
+    cluster.run("cluster", "password", "retire", "--yes")
+    assert "users --restore" in start(cluster, "--password", OLD)
+    assert not accepts(cluster.router, OLD)
+    status = json.loads(cluster.run("status", "--json"))
+    assert status["healthy"]
+    assert "were revoked and stay so: default" in "".join(status["notes"])
+    cluster.run("cluster", "users", "--restore", "--yes")
+    assert accepts(cluster.router, OLD)
+
+
+def test_an_acl_file_that_disables_the_default_user(
+    cluster: RotatedCluster, tmp_path: Path
+) -> None:
+    path = tmp_path / "users.acl"
+    path.write_text(f"user default off\n{SHOP}")
+    assert "--user USER --askpass" in start(cluster, "--aclfile", str(path))
+    with Client(cluster.router) as client:
+        assert (
+            client("AUTH", "shop", "sesame") == client("ACL", "SETUSER", "made", "on", ">a") == OK
+        )
+
+    path.write_text(f"user default off\n{SHOP}user new on >b\n")
+    status = cluster.attempt("status")
+    assert status.returncode == 1
+    assert "sentrio cluster users" in status.stdout
+    (node,) = cluster.describe()["nodes"]
+    assert "these users: new" in cluster.run("cluster", "form", node["address"], "--yes")
+    assert can_log_in(cluster, "new", "b")
+    assert can_log_in(cluster, "made", "a")
+    cluster.run("status")
+
+
+def test_the_console_needs_a_login_once_the_cluster_does(cluster: RotatedCluster) -> None:
+    port = free_port()
+    start(cluster, "--console", str(port))
+    assert http_get(port, "/")[0] == 200
+    with Client(cluster.router) as client:
+        assert client("ACL", "SETUSER", "default", "off") == OK
+    wait_until(lambda: "Healthy" not in http_get(port, "/")[1], "a console that needs a login")
+    assert http_get(port, "/login")[0] == 200
+
+
+@pytest.mark.long
+def test_recovery_without_a_catalog_admits_only_the_secret(cluster: RotatedCluster) -> None:
+    start(cluster, "--password", OLD)
+    cluster.run("down")
+    for home in cluster.folder.glob("sentinel-*"):
+        shutil.rmtree(home)
+    cluster.attempt("up", "--wait")
+    assert "users --restore" in cluster.run("cluster", "recover", "--yes")
+    (node,) = cluster.describe()["nodes"]
+    assert not accepts(node["port"], OLD)
+    cluster.run("cluster", "users", "--restore", "--yes")
+    assert accepts(node["port"], OLD)
