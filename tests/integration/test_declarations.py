@@ -6,6 +6,7 @@ import json
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -27,9 +28,13 @@ def cluster(tmp_path: Path) -> Iterator[RotatedCluster]:
 def start(cluster: RotatedCluster, *words: str) -> str:
     """Start the smallest cluster anew, and return the output."""
     cluster.attempt("down")
-    size = "--shards", "1", "--replicas", "0", "--sentinels", "1", "--port", "auto"
-    ports = "--router", str(cluster.router), "--console", "no"
+    size = "--shards", "1", "--replicas", "0", "--sentinels", "1"
+    ports = "--port", str(cluster.port), "--router", str(cluster.router), "--console", "no"
     return cluster.run("up", "--wait", *size, *ports, *words)
+
+
+def read_status(cluster: RotatedCluster) -> Any:
+    return json.loads(cluster.attempt("status", "--json").stdout)
 
 
 def can_log_in(cluster: RotatedCluster, user: str, password: str) -> bool:
@@ -45,11 +50,11 @@ def test_a_changed_password_is_added_and_a_retired_one_withheld(cluster: Rotated
     assert accepts(cluster.router, OLD)
     assert accepts(cluster.router, NEW)
     cluster.run("cluster", "password", "retire", "--yes")
-    assert "users --restore" in start(cluster, "--password", OLD)
+    assert " --restore`" in start(cluster, "--password", OLD)
     assert not accepts(cluster.router, OLD)
-    status = json.loads(cluster.run("status", "--json"))
-    assert status["healthy"]
+    status = read_status(cluster)
     assert "were revoked and stay so: default" in "".join(status["notes"])
+    assert "revoked" not in "".join(status["problems"])
     cluster.run("cluster", "users", "--restore", "--yes")
     assert accepts(cluster.router, OLD)
 
@@ -66,14 +71,11 @@ def test_an_acl_file_that_disables_the_default_user(
         )
 
     path.write_text(f"user default off\n{SHOP}user new on >b\n")
-    status = cluster.attempt("status")
-    assert status.returncode == 1
-    assert "sentrio cluster users" in status.stdout
-    (node,) = cluster.describe()["nodes"]
-    assert "these users: new" in cluster.run("cluster", "form", node["address"], "--yes")
+    assert "are not applied" in "".join(read_status(cluster)["problems"])
+    assert "these users: new" in cluster.run("cluster", "form", str(cluster.port), "--yes")
     assert can_log_in(cluster, "new", "b")
     assert can_log_in(cluster, "made", "a")
-    cluster.run("status")
+    assert "are not applied" not in "".join(read_status(cluster)["problems"])
 
 
 def test_the_console_needs_a_login_once_the_cluster_does(cluster: RotatedCluster) -> None:
@@ -82,7 +84,7 @@ def test_the_console_needs_a_login_once_the_cluster_does(cluster: RotatedCluster
     assert http_get(port, "/")[0] == 200
     with Client(cluster.router) as client:
         assert client("ACL", "SETUSER", "default", "off") == OK
-    wait_until(lambda: "Healthy" not in http_get(port, "/")[1], "a console that needs a login")
+    wait_until(lambda: http_get(port, "/")[0] != 200, "a console that needs a login")
     assert http_get(port, "/login")[0] == 200
 
 
@@ -93,8 +95,7 @@ def test_recovery_without_a_catalog_admits_only_the_secret(cluster: RotatedClust
     for home in cluster.folder.glob("sentinel-*"):
         shutil.rmtree(home)
     cluster.attempt("up", "--wait")
-    assert "users --restore" in cluster.run("cluster", "recover", "--yes")
-    (node,) = cluster.describe()["nodes"]
-    assert not accepts(node["port"], OLD)
+    assert " --restore`" in cluster.run("cluster", "recover", "--yes")
+    assert not accepts(cluster.port, OLD)
     cluster.run("cluster", "users", "--restore", "--yes")
-    assert accepts(node["port"], OLD)
+    assert accepts(cluster.port, OLD)

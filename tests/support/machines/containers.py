@@ -81,7 +81,7 @@ class Programs:
             self._add("sentrio", f'exec {python} -c {shlex.quote(program)} "$@"')
         elif source:
             self._add(
-                "sentrio", f'exec {python} {shlex.quote(str(source))}/sentrio/__main__.py "$@"'
+                "sentrio", f'SENTRIO_PURE=1 exec {python} {shlex.quote(str(source))}/sentrio/__main__.py "$@"'
             )
         else:
             self._add("sentrio", f'exec {python} -P -m sentrio "$@"')

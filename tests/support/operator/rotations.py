@@ -24,11 +24,12 @@ class RotatedCluster:
 
     def __init__(self, folder: Path, shards: int, *options: str) -> None:
         self.folder = folder
+        self.port = free_port_range(2 * shards + 2)
         self.router = free_port()
         self.output = ""
         self._options = [
             *("--shards", str(shards), "--console", "no", "--password", OLD),
-            *("--port", str(free_port_range(2 * shards + 2)), "--router", str(self.router)),
+            *("--port", str(self.port), "--router", str(self.router)),
             *options,
         ]
 

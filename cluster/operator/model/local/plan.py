@@ -165,7 +165,9 @@ class ClusterPlan:
 
     @property
     def secret_words(self) -> list[str]:
-        """The command-line arguments that give a server the cluster secret."""
+        """The command-line arguments that give a server the cluster secret, once there is one."""
+        if not self.cluster_secret:
+            return []
         protection = "yes" if self.is_control_protected else "no"
         return ["--include", f"../{SECRET_NAME}", "--protected-control", protection]
 
