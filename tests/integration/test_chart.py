@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import runpy
+from contextlib import closing
 from collections import Counter
 from collections.abc import Iterator
 from itertools import takewhile
@@ -15,9 +17,12 @@ import pytest
 import yaml
 
 from docgen.pages.configuration import write_names
+from sentrio.node.client.address import Address
+from sentrio.node.client.blocking import BlockingConnection
+from sentrio.node.client.login import Credentials
 from sentrio.node.config import Config, make_config
 from sentrio.node.system.version import SENTRIO_VERSION
-from sentrio.testing import wait_until
+from sentrio.testing import Cluster, scale_timeout, wait_until
 from tests.kubernetes.control_plane import ControlPlane, Object, run_program
 from tests.support.checkout.installation import ROOT
 from tests.support.machines.containers import CONTAINER, Programs, record
@@ -289,6 +294,25 @@ def test_the_manager_reports_missing_sentinels() -> None:
         finally:
             manager.kill()
     assert lines[-1].startswith(b"waiting for 127.9.0.1:1")
+
+
+def test_the_manager_applies_a_changed_acl_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.syspath_prepend(CONTAINER)
+    apply_users = runpy.run_path(str(CONTAINER / "shards.py"))["apply_users"]
+    path = tmp_path / "users.acl"
+    path.touch()
+    directives = {"aclfile": str(path)}
+    with Cluster(shards=1, replicas=0, sentinels=1, directives=directives, secret="s") as cluster:
+        (node,) = cluster.nodes
+        login = Credentials("default", "s")
+        with closing(BlockingConnection(Address(*node.address), login, scale_timeout(20))) as pod:
+            assert apply_users({"pod": pod}) == []
+            path.write_text("user shop on >sesame\n")
+            assert apply_users({"pod": pod})[0].endswith("has changed: shop")
+            assert node.call("ACL", "USERS") == ["default", "shop"]
+            assert apply_users({"pod": pod}) == []
 
 
 def test_a_node_forgets_what_config_rewrite_has_saved(tmp_path: Path) -> None:

@@ -146,7 +146,7 @@ def test_refusals_and_the_folder_of_a_deployment(tmp_path: Path) -> None:
                 assert client("AUTH", OLD) == OK
                 reply = client("CREDENTIALS", "SECRET")
                 assert isinstance(reply, Error)
-                assert b"reserved for operators" in reply.text
+                assert reply.text.startswith(b"NOPERM")
 
         generated = json.loads((folder / "deployment.json").read_text())["password"]
         for path, text in read_folder().items():

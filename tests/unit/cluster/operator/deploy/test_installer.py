@@ -17,6 +17,7 @@ from typing import Final
 
 import pytest
 
+from sentrio.cluster.operator.admin.password_files import find_files
 from sentrio.testing import scale_timeout
 from tests.unit.cluster.operator.deploy.invocation import HOSTS, run
 
@@ -119,6 +120,18 @@ def test_an_upgrade_happens_once_and_can_be_taken_back(host: Host) -> None:
     assert host.install("new") == ["new checks", *UPGRADE]
     assert host.install("new") == []
     assert host.install("--rollback") == [step.replace("new", "old") for step in UPGRADE]
+
+
+def test_the_nodes_restart_once_with_a_changed_password(host: Host) -> None:
+    path = host.root / "etc/sentrio/node-7000.conf"
+    path.write_text(re.sub("requirepass (.*)", r'requirepass "\1"', path.read_text()))
+    assert host.install("old") == []  # CONFIG REWRITE only adds quotes
+    (files,) = find_files([host.deployment])
+    files.replace_password("the-second-password")
+    assert host.install("old", "--prepare") == []
+    assert "\nrequirepass the-second-password\n" in path.read_text()
+    assert host.install("old") == [step.replace("new", "old") for step in UPGRADE]
+    assert host.install("old") == []
 
 
 def test_an_upgrade_is_not_taken_back_because_loading_takes_long(host: Host) -> None:
