@@ -18,7 +18,8 @@ reply on another connection, with ``CLUSTER COMPLETIONS CLAIM <ticket>``. If no 
 read is refused.
 
 ``HELLO protover PROXY`` declares a connection to be a proxy's, and also resumes a stopped
-connection. It is an option of HELLO because every user may send HELLO. Redis has no such option.
+connection. Redis has no such option. A router's connections are left out of some reports, so the
+option and a router's name need the right to impersonate (:func:`check_claim`).
 """
 
 # Compiled by mypyc.
@@ -80,10 +81,28 @@ def may_be_sentinel(session: Session) -> bool:
 def is_sentinel(session: Session) -> bool:
     """Return whether a client has both a sentinel's connection name and a sentinel's rights.
 
-    The name alone proves nothing, because every user may choose a name with HELLO.
+    The name alone proves nothing, because outside a cluster every user may choose it.
     """
     is_named = SENTINEL_NAME.fullmatch(session.info.name) is not None
     return is_named and may_be_sentinel(session)
+
+
+def check_claim(session: Session, name: bytes, is_proxy: bool) -> None:
+    """Raise ReplyError if a node's client claims to be a router or sentinel without their rights.
+
+    ``name`` is the client name that it asks for, and ``is_proxy`` whether it has sent PROXY. What a
+    connection already is needs no check: a router repeats its HELLO while it acts for a client.
+    """
+    new_name = b"" if name == session.info.name else name
+    if new_name == ROUTER_NAME or (is_proxy and not session.is_proxy):
+        if not session.engine.users.may_impersonate(session.user):
+            raise ReplyError(
+                refusals.ROUTER_MAY_NOT_IMPERSONATE if is_proxy else refusals.RESERVED_NAME
+            )
+    # Only routers hide sentinels, so outside a cluster the name is as free as in Redis.
+    if session.engine.cluster is not None and SENTINEL_NAME.fullmatch(new_name):
+        if not may_be_sentinel(session):
+            raise ReplyError(refusals.RESERVED_NAME)
 
 
 def check_hello(session: Session) -> None:

@@ -103,3 +103,53 @@ def test_concurrent_denials_keep_their_clients_at_the_node(
         for key, client in clients.items():
             client.send("GET", key)
         wait_until(lambda: expected in map(find_logged_clients, cluster.nodes), "the entries")
+
+
+CLAIMS = (
+    "HELLO 2 PROXY",
+    "HELLO 2 SETNAME sentrio-router",
+    "HELLO 2 SETNAME sentrio-router PROXY",
+    "HELLO 2 SETNAME sentinel-0123abcd-cmd",
+    "CLIENT SETNAME sentrio-router",
+    "CLIENT SETNAME sentinel-0123abcd-pubsub",
+)
+
+
+@pytest.mark.parametrize("claim", CLAIMS)
+@pytest.mark.parametrize("place", ["node", "router"])
+def test_an_application_cannot_claim_to_be_a_server(
+    cluster: Cluster, router: RouterProcess, claim: str, place: str
+) -> None:
+    server = router if place == "router" else cluster.nodes[0]
+    with Client(server) as app, Client(router) as admin:
+        if claim.startswith("HELLO"):  # the login that counts is the one in the request
+            assert "REFUSED" in repr(app(*claim.split(), "AUTH", "app", "pw"))
+        assert app("AUTH", "app", "pw") == OK
+        assert "REFUSED" in repr(app(*claim.split()))
+        assert app("MULTI") == OK
+        assert re.search("REFUSED|EXECABORT", repr([app(*claim.split()), app("EXEC")]))
+        assert isinstance(app("HELLO", 2, "SETNAME", "proxy"), list)
+        assert f"{get_address(app)} " in repr(admin("CLIENT", "LIST"))
+
+
+def test_a_user_who_may_impersonate_may_claim_to_be_a_router(
+    cluster: Cluster, router: RouterProcess
+) -> None:
+    for node in cluster.nodes:
+        node.call("ACL", "SETUSER", "peer", "on", ">pw", "+acl|setuser")
+    for server in (router, cluster.nodes[0]):
+        with Client(server) as peer:
+            hello = "HELLO", 2, "SETNAME", "sentrio-router", "PROXY"
+            assert isinstance(peer(*hello, "AUTH", "peer", "pw"), list)
+            assert isinstance(peer(*hello, "AUTH", "app", "pw"), list)  # it acts for a client
+
+
+def test_routers_ask_each_other_for_a_client_who_may_not_impersonate(
+    cluster: Cluster, router: RouterProcess
+) -> None:
+    for node in cluster.nodes:
+        node.call("ACL", "SETUSER", "viewer", "on", ">pw", "+client|list")
+    with RouterProcess(cluster.nodes) as other, Client(other) as app, Client(router) as viewer:
+        assert viewer("AUTH", "viewer", "pw") == OK
+        address = get_address(app)
+        wait_until(lambda: address in repr(viewer("CLIENT", "LIST")), "the other router's client")

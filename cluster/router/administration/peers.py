@@ -279,8 +279,10 @@ class Peers:
         try:
             if credentials.password:
                 await connection.call(*hello, "AUTH", credentials.user, credentials.password)
-            elif self._config.boolean("tls-cluster"):
-                await connection.call("RESET")  # undoes a login by the router's certificate
+            else:
+                if self._config.boolean("tls-cluster"):
+                    await connection.call("RESET")  # undoes a login by the router's certificate
+                await connection.call(*hello)  # the client's user need not be allowed PROXY
             auth = [] if login is ROUTER_LOGIN else login.make_auth()
             reply = await connection.call(*hello, *auth)
             return connection, parse_pairs(reply)["id"]

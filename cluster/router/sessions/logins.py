@@ -32,6 +32,7 @@ from sentrio.node.protocol.retries import DENIALS
 
 if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
+    from sentrio.node.engine.session import Session
 
 MAX_CREDENTIAL_BYTES: Final = 16 * 1024  # the nodes' limit for an argument before login
 
@@ -212,6 +213,23 @@ def find_credentials(argv: list[bytes]) -> int:
         if option != b"proxy":
             args.skip()
     return 0
+
+
+def claims_to_be_proxy(session: Session, argv: list[bytes]) -> bool:
+    """Return whether a HELLO would make a client a proxy now.
+
+    A HELLO with credentials is routed again after the login, and only then has an effect.
+    """
+    if session.is_proxy or find_credentials(argv):
+        return False
+    args = ArgumentCursor(argv, 2)
+    while args.remaining() > 0:
+        option = args.take_keyword()
+        if option == b"proxy":
+            return True
+        if option == b"setname" and args.remaining():
+            args.skip()
+    return False
 
 
 def _without_credentials(argv: list[bytes]) -> list[bytes] | None:

@@ -29,6 +29,7 @@ from sentrio.cluster.router.call import Call
 from sentrio.cluster.router.client import Client, PostponedCall
 from sentrio.cluster.router.encoded import NULLS, read_items, read_pairs, read_text
 from sentrio.cluster.router.sessions.broadcasting import Broadcasting
+from sentrio.cluster.router.sessions.logins import claims_to_be_proxy
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.identity import ROUTER
 from sentrio.node.acl.selector import RuleError, Selector
@@ -98,9 +99,10 @@ class Rights:
         Return NO_REPLY if a node has to be asked first. The request is then routed again.
         """
         command = call.command
-        if command.flags & NO_AUTH or client.login.is_operator:
-            return None
         session = client.session
+        is_claim = command.traits & traits.HANDSHAKE != 0 and claims_to_be_proxy(session, call.argv)
+        if (command.flags & NO_AUTH and not is_claim) or client.login.is_operator:
+            return None
         name = client.login.user
         rules = self._find_rules(name)
         is_current, call.has_current_rules = call.has_current_rules, False
@@ -128,6 +130,10 @@ class Rights:
             error = Error(WRONG_PASSWORD)
         elif not user.is_open and not client.login.proof:
             error = Error(NO_LOGIN)
+        elif is_claim:
+            if self._engine.users.may_impersonate(user):
+                return None
+            error = Error(refusals.ROUTER_MAY_NOT_IMPERSONATE)
         else:
             denial = user.check(command, call.argv, find_database(session))
             if denial is None and command.traits & traits.RUNS_QUEUE and not user.unlimited:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.arguments import SYNTAX_ERROR, cut_at_nul, integer, subcommand_error
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
-from sentrio.node.engine.proxies import is_internal_name
+from sentrio.node.engine.proxies import check_claim, is_internal_name
 from sentrio.node.engine.session import (
     GATE_NO_TOUCH,
     GATE_REPLY,
@@ -231,6 +231,7 @@ class Clients(Component):
             raise ReplyError(b"ERR " + BAD_NAME)
         if ctx.is_routed and is_internal_name(argv[2]):
             raise ReplyError(refusals.RESERVED_NAME)
+        check_claim(ctx, argv[2], False)
         set_client_name(self.loop, ctx, argv[2])
         return OK
 

@@ -18,7 +18,13 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.impersonation import WRONG_PASSWORD
-from sentrio.node.engine.proxies import ROUTER_NAME, is_internal_name, is_sentinel, may_be_sentinel
+from sentrio.node.engine.proxies import (
+    ROUTER_NAME,
+    check_claim,
+    is_internal_name,
+    is_sentinel,
+    may_be_sentinel,
+)
 from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
@@ -355,6 +361,8 @@ class Connections(Component):
             self.authenticate(ctx, *credentials, argv[0])
         if not ctx.authenticated and not self._users.default.is_open:
             raise ReplyError(HELLO_FIRST)
+        if not ctx.is_routed:  # a router has checked the claim with the nodes' users
+            check_claim(ctx, name or b"", is_proxy)
         if name is not None:
             set_client_name(self._loop, ctx, name)
         if is_proxy:
