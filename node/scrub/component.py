@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
 from math import inf
@@ -32,6 +33,7 @@ MIN_STEP_NS: Final = 250_000
 # Before each pass, the scrub sleeps as if it had worked for this long. With `scrub-cpu-permille 1`,
 # passes are thus a minute apart.
 PASS_NS: Final = 60_000_000
+QUOTED_KEY: Final = re.compile(r"""\bkey b?["'].*["']""", re.DOTALL)
 
 
 class Scrub(Component):
@@ -125,6 +127,8 @@ class Scrub(Component):
         self._note(text)
 
     def _note(self, text: str) -> None:
+        # INFO must not name a key, since its reader may have no right to that key.
+        text = QUOTED_KEY.sub("key (named in the log)", text)
         self._last_finding = text.encode("unicode_escape").decode()
         self._found_at = self.engine.clock.wall()
 

@@ -514,8 +514,10 @@ def test_the_console_has_the_certificate_of_the_deployment(
         "METRICS_PORT": str(port),
         "NODES": f"127.0.0.1:{node_port}",
     }
-    words = [CONTAINER / "sentrio-container", "console", "--bind", "127.0.0.1", "--port", str(port)]
-    with subprocess.Popen(words, env=programs.environment(**variables)) as console:
+    words = ["console", "--bind", "127.0.0.1", "--port", str(port)]
+    with subprocess.Popen(
+        [CONTAINER / "sentrio-container", *words], env=programs.environment(**variables)
+    ) as console:
         try:
             wait_until(lambda: programs.run("ready", **variables).returncode == 0, "the console")
             trust = ssl.create_default_context(cafile=tmp_path / "ca.crt")

@@ -14,7 +14,7 @@ from sentrio.node.structures.part import MAX_PART_BYTES
 from sentrio.sentinel.checksums import find_damage
 from tests.simulation.contents import describe_data
 from tests.simulation.machine import Machine
-from tests.simulation.process import Process
+from tests.simulation.process import Process, TracedLog
 from tests.simulation.stories import Story, story
 from tests.simulation.sync_stories import play
 from tests.support.engine.virtual_time import until
@@ -90,8 +90,10 @@ def is_settled(master: Machine, replica: Machine) -> bool:
 
 @pytest.mark.parametrize("expected", DIFFERENCES)
 async def test_a_replica_that_differs_sets_its_log_aside_and_resyncs(
-    autojump_clock: trio.testing.MockClock, expected: str
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch, expected: str
 ) -> None:
+    warnings: list[str] = []
+    monkeypatch.setattr(TracedLog, "warning", lambda _, text: warnings.append(text))
     async with story() as world:
         master, replica = await start_pair(world)
         replica.command("CONFIG", "SET", "replica-read-only", "no")
@@ -102,7 +104,11 @@ async def test_a_replica_that_differs_sets_its_log_aside_and_resyncs(
         await until(lambda: replica.full_syncs > 1 and is_settled(master, replica))
         stats = read_stats(replica)
         assert stats["scrub_divergences"] == "1"
-        assert expected.partition(":")[0] in stats["scrub_last_finding"]
+        assert any(
+            "data differ" in line and expected.partition(":")[0] in line for line in warnings
+        )
+        assert "data differ" in stats["scrub_last_finding"]
+        assert '"' not in stats["scrub_last_finding"]  # INFO names no key
         assert describe_data(replica.keyspace) == describe_data(master.keyspace)
         assert any(".incr.aof.diverged-" in name for name in replica.disk.names)
 
