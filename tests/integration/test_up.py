@@ -293,7 +293,8 @@ def test_the_console_has_the_certificate_of_the_cluster(tmp_path: Path) -> None:
         assert url in run.output
         trust = ssl.create_default_context(cafile=folder / "tls" / "ca.crt")
         with Visitor(url, verify=trust) as visitor:
-            visitor.log_in("default", "sesame")
+            # The console refuses logins until it has observed a server.
+            wait_until(lambda: "Log out" in visitor.log_in("default", "sesame"), "a login")
             assert [cookie.secure for cookie in visitor.cookies.jar] == [True]
         assert run.end() == 0
 
