@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 import os
 import runpy
-from contextlib import closing
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import closing
 from itertools import takewhile
 from pathlib import Path
 from subprocess import PIPE, CompletedProcess, Popen

@@ -80,9 +80,8 @@ class Programs:
             program = "import json, sys; print(json.dumps([sys.argv[1:], sys.stdin.read()]))"
             self._add("sentrio", f'exec {python} -c {shlex.quote(program)} "$@"')
         elif source:
-            self._add(
-                "sentrio", f'SENTRIO_PURE=1 exec {python} {shlex.quote(str(source))}/sentrio/__main__.py "$@"'
-            )
+            main = shlex.quote(str(source / "sentrio" / "__main__.py"))
+            self._add("sentrio", f'SENTRIO_PURE=1 exec {python} {main} "$@"')
         else:
             self._add("sentrio", f'exec {python} -P -m sentrio "$@"')
         self.scripts = source / CONTAINER.relative_to(ROOT) if source else CONTAINER
