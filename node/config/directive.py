@@ -76,6 +76,7 @@ class DirectiveOptions(TypedDict, total=False):
     protected: bool
     sensitive: bool
     needs_secret: bool
+    is_path: bool
     deny_loading: bool
     has_effect: bool
 
@@ -95,6 +96,8 @@ class Directive:
     sensitive     the value is kept out of SLOWLOG and MONITOR
     needs_secret  its value could reveal the cluster secret, or have it sent elsewhere, so in a
                   managed cluster only the secret's holder may set it
+    is_path       names a file or folder that the user provides or uses, rather than one that each
+                  server keeps for itself in `dir`
     deny_loading  CONFIG SET is refused while a dataset is being loaded
     multiple      takes any number of arguments; otherwise exactly one
     has_effect    if False, the value is accepted, kept and reported, but has no effect
@@ -108,6 +111,7 @@ class Directive:
         "help",
         "hidden",
         "has_effect",
+        "is_path",
         "multiple",
         "mutable",
         "name",
@@ -135,6 +139,7 @@ class Directive:
         protected: bool = False,
         sensitive: bool = False,
         needs_secret: bool = False,
+        is_path: bool = False,
         deny_loading: bool = False,
         multiple: bool = False,
         has_effect: bool = True,
@@ -150,6 +155,7 @@ class Directive:
         self.protected = protected
         self.sensitive = sensitive
         self.needs_secret = needs_secret
+        self.is_path = is_path
         self.deny_loading = deny_loading
         self.multiple = multiple
         self.has_effect = has_effect

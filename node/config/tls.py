@@ -9,7 +9,14 @@ from sentrio.node.protocol.ports import MAX_PORT
 def _file(name: str, help: str) -> Directive:
     """Return a directive for a file that CONFIG SET reloads even if the name is unchanged."""
     return Text(
-        name, "", help, absent_if_empty=True, volatile=True, scope=Scope.ENDPOINT, needs_secret=True
+        name,
+        "",
+        help,
+        absent_if_empty=True,
+        volatile=True,
+        is_path=True,
+        scope=Scope.ENDPOINT,
+        needs_secret=True,
     )
 
 

@@ -32,6 +32,7 @@ from sentrio.node.protocol.retries import DENIALS
 
 if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
+    from sentrio.node.engine.session import Session
 
 MAX_CREDENTIAL_BYTES: Final = 16 * 1024  # the nodes' limit for an argument before login
 
@@ -163,7 +164,7 @@ class Logins:
         """Log in first if HELLO has credentials. The engine does the rest."""
         argv = call.argv
         client.has_current_identity = False
-        at = _find_credentials(argv)
+        at = find_credentials(argv)
         if not at or parse_integer(argv[1]) not in (2, 3):
             return None
         return self._log_in(client, call, argv[at + 1], argv[at + 2])
@@ -209,7 +210,7 @@ def _finish_select(client: Client, wait: Wait, index: int, wire: bytes) -> None:
         session.engine.blocking.end(wait, Encoded(wire))
 
 
-def _find_credentials(argv: list[bytes]) -> int:
+def find_credentials(argv: list[bytes]) -> int:
     """Return the position of HELLO's AUTH option, or 0 if there is none."""
     args = ArgumentCursor(argv, 2)
     while args.remaining() >= 3:
@@ -221,7 +222,24 @@ def _find_credentials(argv: list[bytes]) -> int:
     return 0
 
 
+def claims_to_be_proxy(session: Session, argv: list[bytes]) -> bool:
+    """Return whether a HELLO would make a client a proxy now.
+
+    A HELLO with credentials is routed again after the login, and only then has an effect.
+    """
+    if session.is_proxy or find_credentials(argv):
+        return False
+    args = ArgumentCursor(argv, 2)
+    while args.remaining() > 0:
+        option = args.take_keyword()
+        if option == b"proxy":
+            return True
+        if option == b"setname" and args.remaining():
+            args.skip()
+    return False
+
+
 def _without_credentials(argv: list[bytes]) -> list[bytes] | None:
     """Return HELLO without its credentials, or None if it has none."""
-    at = _find_credentials(argv)
+    at = find_credentials(argv)
     return argv[:at] + argv[at + 3 :] if at else None
