@@ -52,6 +52,8 @@ class ReadAhead:
             connection.read_ahead = bytearray(data)
         self.size += len(data)
         connection.update_query_size()
+        if self.size < self._max_size:
+            self._wake(1)  # the clients that `take` has woken may need less than it has freed
         return len(data)
 
     def take(self, connection: Connection, size: int) -> bytes:
@@ -64,10 +66,13 @@ class ReadAhead:
         if not buffer:
             connection.read_ahead = None
         self.size -= len(data)
-        for other in list(islice(self._waiting, 1 + len(data) // READ_SIZE)):
-            del self._waiting[other]
-            other.wake()
+        self._wake(1 + len(data) // READ_SIZE)
         return data
+
+    def _wake(self, count: int) -> None:
+        for connection in list(islice(self._waiting, count)):
+            del self._waiting[connection]
+            connection.wake()
 
     def stop_waiting(self, connection: Connection) -> None:
         """Note that a client is no longer throttled, and so needs no part of the budget."""
