@@ -250,12 +250,15 @@ class Machine(MachineCore):
         """Return how many milliseconds the next tick may be delayed if no event occurs.
 
         The result is 0 while a node that this node pings regularly is failing, or while a failover,
-        handshake or replica migration is under way. Otherwise the next tick is due with the next
-        ping, or when a node has been silent for half the node timeout.
+        handshake or replica migration is under way, or a message waits for a lease. Otherwise the
+        next tick is due with the next ping, or when a node has been silent for half the node
+        timeout.
         """
         if self._must_recheck or self.manual_failover.in_progress:
             return 0
-        return 0 if self.slot_moves.any_in_progress else max(0, self._find_next_scan() - now)
+        if self.slot_moves.any_in_progress or self.forwarder.has_kept_messages():
+            return 0
+        return max(0, self._find_next_scan() - now)
 
     def _find_next_scan(self) -> int:
         """Return when the other nodes must next be scanned, or 0 if a scan is needed now."""

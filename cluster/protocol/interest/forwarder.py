@@ -158,6 +158,10 @@ class Forwarder:
         if nodes:
             self._machine.publish(channel, text, nodes)
 
+    def has_kept_messages(self) -> bool:
+        """Return whether a message waits for a lease, so that :meth:`advance` has work to come."""
+        return any(subscriber.kept for subscriber in self._subscribers.values())
+
     def advance(self) -> None:
         """Send the buffered messages of peers that have not granted a lease in time.
 
