@@ -19,7 +19,6 @@ from sentrio.node.acl.selector import list_categories
 from sentrio.node.engine.command import BLOCKING, MODULE, NO_MULTI, NOSCRIPT, Command
 from sentrio.node.protocol import traits
 from sentrio.testing import Cluster, RouterProcess, SentinelProcess, ServerProcess, wait_until
-from sentrio.testing.access import Access
 from tests.conftest import require_newest, require_valkey
 from tests.support.clients.wire import OK, PONG, Client, Error, Reply, info
 from tests.support.deployments.clusters import make_managed_cluster
@@ -126,18 +125,13 @@ def logged_in(server: ServerProcess, user: str = "u", password: str = "pw") -> I
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     directives = ("--cluster-databases", "16", "--enable-module-command", "yes")
-    with make_managed_cluster(2, *directives, "--cluster-secret", "bus") as formed:
-        formed.form(2)
-        for node in formed.nodes:
-            node.call("CONFIG", "SET", "masterauth", PASSWORD, "requirepass", PASSWORD)
-            node.access = Access(PASSWORD)
-        formed.access = Access(PASSWORD)
-        yield formed
+    with make_managed_cluster(2, *directives, password=PASSWORD, secret="bus") as formed:
+        yield formed.form(2)
 
 
 @pytest.fixture(scope="module")
 def router(cluster: Cluster) -> Iterator[ServerProcess]:
-    with RouterProcess(cluster.nodes, "--requirepass", PASSWORD, *UNLOCKED) as running:
+    with RouterProcess(cluster.nodes, "--cluster-secret", "bus", *UNLOCKED) as running:
         yield running
 
 

@@ -99,7 +99,7 @@ def test_a_real_server_has_what_is_committed_and_nothing_that_is_prepared(
             cluster.router.call(*request)
 
         # This stays prepared as long as the other shard does not answer.
-        other.call("CONFIG", "SET", "requirepass", "unknown to the other shard")
+        master.call("CONFIG", "SET", "masteruser", "unknown", "masterauth", "to the other shard")
         with Client(master) as link:
             prepare = make_prepare(link, b"t", [b"SET", b"{b}one", b"in place"], b"{a}")
         name = STAGED_PREFIX + b"{b}"

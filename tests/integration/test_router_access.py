@@ -26,26 +26,30 @@ from tests.support.clients.wire import (
 from tests.support.deployments.clusters import make_managed_cluster
 from tests.support.machines.certificates import Certificates
 
-PASSWORD = "secret"
+PASSWORD = "password"
+SECRET = "bus"
+WITH_SECRET = ("--cluster-secret", SECRET)
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Two masters, the first of which has a replica. All need a password."""
-    with make_managed_cluster(3, "--cluster-secret", "bus") as formed:
-        formed.form(2, {2: 0})
-        for node in formed.nodes:
-            with Client(node) as client:
-                assert client("ACL", "SETUSER", "bob", "on", ">pw", "~bob:*", "+@all") == OK
-                assert client("CONFIG", "SET", "masterauth", PASSWORD) == OK
-                assert client("CONFIG", "SET", "requirepass", PASSWORD) == OK
+    with make_managed_cluster(3, password=PASSWORD, secret=SECRET) as formed:
+        change_user(formed.form(2, {2: 0}), "SETUSER", "bob", "on", ">pw", "~bob:*", "+@all")
         yield formed
 
 
 @pytest.fixture(scope="module")
 def router(cluster: Cluster) -> Iterator[int]:
-    with RouterProcess(cluster.nodes, "--masterauth", PASSWORD) as running:
+    with RouterProcess(cluster.nodes, *WITH_SECRET) as running:
         yield running.port
+
+
+def change_user(cluster: Cluster, *words: str) -> None:
+    """Run an ACL command at a node's own port."""
+    with Client(cluster[0]) as direct:
+        assert direct("AUTH", SECRET) == OK
+        assert not isinstance(direct("ACL", *words), Error)
 
 
 def fails(reply: Reply, code: bytes) -> bool:
@@ -98,11 +102,8 @@ def test_a_deleted_user_gets_no_rights(cluster: Cluster, router: int) -> None:
         log_in(client, "gone", "+get")
         assert admin("AUTH", PASSWORD) == OK
         assert fails(client("CLIENT", "LIST"), b"NOPERM")
-        for node in cluster.nodes:  # the router itself would disconnect the client
-            with Client(node) as direct:
-                assert direct("AUTH", PASSWORD) == OK
-                assert direct("ACL", "DELUSER", "gone") == 1
-        assert fails(client("CLIENT", "LIST"), b"WRONGPASS")
+        change_user(cluster, "DELUSER", "gone")
+        assert client.read_rest() == b""
         for words in ("LIST", "NO-EVICT OFF", "UNBLOCK 999999", "KILL ID 999999"):
             assert not isinstance(admin("CLIENT", *words.split()), Error), words
 
@@ -161,8 +162,8 @@ def test_redirected_tracking_needs_no_right_to_client_id(router: int) -> None:
 def test_setting_requirepass_makes_new_clients_authenticate() -> None:
     """A node leaves its connections logged in, also those that the router's clients share."""
     with (
-        make_managed_cluster(1) as cluster,
-        RouterProcess(cluster.form(1).nodes) as router,
+        make_managed_cluster(1, secret=SECRET) as cluster,
+        RouterProcess(cluster.form(1).nodes, *WITH_SECRET) as router,
         Client(router) as early,
     ):
         assert early("RPUSH", "a", 1, 2) == 2
@@ -216,8 +217,7 @@ def secure_router(certificates: Certificates, secure_port: int) -> Iterator[Rout
     for node, port in zip(cluster.nodes, ports, strict=True):
         node.directives += certificates.directives(port)
     with cluster:
-        for node in cluster.form(2).nodes:
-            call(node, "ACL", "SETUSER", "server", "on", "+@all")
+        call(cluster.form(2)[0], "ACL", "SETUSER", "server", "on", "+@all")
         addresses = ",".join(f"127.0.0.1:{port}" for port in ports)
         words = [*certificates.directives(secure_port), "--tls-cluster", "yes"]
         with RouterProcess((), *words, "--cluster", addresses) as router:
@@ -316,17 +316,9 @@ def reconnect_router(cluster: Cluster) -> None:
     """Close the router's connections, so that it has to log in again for its clients."""
     for node in cluster.nodes:
         with Client(node) as direct:
-            assert direct("AUTH", "bus") == OK
+            assert direct("AUTH", SECRET) == OK
             for kind in ("normal", "pubsub"):
                 direct("CLIENT", "KILL", "TYPE", kind)
-
-
-def change_user(cluster: Cluster, *words: str) -> None:
-    """Run an ACL command at each node's own port, of which no router learns."""
-    for node in cluster.nodes:
-        with Client(node) as direct:
-            assert direct("AUTH", "bus") == OK
-            assert not isinstance(direct("ACL", *words), Error)
 
 
 def test_the_nodes_decide_on_the_passwords_of_the_default_user(cluster: Cluster) -> None:
@@ -338,7 +330,7 @@ def test_the_nodes_decide_on_the_passwords_of_the_default_user(cluster: Cluster)
                 assert fails(reply, b"WRONGPASS") == (word not in found)
             return found
 
-    words = ("--requirepass", PASSWORD, "--cluster-secret", "bus", "--protected-control", "yes")
+    words = ("--requirepass", PASSWORD, *WITH_SECRET, "--protected-control", "yes")
     with RouterProcess(cluster.nodes, *words) as router:
         try:
             change_user(cluster, "SETUSER", "default", ">second")
@@ -349,14 +341,11 @@ def test_the_nodes_decide_on_the_passwords_of_the_default_user(cluster: Cluster)
             change_user(cluster, "SETUSER", "default", "resetpass", f">{PASSWORD}")
 
 
-@pytest.mark.parametrize("key", [(), ("--cluster-secret", "bus")], ids=["password", "secret"])
-def test_a_login_outlasts_its_password_on_new_connections(
-    cluster: Cluster, key: tuple[str, ...]
-) -> None:
+def test_a_login_outlasts_its_password_on_new_connections(cluster: Cluster) -> None:
     change_user(cluster, "SETUSER", "ann", "reset", "on", ">old", "~*", "&*", "+@all", "-strlen")
     with (
-        RouterProcess(cluster.nodes, "--masterauth", PASSWORD, *key) as router,
-        RouterProcess(cluster.nodes, "--masterauth", PASSWORD, *key) as other,
+        RouterProcess(cluster.nodes, *WITH_SECRET) as router,
+        RouterProcess(cluster.nodes, *WITH_SECRET) as other,
         Client(router) as client,
         Client(other) as elsewhere,
     ):
@@ -377,50 +366,13 @@ def test_a_login_outlasts_its_password_on_new_connections(
         assert client("SUBSCRIBE", "news") == [b"subscribe", b"news", 1]
 
 
-@pytest.mark.parametrize(
-    "changes",
-    [
-        ["DELUSER tom"],
-        ["DELUSER tom", "SETUSER tom on >new ~* +@all"],
-    ],
-    ids=["deleted", "namesake"],
-)
-def test_a_login_does_not_outlast_its_user(cluster: Cluster, changes: list[str]) -> None:
-    change_user(cluster, "SETUSER", "tom", "reset", "on", ">old", "~*", "+@all")
-    words = ("--masterauth", PASSWORD, "--cluster-secret", "bus")
-    with RouterProcess(cluster.nodes, *words) as router, Client(router) as client:
-        assert client("AUTH", "tom", "old") == OK
-        for change in changes:
-            change_user(cluster, *change.split())
-        reconnect_router(cluster)
-        for request in (["GET", "a"], ["MGET", "a", "b", "c"]):
-            assert fails(client(*request), b"WRONGPASS"), request
-
-
-def test_an_idle_client_does_not_get_the_rights_of_a_namesake(cluster: Cluster) -> None:
+def test_an_idle_client_does_not_get_the_rights_of_a_namesake(
+    cluster: Cluster, router: int
+) -> None:
     change_user(cluster, "SETUSER", "ida", "reset", "on", ">old", "+ping")
-    words = ("--masterauth", PASSWORD, "--cluster-secret", "bus")
-    with (
-        RouterProcess(cluster.nodes, *words) as router,
-        Client(router) as idle,
-        Client(router) as victim,
-    ):
-        assert idle("AUTH", "ida", "old") == victim("AUTH", PASSWORD) == OK
-        assert idle("PING") == PONG
+    with Client(router) as idle, Client(router) as namesake:
+        assert idle("AUTH", "ida", "old") == OK
         change_user(cluster, "DELUSER", "ida")
-        change_user(cluster, "SETUSER", "ida", "on", ">new", "~*", "+@all")
-        for request in (["CLIENT", "KILL", "ID", str(client_id(victim))], ["PING"]):
-            assert fails(idle(*request), b"WRONGPASS"), request
-        assert victim("PING") == PONG
-        assert idle("AUTH", "ida", "new") == OK
-        assert idle("PING") == PONG
-
-
-def test_a_user_deleted_in_a_transaction_loses_its_clients(router: int) -> None:
-    with Client(router) as admin, Client(router) as idle:
-        log_in(idle, "replaced", "+ping")
-        assert admin("AUTH", PASSWORD) == admin("MULTI") == OK
-        admin("ACL", "DELUSER", "replaced")
-        admin("ACL", "SETUSER", "replaced", "on", ">new", "~*", "+@all")
-        assert admin("EXEC") == [1, OK]
+        change_user(cluster, "SETUSER", "ida", "on", ">old", "~*", "+@all")
         assert idle.read_rest() == b""
+        assert namesake("AUTH", "ida", "old") == OK

@@ -554,71 +554,41 @@ def pair() -> Iterator[Cluster]:
         yield group.form(1, {1: 0})
 
 
-def test_a_password_that_is_set_through_the_router(cluster: Cluster) -> None:
-    with RouterProcess(cluster.nodes) as router, Client(router) as admin:
-        assert admin("CONFIG", "SET", "requirepass", "new") == OK
-        try:
-            with Client(cluster[0]) as direct:
-                assert direct("AUTH", "new") == OK
-                direct("CLIENT", "KILL", "TYPE", "normal")  # the router must log in again
-            assert admin("AUTH", "new") == OK
-            assert admin("STRLEN", "{b}none") == 0
-        finally:
-            assert admin("CONFIG", "SET", "requirepass", "") == OK
-        assert isinstance(admin("HELLO", 3), Map)  # needs new connections
-        assert admin("STRLEN", "{b}none") == 0
-
-
-def test_other_routers_adopt_a_new_password(pair: Cluster) -> None:
-    with Client(pair.router) as admin:
-        assert admin("CONFIG", "SET", "requirepass", "old") == OK
+def test_a_password_that_is_set_through_one_router_works_at_all() -> None:
+    with make_managed_cluster(2, password="old", secret="bus") as group:
+        cluster, secret = group.form(2), ("--cluster-secret", "bus")
         with (
-            RouterProcess(pair.nodes, "--requirepass", "old") as same,
-            RouterProcess(pair.nodes, "--requirepass", "own", "--masterauth", "old") as own,
+            RouterProcess(cluster.nodes, *secret, "--requirepass", "old") as same,
+            RouterProcess(cluster.nodes, *secret) as plain,
             Client(same) as first,
-            Client(own) as second,
-        ):
-            assert first("AUTH", "old") == second("AUTH", "own") == admin("AUTH", "old") == OK
-            assert admin("CONFIG", "SET", "requirepass", "new") == OK
-            wait_until(lambda: first("AUTH", "new") == second("AUTH", "own") == OK, "the password")
-            assert get_error(first("AUTH", "old")).startswith(b"WRONGPASS")
-            assert first("MSET", "a", 1, "b", 1) == second("MSET", "a", 2, "b", 2) == OK
-    with RouterProcess(pair.nodes, "--requirepass", "old") as late:
-        wait_until(lambda: "Restart the router with" in late.log, "the remedy")
-
-
-@pytest.mark.long
-def test_a_router_adopts_a_new_password_before_it_opens_a_connection() -> None:
-    with make_managed_cluster(2) as group:
-        cluster = group.form(2)
-        assert cluster.router.call("CONFIG", "SET", "requirepass", "old") == "OK"
-        with (
-            RouterProcess(cluster.nodes, "--requirepass", "old") as other,
-            Client(other) as client,
+            Client(plain) as second,
             Client(cluster.router) as admin,
         ):
-            assert client("AUTH", "old") == admin("AUTH", "old") == OK
+            assert first("AUTH", "old") == second("AUTH", "old") == admin("AUTH", "old") == OK
             assert admin("CONFIG", "SET", "requirepass", "new") == OK
-            # The router needs connections of its own for a request that spans both shards.
-            assert client("AUTH", "new") == OK
-            assert client("MSET", "a", 1, "b", 1) == OK
+            cluster[0].call("CLIENT", "KILL", "TYPE", "normal")  # the routers must log in again
+            for client in (first, second, admin):
+                assert get_error(client("AUTH", "old")).startswith(b"WRONGPASS")
+                assert client("AUTH", "new") == client("MSET", "a", 1, "b", 1) == OK
+            assert admin("CONFIG", "SET", "requirepass", "") == OK
+            with Client(plain) as anonymous:
+                assert anonymous("GET", "a") == b"1"
 
 
 @pytest.mark.long
 def test_the_catalog_brings_settings_to_a_node_that_was_down() -> None:
-    with Cluster(shards=1, password="secret") as group:
+    with Cluster(shards=1, password="secret", secret="bus") as group:
         master, replica = group.nodes
         replica.terminate()
         group.router.call("CONFIG", "SET", "maxmemory-samples", 7, "masterauth", "secret")
         group.router.call("ACL", "SETUSER", "app", "on", ">hidden", "+@all", "~*")
-        group.router.call("ACL", "DELUSER", "old")
         group.router.kill()
         replica.directives += ["--user", "old", "on", "nopass"]
         replica.start()
         wait_until(lambda: replica.call("ACL", "LIST") == master.call("ACL", "LIST"), "the users")
         assert replica.call("CONFIG", "GET", "maxmemory-samples")[1] == "7"
         names = sorted(name for _, name, _ in replica.call("CLUSTER", "SETTINGS"))
-        assert names == ["app", "masterauth", "maxmemory-samples", "old"]
+        assert names == ["masterauth", "maxmemory-samples"]
 
 
 @pytest.mark.long

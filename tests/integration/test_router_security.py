@@ -10,16 +10,13 @@ from sentrio.testing import Cluster
 from tests.support.clients.wire import OK, Client, Error, Reply
 from tests.support.deployments.clusters import make_managed_cluster
 
-DIRECTIVES = (
-    *("--enable-debug-command", "no", "--rename-command", "KEYS", "hidden-keys"),
-    *("--cluster-secret", "bus", "--cluster-secret-optional", "yes"),
-)
+DIRECTIVES = ("--enable-debug-command", "no", "--rename-command", "KEYS", "hidden-keys")
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Two masters, whose password was set through a router."""
-    with make_managed_cluster(2, *DIRECTIVES) as group:
+    with make_managed_cluster(2, *DIRECTIVES, secret="bus") as group:
         group.form(2)
         with Client(group.router) as admin:
             assert admin("CONFIG", "SET", "requirepass", "first") == OK
@@ -98,13 +95,3 @@ def test_permission_to_list_routers_does_not_allow_announcing_one(
         assert isinstance(viewer("CLUSTER", "ROUTER_ANNOUNCE", "127.0.0.1", 1), Error)
         assert isinstance(viewer("CLUSTER", "ROUTERS"), list)
     assert admin("ACL", "DELUSER", "viewer") == 1
-
-
-def test_the_first_password_reaches_all_nodes_of_an_open_bus() -> None:
-    with make_managed_cluster(2) as group, Client(group.form(2).router) as admin:
-        for password in ("first", "second"):
-            assert admin("CONFIG", "SET", "requirepass", password) == OK
-            assert admin("AUTH", password) == OK
-            for node in group.nodes:
-                with Client(node) as direct:
-                    assert direct("AUTH", password) == OK

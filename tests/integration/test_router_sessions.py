@@ -193,13 +193,11 @@ def test_a_malformed_exec_ends_the_watch(admin: Client) -> None:
     assert run(admin, "WATCH a; SET a 1; MULTI; EXEC x; MULTI; SET a 2; EXEC")[-1] == [OK]
 
 
-def test_bcast_ends_when_its_user_is_deleted_at_the_nodes(cluster: Cluster) -> None:
-    for node in cluster.nodes:
-        assert call(node, "ACL", "SETUSER", "follower", *EVERYONE) == OK
+def test_bcast_ends_when_its_user_is_deleted_at_a_node(cluster: Cluster) -> None:
+    assert call(cluster[0], "ACL", "SETUSER", "follower", *EVERYONE) == OK
     with Client(cluster.router, 3) as client:
         assert run(client, "AUTH follower pw; CLIENT TRACKING ON BCAST") == [OK, OK]
-        for node in cluster.nodes:
-            assert call(node, "ACL", "DELUSER", "follower") == 1
+        assert call(cluster[0], "ACL", "DELUSER", "follower") == 1
         assert client.read_rest() == b""
 
 

@@ -240,12 +240,12 @@ def test_maxmemory_clients_limits_the_sum(cluster: Cluster) -> None:
 @pytest.mark.long
 def test_a_new_worker_has_the_current_password_and_pause() -> None:
     with (
-        Cluster(shards=1, replicas=0, sentinels=1, password="old") as cluster,
-        RouterProcess(cluster.nodes, *WORKERS, "--requirepass", "old") as router,
+        Cluster(shards=1, replicas=0, sentinels=1, password="old", secret="bus") as cluster,
+        RouterProcess(cluster.nodes, *WORKERS, "--cluster-secret", "bus") as router,
     ):
-        with connect_to_each(router, "old") as (one, other):
-            assert one("CREDENTIALS", "PASSWORD", "ADD", "next") == OK
-            assert other("CREDENTIALS", "PASSWORD", "CHECK", "next") == 1
+        with connect_to_each(router, "bus") as (one, other):
+            assert one("CREDENTIALS", "SECRET", "ADD", "next") == OK
+            assert other("CREDENTIALS", "SECRET", "CHECK", "next") == 1
             assert one("CONFIG", "SET", "requirepass", "new") == OK
             assert one("CLIENT", "PAUSE", 600_000, "WRITE") == OK
         for pid in await_workers(router):

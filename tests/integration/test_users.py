@@ -1,4 +1,4 @@
-"""Programs that log in as users with exactly the rights that docs/how-to/security.md gives them."""
+"""Programs that log in as users with exactly the rights of docs/reference/program-rights.md."""
 
 from __future__ import annotations
 
@@ -174,13 +174,23 @@ def test_an_exporter_reads_no_data() -> None:
             assert b"NOPERM" in getattr(client(*request.split()), "text", b""), request
 
 
-def test_a_router_may_act_for_clients_only_while_its_user_has_the_right() -> None:
+def test_the_user_of_a_router_without_the_secret_cannot_be_restricted() -> None:
     with make_managed_cluster(1) as cluster, Client(cluster.form(1)[0]) as admin:
         assert admin("ACL", "SETUSER", "router", *RIGHTS["router"]) == OK
         words = ("--masteruser", "router", "--masterauth", PASSWORD)
         with RouterProcess(cluster.nodes, *words) as router, Client(router) as client:
             assert client("SET", "a", 1) == client("CONFIG", "SET", "timeout", 0) == OK
             assert read_denials(admin) == []
+            assert "cluster-secret" in repr(admin("ACL", "SETUSER", "router", "-acl|setuser"))
+            assert client("GET", "a") == b"1"
+
+
+def test_a_router_without_the_secret_needs_the_right_to_act_for_clients() -> None:
+    with make_managed_cluster(1, secret="bus") as cluster, Client(cluster.form(1)[0]) as admin:
+        assert admin("ACL", "SETUSER", "router", *RIGHTS["router"]) == OK
+        words = ("--masteruser", "router", "--masterauth", PASSWORD)
+        with RouterProcess(cluster.nodes, *words) as router, Client(router) as client:
+            assert client("SET", "a", 1) == OK
             assert admin("ACL", "SETUSER", "router", "-acl|setuser") == OK
             assert "may not act for clients" in repr(client("GET", "a"))
             assert admin("ACL", "SETUSER", "router", "+@all") == OK

@@ -22,6 +22,7 @@ from sentrio.node.engine.component import find_component
 from sentrio.node.engine.recording import MAX_RECORD_BYTES
 from sentrio.node.server.server import ShutdownRequest
 from tests.plugins.suites import long
+from tests.simulation import secured
 from tests.simulation.everything import Node
 from tests.simulation.routed import KEY, QUEUE, SCRIPT, Pipeline, Scene, count_calls, play
 from tests.simulation.two_shards import get_record, is_recorded
@@ -254,7 +255,15 @@ def test_the_table_stays_small(monkeypatch: pytest.MonkeyPatch) -> None:
     play(scenario)
 
 
-def test_completions_needs_a_login_and_fetch_closes_the_stream() -> None:
+def test_completions_needs_a_login() -> None:
+    async def scenario(scene: secured.SecuredScene) -> None:
+        reply = await scene.send(scene.master, "CLUSTER", "COMPLETIONS", "OPEN", password="")
+        assert reply.code == "NOAUTH"
+
+    secured.play(scenario, password="sesame")
+
+
+def test_completions_needs_its_own_connection_and_fetch_closes_the_stream() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         words = ("CLUSTER", "COMPLETIONS")
         with pytest.raises(ErrorReply):
@@ -263,13 +272,6 @@ def test_completions_needs_a_login_and_fetch_closes_the_stream() -> None:
             await first.call(
                 "ACL", "SETUSER", "counter", "on", ">secret", "~*", "+incr", "+cluster"
             )
-            await second.call("PING")
-            await first.call("CONFIG", "SET", "requirepass", "other")
-            with (
-                scene.connect(scene.master) as anonymous,
-                pytest.raises(ErrorReply, match="NOAUTH"),
-            ):
-                await anonymous.call(*words, "OPEN")
             for each in (first, second):
                 await each.call("AUTH", "counter", "secret")
             stream = await first.call("CLUSTER", "COMPLETIONS", "OPEN")

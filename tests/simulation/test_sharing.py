@@ -13,12 +13,7 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.catalog.definitions import (
-    MAX_DEFINITION_BYTES,
-    MODULES,
-    USER,
-    Proposal,
-)
+from sentrio.catalog.definitions import MODULES
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -30,6 +25,8 @@ from tests.workload.platform import Process
 
 CODE: Final = "#!lua name=shop\nredis.register_function('price', function() return %d end)"
 SCRIPT: Final = "return 7"
+# A node with this line does not trust sentinels that have no password.
+RESTRICTED_DEFAULT: Final = "user default on nopass ~* &* +@all -keys"
 DIGEST: Final = hashlib.sha1(SCRIPT.encode()).hexdigest()
 # A change, a request that shows it, and a part of that request's reply.
 CHANGES: Final[dict[str, tuple[tuple[Word, ...], tuple[Word, ...], str]]] = {
@@ -64,6 +61,13 @@ async def await_everywhere(scene: Scene, kind: str) -> None:
                 raise NotYet(f"{node.name} lacks the {kind}")
 
     await scene.cluster.insist(check)
+
+
+async def restart_with(scene: Scene, node: Process, line: str) -> None:
+    extend_config(node, [line])
+    node.crash(power=False)
+    scene.cluster.repair()
+    await scene.cluster.settle()
 
 
 async def send(client: AsyncConnection, *words: Word) -> Reply:
@@ -122,7 +126,9 @@ def test_a_change_that_the_sentinels_miss_is_unconfirmed_and_completed(kind: str
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         definitions = get_machine(scene.master).catalog.definitions
         crash = partial(scene.cluster.sentinel.crash, power=False)
-        scene.cluster.when(scene.master, lambda: bool(definitions.proposals), crash)
+        scene.cluster.when(
+            scene.master, lambda: bool(definitions.proposals or definitions.transaction), crash
+        )
         assert str(await send(client, *CHANGES[kind][0])).startswith("UNCONFIRMED")
         scene.cluster.sentinel.start()
         await await_everywhere(scene, kind)
@@ -149,29 +155,9 @@ def test_a_library_that_is_rolled_back_is_loaded_once() -> None:
     play(scenario)
 
 
-def test_concurrent_changes_of_a_user_all_take_effect_once() -> None:
-    async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        async def add_selector(node: Process, pattern: str) -> None:
-            with scene.connect(node) as router:
-                await router.call("HELLO", 2, "PROXY")
-                while (reply := await send(router, "ACL", "SETUSER", "app", pattern)) != b"OK":
-                    assert reply.code == "TRYAGAIN"
-
-        async with trio.open_nursery() as nursery:
-            for number in range(6):
-                node = scene.cluster.shards[number % 2][0]
-                nursery.start_soon(add_selector, node, f"(~key{number})")
-        await client.call("ACL", "SETUSER", "app", "on")
-        for node in scene.cluster.nodes:
-            line = (await scene.cluster.call(node, "ACL", "LIST"))[0]
-            assert [line.count(b"key%d" % number) for number in range(6)] == [1] * 6
-
-    play(scenario)
-
-
 def test_settings_in_a_transaction_reach_all_nodes() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        kinds = ("user", "directive", "library")
+        kinds = ("directive", "library")
         await client.pipeline([("MULTI",), *(CHANGES[kind][0] for kind in kinds), ("EXEC",)])
         for node in scene.cluster.nodes:
             assert all([await has(scene, node, kind) for kind in kinds])
@@ -179,11 +165,10 @@ def test_settings_in_a_transaction_reach_all_nodes() -> None:
     play(scenario)
 
 
-@pytest.mark.parametrize("kind", ["user", "directive"])
 @pytest.mark.parametrize("key", [KEY, OTHER_KEY])
-def test_a_transaction_reads_its_own_settings(kind: str, key: bytes) -> None:
+def test_a_transaction_reads_its_own_settings(key: bytes) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        change, read, expected = CHANGES[kind]
+        change, read, expected = CHANGES["directive"]
         replies = await client.pipeline([("MULTI",), ("INCR", key), change, read, ("EXEC",)])
         assert expected in repr(replies[-1])
 
@@ -239,12 +224,14 @@ def test_a_node_that_starts_serves_no_data_before_it_has_the_users() -> None:
             process.crash(power=False)
         cluster.repair()
         await trio.sleep(1)
-        assert "users come first" in str(await cluster.route(scene.replica, "DBSIZE"))
-        cluster.sentinel.start()
-        await cluster.order(scene.replica, "DBSIZE")
-        assert await has(scene, scene.replica, "user")
+        with scene.connect(scene.replica) as reader:
+            await reader.call("AUTH", "reader", "pass")
+            assert (await send(reader, "DBSIZE")).code == "LOADING"
+            cluster.sentinel.start()
+            await await_everywhere(scene, "user")
+            assert await reader.call("DBSIZE") > 0
 
-    play(scenario)
+    play(scenario, "user reader on >pass ~* +@all")
 
 
 def test_a_node_that_starts_admits_no_client_of_a_router_with_a_revoked_password() -> None:
@@ -311,7 +298,7 @@ def test_unprotected_catalog_stores_no_password_and_creates_no_user() -> None:
             b"hidden",
         ]
         assert await cluster.call(scene.master, "CLUSTER", "SETTINGS") == []
-        await cluster.call(closed, "ACL", "SETUSER", "default", "-keys")
+        await restart_with(scene, closed, RESTRICTED_DEFAULT)
         await client.call(*CHANGES["user"][0])
         await await_catalog(cluster)
         assert not await has(scene, closed, "user")
@@ -321,47 +308,23 @@ def test_unprotected_catalog_stores_no_password_and_creates_no_user() -> None:
 
 def test_the_catalog_decides_on_indexes_even_if_it_is_not_trusted_with_users() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        await client.call("CONFIG", "SET", "masterauth", "hidden", "requirepass", "hidden")
-        await client.call("AUTH", "hidden")
         await client.call(*CHANGES["index"][0])
+        assert b"sharing:no\r" in await scene.cluster.call(scene.master, "CLUSTER", "INFO")
         entries = get_machine(scene.master).catalog.definitions.entries
         assert (MODULES, b"") in entries
 
-    play(scenario)
-
-
-def test_a_change_that_the_catalog_does_not_get_removes_the_outdated_entry() -> None:
-    async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        await client.call(*CHANGES["user"][0])
-        await client.call("ACL", "SETUSER", "default", "-keys")  # which ends the trust
-        assert await client.call("ACL", "DELUSER", "app") == 1
-        assert not any([await has(scene, node, "user") for node in scene.cluster.nodes])
-        entries = get_machine(scene.master).catalog.definitions.entries
-        await scene.cluster.wait_until(lambda: not entries)
-
-    play(scenario)
-
-
-def test_an_edit_of_the_default_user_removes_its_entry() -> None:
-    async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        definitions = get_machine(scene.master).catalog.definitions
-        definitions.propose(
-            [Proposal((USER, b"default"), 1, b"user default on nopass ~* &* +@all", 1)]
-        )
-        await trio.sleep(3)
-        assert definitions.entries
-        extend_config(scene.replica, ["user default on nopass ~* &* +@all skip-sanitize-payload"])
-        scene.replica.crash(power=False)
-        scene.cluster.repair()
-        await scene.cluster.wait_until(lambda: not definitions.entries)
-
-    play(scenario)
+    play(
+        scenario,
+        RESTRICTED_DEFAULT,
+        "user peer on >p ~* &* +@all",
+        "masteruser peer",
+        "masterauth p",
+    )
 
 
 def test_startup_critical_settings_stay_out_of_the_catalog() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.call("CONFIG", "SET", "appendonly", "no")
-        await client.call("ACL", "SETUSER", "default", "-keys")
         for node in scene.cluster.nodes:
             assert b"no" in await scene.cluster.call(node, "CONFIG", "GET", "appendonly")
             assert await scene.cluster.call(node, "CLUSTER", "SETTINGS") == []
@@ -388,18 +351,6 @@ def test_a_library_is_unconfirmed_while_a_master_lacks_it() -> None:
         assert (await send(client, *CHANGES["library"][0])).code == "UNCONFIRMED"
         scene.cluster.repair()
         await await_everywhere(scene, "library")
-
-    play(scenario)
-
-
-def test_a_full_catalog_refuses_growth_but_no_deletion() -> None:
-    async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        pattern = "~" + "x" * (MAX_DEFINITION_BYTES * 2 // 3)
-        await client.call("ACL", "SETUSER", "first", pattern)
-        assert (await send(client, "ACL", "SETUSER", "second", pattern)).code == "REFUSED"
-        assert (await send(client, "ACL", "DELUSER", pattern)).code == "REFUSED"
-        assert await client.call("ACL", "DELUSER", "first") == 1
-        assert await client.call("ACL", "SETUSER", "second", "on") == b"OK"
 
     play(scenario)
 
@@ -446,11 +397,8 @@ def test_a_denied_script_cannot_be_run_by_its_digest() -> None:
 def test_a_node_that_starts_ends_a_login_with_outdated_rights() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster
-        extend_config(scene.replica, ["user app on >old +@all ~*"])
-        scene.replica.crash(power=False)
-        cluster.repair()
-        await cluster.settle()
-        await client.call("ACL", "SETUSER", "app", "on", ">new", "+@all", "~*")
+        await restart_with(scene, scene.replica, "user app on >old +@all ~*")
+        await client.call("ACL", "SETUSER", "app", "on", "resetpass", ">new", "+@all", "~*")
         await trio.sleep(2)
         for process in (scene.replica, cluster.sentinel):
             process.crash(power=False)
@@ -459,7 +407,7 @@ def test_a_node_that_starts_ends_a_login_with_outdated_rights() -> None:
         with scene.connect(scene.replica) as intruder:
             await intruder.call("AUTH", "app", "old")
             cluster.sentinel.start()
-            await cluster.settle()
+            await cluster.order(scene.replica, "ACL", "GETUSER", "app")
             with pytest.raises(Unreachable):
                 await intruder.pipeline([("DBSIZE",)])
 

@@ -11,7 +11,10 @@ from sentrio.cluster.managed import completion_log
 from sentrio.cluster.transactions.protocol import completions
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.engine.component import find_component
 from sentrio.node.engine.recording import MAX_RECORD_BYTES
+from sentrio.node.services.access.commands import AccessControl
+from tests.simulation.everything import Node
 from tests.simulation.routed import Scene, play
 from tests.simulation.safety.faults import (
     HeldTraffic,
@@ -132,7 +135,10 @@ def test_a_write_whose_reply_is_lost_at_a_failover_is_not_repeated() -> None:
 
 def test_a_transaction_that_has_run_without_multi_is_not_repeated() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
-        await scene.cluster.call(scene.master, "ACL", "SETUSER", "default", "-multi")
+        # The master denies MULTI, and the router has not heard of that yet.
+        assert isinstance(scene.master, Node)
+        access = find_component(scene.master.engine.components, AccessControl)
+        access.put([access.edit(access.users.draft(b"default"), [b"-multi"])])
         scene.lose_replies()
         await scene.send_and_kill(client, [("MULTI",), ("INCR", "b"), ("EXEC",)])
         assert await client.call("GET", "b") == b"1", "the INCR has run twice"

@@ -55,18 +55,23 @@ def make_cluster(
 
 
 def make_managed_cluster(
-    nodes: int, *directives: str, password: str = "", down_after_ms: int = 3_600_000
+    nodes: int,
+    *directives: str,
+    password: str = "",
+    secret: str = "",
+    down_after_ms: int = 3_600_000,
 ) -> Cluster:
     """Return a managed cluster with one sentinel, which has not started.
 
     It is a cache unless ``directives`` say otherwise, so no write waits for a disk. All servers
-    require ``password``, if one is given. By default, the sentinel does not mind a node that is
-    slow, or whose password a test has changed. It still replaces a killed master at once.
+    require ``password``, and log in with ``secret``, if those are given. By default, the sentinel
+    does not mind a node that is slow, or whose password a test has changed. It still replaces a
+    killed master at once.
     """
     login = ("--requirepass", password, "--masterauth", password) if password else ()
     words = (*NODE_DIRECTIVES, *CACHE, *login, *directives)
     cluster = Cluster.of([node_command()] * nodes, *words, password=password)
-    return cluster.with_sentinels(1, down_after_ms=down_after_ms)
+    return cluster.with_sentinels(1, secret=secret, down_after_ms=down_after_ms)
 
 
 @contextmanager

@@ -13,6 +13,25 @@ from sentrio.node.server.process import CannotStart
 from tests.support.clients.wire import OK
 from tests.support.engine.inprocess import LocalServer
 
+# What commit c1e83223 records when the password "a" is retired in favour of "b".
+OLD_RECORD = """\
+# checksum ed7fe56d
+{
+  "password": {
+    "stage": "retire",
+    "old": "",
+    "new": "b",
+    "replaced": [
+      "ca978112ca1bbdcafac231b39a23dc4da786eff8147c4e72b9807785afee48bb"
+    ],
+    "retired": [],
+    "accepted": [
+      "ca978112ca1bbdcafac231b39a23dc4da786eff8147c4e72b9807785afee48bb"
+    ]
+  }
+}
+"""
+
 
 def start(folder: Path, password: str = "a", *lines: str) -> LocalServer:
     text = "\n".join([f"dir {folder}", f"requirepass {password}", "cluster-secret s", *lines])
@@ -23,63 +42,53 @@ def list_accepted(server: LocalServer) -> str:
     return "".join(word for word in "abcst" if server.connect()("AUTH", word) == OK)
 
 
-def change(server: LocalServer, kind: str, value: str, *stages: str) -> None:
+def change(server: LocalServer, value: str, *stages: str, login: str = "s") -> None:
     client = server.connect()
-    assert client("AUTH", "s") == OK
+    assert client("AUTH", login) == OK
     for stage in stages:
-        assert client("CREDENTIALS", kind, stage, value) == OK
+        assert client("CREDENTIALS", "SECRET", stage, value) == OK
 
 
-def test_each_stage_outlasts_a_restart_with_the_first_password(tmp_path: Path) -> None:
-    for value, stage, accepted, login in [
-        *(("b", "ADD", "abs", "a"), ("b", "USE", "abs", "b"), ("b", "RETIRE", "bs", "b")),
-        ("b", "ADD", "bs", "b"),  # a delayed request
-        *(("c", "ADD", "bcs", "b"), ("c", "RETIRE", "cs", "c")),
+def test_each_stage_outlasts_a_restart_with_the_first_secret(tmp_path: Path) -> None:
+    login = "s"
+    for value, stage, accepted, secret in [
+        *(("b", "ADD", "abs", "s"), ("b", "USE", "abs", "b"), ("b", "RETIRE", "ab", "b")),
+        ("b", "ADD", "ab", "b"),  # a delayed request
+        *(("c", "ADD", "abc", "b"), ("c", "RETIRE", "ac", "c")),
     ]:
         for is_restarted in (False, True):
-            with start(tmp_path, "a", "masterauth a") as server:
+            with start(tmp_path) as server:
                 if not is_restarted:
-                    change(server, "PASSWORD", value, stage)
-                found = list_accepted(server), server.engine.config.text("masterauth")
-                assert found == (accepted, login), (value, stage, is_restarted)
+                    change(server, value, stage, login=login)
+                found = list_accepted(server), server.engine.config.text("cluster-secret")
+                assert found == (accepted, secret), (value, stage, is_restarted)
+        login = secret
     assert (tmp_path / "credentials.json").stat().st_mode & 0o077 == 0
 
 
-def test_retiring_leaves_only_the_new_password(tmp_path: Path) -> None:
-    with start(tmp_path) as server:
-        change(server, "PASSWORD", "b", "USE")
-        client = server.connect()
-        assert client("AUTH", "b") == client("ACL", "SETUSER", "default", ">c") == OK
-        change(server, "PASSWORD", "b", "RETIRE")
-        assert list_accepted(server) == "bs"
-
-
-@pytest.mark.parametrize(("kind", "old"), [("PASSWORD", '"a"'), ("SECRET", '"s"')])
-def test_retiring_ends_the_change_and_forgets_the_old_value(
-    tmp_path: Path, kind: str, old: str
-) -> None:
+def test_retiring_ends_the_change_and_forgets_the_old_value(tmp_path: Path) -> None:
     with start(tmp_path) as server:
         client = server.connect()
         assert client("AUTH", "s") == OK
         for stage, is_pending in (("ADD", True), ("USE", True), ("RETIRE", False)):
-            assert client("CREDENTIALS", kind, stage, "b") == OK
-            assert (old in (tmp_path / "credentials.json").read_text()) == is_pending
-            field = f"pending_rotations:{kind.lower()}"
-            assert (field in repr(client("INFO", "server"))) == is_pending
+            assert client("CREDENTIALS", "SECRET", stage, "b") == OK
+            assert ('"s"' in (tmp_path / "credentials.json").read_text()) == is_pending
+            assert ("pending_rotations:secret" in repr(client("INFO", "server"))) == is_pending
 
 
-@pytest.mark.parametrize(("kind", "accepted"), [("", "bs"), ("SECRET", "bst"), ("PASSWORD", "st")])
-def test_an_edited_password_prevails_and_revives_no_retired_one(
-    tmp_path: Path, kind: str, accepted: str
-) -> None:
+def test_an_edited_secret_prevails_and_revives_no_retired_one(tmp_path: Path) -> None:
     with start(tmp_path) as server:
-        change(server, "PASSWORD", "b", "RETIRE")
-    with start(tmp_path, "c") as server:
-        assert list_accepted(server) == "cs"
-        if kind:
-            change(server, kind, "t", "USE" if kind == "SECRET" else "RETIRE")
-    with start(tmp_path, "a") as server:
-        assert list_accepted(server) == accepted
+        change(server, "b", "RETIRE")
+    with start(tmp_path, "a", "cluster-secret c") as server:
+        assert list_accepted(server) == "ac"
+    with start(tmp_path) as server:
+        assert list_accepted(server) == "ab"
+
+
+def test_a_password_that_an_older_version_has_retired_stays_retired(tmp_path: Path) -> None:
+    (tmp_path / "credentials.json").write_text(OLD_RECORD)
+    with start(tmp_path) as server:
+        assert list_accepted(server) == "bs"
 
 
 @pytest.mark.parametrize(
@@ -91,10 +100,10 @@ def test_a_damaged_record_prevents_the_start(
     tmp_path: Path, first_line: int, old: str, new: str
 ) -> None:
     with start(tmp_path) as server:
-        change(server, "PASSWORD", "b", "RETIRE")
+        change(server, "b", "RETIRE")
     path = tmp_path / "credentials.json"
     path.write_text("\n".join(path.read_text().splitlines()[first_line:]).replace(old, new) + "\n")
-    with pytest.raises(CannotStart, match="retired password"):
+    with pytest.raises(CannotStart, match="retired secret"):
         start(tmp_path)
 
 
@@ -106,7 +115,7 @@ def test_login_follows_secret_rotation(tmp_path: Path, monkeypatch: pytest.Monke
             ("USE", "ast", "t"),
             ("RETIRE", "at", "t"),
         ):
-            change(server, "SECRET", "t", stage)
+            change(server, "t", stage)
             assert list_accepted(server) == accepted
             assert renew_credentials(Credentials("", "s")).password == login
     for other in (Credentials("", "a"), Credentials("bob", "s")):
