@@ -218,8 +218,8 @@ def test_a_closed_cluster_keeps_its_users_and_its_changed_password(
         assert deployment.ask(deployment.routers[0], "ACL", *words) == OK
     assert deployment.ask(deployment.routers[0], "ACL", "DELUSER", "gone") == 1
     for step in ("add", "retire"):
-        words = ("sentrio", "cluster", "password", step, deployment.nodes[0].endpoint, "--yes")
-        deployment.run(old, *words, SENTRIO_AUTH=deployment.secret, SENTRIO_NEW_PASSWORD=NEW)
+        command = ("sentrio", "cluster", "password", step, deployment.nodes[0].endpoint, "--yes")
+        deployment.run(old, *command, SENTRIO_AUTH=deployment.secret, SENTRIO_NEW_PASSWORD=NEW)
     # The containers still get the first password.
     upgrade(deployment, deployment.servers[::-1], (NEW,))
     for server in deployment.servers:
