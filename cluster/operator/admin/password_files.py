@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from sentrio.cluster.operator.model.errors import Failed, Refused
-from sentrio.cluster.operator.model.local.plan import SECRET_NAME
+from sentrio.cluster.operator.model.local.plan import SECRET_NAME, find_directive
 from sentrio.cluster.operator.model.local.saved_options import (
     merge_options,
     read_options,
@@ -62,7 +62,7 @@ class CredentialFiles:
     """A folder whose files contain a cluster's secret and password.
 
     The folder belongs to `sentrio deploy` if ``has_hosts`` is set. Otherwise it belongs to `sentrio
-    up`, and ``password`` is empty, since an included file may have it.
+    up`, and ``password`` is empty unless the folder remembers it as a directive.
     """
 
     folder: Path
@@ -126,7 +126,9 @@ def find_files(folders: Sequence[Path]) -> list[CredentialFiles]:
                 )
             elif (folder / SECRET_NAME).exists():
                 word = (split_words((folder / SECRET_NAME).read_bytes().strip()) or [])[1]
-                found.append(CredentialFiles(folder, False, word.decode(errors="surrogateescape")))
+                secret = word.decode(errors="surrogateescape")
+                password = find_directive(read_options(folder).get("directives", ()), "requirepass")
+                found.append(CredentialFiles(folder, False, secret, password))
         except (OSError, ValueError, LookupError, TypeError) as error:
             raise Refused(f"The files in {folder} cannot be read: {error}. Restore them.") from None
     return found
