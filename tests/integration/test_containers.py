@@ -527,6 +527,7 @@ def test_the_console_has_the_certificate_of_the_deployment(
     variables = {name: str(value) for name, value in service["environment"].items() if value}
     variables |= {
         "TLS": str(tmp_path),
+        "SECRET_FILE": str(tmp_path / "secret"),
         "METRICS_PORT": str(port),
         "NODES": f"127.0.0.1:{node_port}",
     }

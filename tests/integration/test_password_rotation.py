@@ -166,7 +166,7 @@ def test_refusals_and_the_folder_of_a_deployment(tmp_path: Path) -> None:
         assert sentinel["address"] in refuse(*ADD, "--secret")
         cluster.run(*RETIRE)
         cluster.run("up", "--start", str(sentinel["port"]))
-        wait_until(lambda: accepts(sentinel["port"], new), "the users at the sentinel")
+        wait_until(lambda: not accepts(sentinel["port"], OLD), "the sentinel to catch up")
         assert list_accepted(cluster, OLD, new) == {(new,)}
         assert not json.loads(cluster.run(*RETIRE, "--json"))["changed"]
         assert new not in cluster.output
