@@ -10,6 +10,7 @@ from typing import Final
 
 from sentrio.node.config import make_config
 from sentrio.node.config.syntax import options_text
+from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.node.system.replacement import replace_file
 
 ARGUMENTS_NAME: Final = "arguments.conf"
@@ -42,6 +43,6 @@ def conceal_secrets(words: Sequence[str], home: Path) -> list[str]:
     if at is None:
         path.unlink(missing_ok=True)
         return list(words)
-    home.mkdir(parents=True, exist_ok=True)
+    SYSTEM_FILES.make_folder(home)
     replace_file(str(path), options_text([os.fsencode(word) for word in words[at:]]) + b"\n", 0o600)
     return [*words[:at], "--include", glob.escape(str(path))]
