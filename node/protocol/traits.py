@@ -86,6 +86,10 @@ APPENDS: Final = 1 << 56  # it adds elements to its key, whichever elements the 
 SETS_SCORES: Final = 1 << 57  # likewise, if it has only pairs of scores and members after its key
 REGISTERS_WAIT: Final = 1 << 58  # it queues a router's client, and needs no order among its kind
 
+# It waits for a managed cluster's users even if a server sends it. Otherwise a router would cache
+# outdated rules, or a replica would show its master's writes to the clients that MONITOR it.
+NEEDS_USERS: Final = 1 << 59
+
 _BY_NAME: Final = {name.lower(): bit for name, bit in dict(globals()).items() if name.isupper()}
 
 # Combinations, to test for any one of their traits.

@@ -63,7 +63,7 @@ class Proposal(NamedTuple):
     max_version: int
 
 
-class Transaction(NamedTuple):
+class JointProposal(NamedTuple):
     """Changes of several definitions, which all get ``version``. None removes an entry.
 
     The changes are made together, and only while all entries have their ``expected`` versions.
@@ -92,7 +92,7 @@ class Definitions:
 
     def __init__(self, kinds: tuple[str, ...] = KINDS) -> None:
         self._kinds = kinds
-        self.transaction: Transaction | None = None
+        self.transaction: JointProposal | None = None
         self.entries: dict[Key, Definition] = {}
         self.proposals: list[Proposal] = []
         self.size = 0  # the bytes of all entries
@@ -120,7 +120,7 @@ class Definitions:
         self.proposals = list(filter(self._is_open, [*self.proposals, *proposals]))
         self.generation += 1
 
-    def begin(self, transaction: Transaction) -> None:
+    def begin(self, transaction: JointProposal) -> None:
         """Propose a transaction, in place of any earlier one that is still pending."""
         self.transaction = transaction
         self.generation += 1
@@ -183,7 +183,7 @@ def measure(key: Key, content: bytes) -> int:
     return ENTRY_OVERHEAD_BYTES + len(key[1]) + len(content)
 
 
-def format_changes(transaction: Transaction) -> Changes:
+def format_changes(transaction: JointProposal) -> Changes:
     """Return the catalog changes that carry out a transaction."""
     version, contents, _ = transaction
     return {_format_key(key): _format_value(version, each) for key, each in contents.items()}

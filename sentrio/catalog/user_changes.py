@@ -19,9 +19,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from sentrio.catalog.definitions import HISTORY, MAX_TOMBSTONES, USER, Key, Transaction
+from sentrio.catalog.definitions import HISTORY, MAX_TOMBSTONES, USER, JointProposal, Key
 from sentrio.catalog.user_lines import DEFAULT, NOPASS, UserLine, make_fingerprint, parse_line
-from sentrio.catalog.users import LIST_KEY, History, UserList
+from sentrio.catalog.users import LIST_KEY, UserHistory, UserList
 from sentrio.node.consensus.codec import encode
 
 MAX_REVOKED_PASSWORDS: Final = 256  # of each user; the oldest are forgotten
@@ -52,9 +52,9 @@ class UserDraft:
         self.changed: set[bytes] = set()  # the names whose lines are written
         self._users = users
         self._version = version
-        self._histories: dict[bytes, History] = {}  # those that have changed
+        self._histories: dict[bytes, UserHistory] = {}  # those that have changed
 
-    def make_transaction(self) -> Transaction:
+    def make_transaction(self) -> JointProposal:
         """Return the changes of the definitions."""
         recent = (*self.state.recent, self._version)[-MAX_RECENT_VERSIONS:]
         contents: dict[Key, bytes | None] = {LIST_KEY: encode(replace(self.state, recent=recent))}
@@ -62,9 +62,9 @@ class UserDraft:
             contents |= {(HISTORY, name): None for name in self._list_deleted()[:-MAX_TOMBSTONES]}
         contents |= {(USER, name): self.lines.get(name, b"") for name in sorted(self.changed)}
         for name, history in self._histories.items():
-            contents[HISTORY, name] = None if history == History() else encode(history)
+            contents[HISTORY, name] = None if history == UserHistory() else encode(history)
         expected = {key: self._users.definitions.find_version(key) for key in contents}
-        return Transaction(self._version, contents, expected)
+        return JointProposal(self._version, contents, expected)
 
     def _list_deleted(self) -> list[bytes]:
         """Return the deleted users that no declaration has ever named, oldest first."""
@@ -73,10 +73,10 @@ class UserDraft:
             name for name, each in histories if name not in self.lines and each.declared is None
         ]
 
-    def _find_history(self, name: bytes) -> History:
+    def _find_history(self, name: bytes) -> UserHistory:
         return self._histories.get(name) or self._users.find_history(name)
 
-    def _note(self, name: bytes, history: History) -> None:
+    def _note(self, name: bytes, history: UserHistory) -> None:
         if history != self._find_history(name):
             self._histories[name] = history
 

@@ -3,7 +3,7 @@
 Three kinds of definitions (:mod:`.definitions`) make up the list:
 
 - USER has a user's line of ACL LIST, or is empty if the user was deleted.
-- HISTORY has what else is known of that name (:class:`History`).
+- HISTORY has what else is known of that name (:class:`UserHistory`).
 - USER_LIST describes the list as a whole (:class:`ListState`). Every change rewrites this entry, so
   its version is that of the list.
 
@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class History:
+class UserHistory:
     """What the list remembers about a name. The strings are fingerprints, except ``surveyed``.
 
     identity           The version in which the user was created, or 0 if it was configured. It
@@ -93,11 +93,11 @@ class UserList:
         entries = self.definitions.select(USER).items()
         return {name: entry.content for (_, name), entry in entries if entry.content}
 
-    def find_history(self, name: bytes) -> History:
+    def find_history(self, name: bytes) -> UserHistory:
         """Return a name's history, which is blank if there is none."""
         return _decode_history(self.definitions.find_content((HISTORY, name)))
 
-    def list_histories(self) -> dict[bytes, History]:
+    def list_histories(self) -> dict[bytes, UserHistory]:
         """Return the stored histories by name, with the one that changed last at the end."""
         entries = sorted(self.definitions.select(HISTORY).items(), key=lambda item: item[1].version)
         return {name: _decode_history(entry.content) for (_, name), entry in entries}
@@ -116,5 +116,5 @@ def _decode_state(content: bytes) -> ListState:
 
 
 @lru_cache(MAX_CACHED_HISTORIES)
-def _decode_history(content: bytes) -> History:
-    return _decode(History, content)
+def _decode_history(content: bytes) -> UserHistory:
+    return _decode(UserHistory, content)

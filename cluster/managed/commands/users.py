@@ -169,6 +169,7 @@ class ClusterUserCommands(ManagedFamily):
         "cluster|user-ids",
         2,
         FLAGS,
+        traits="needs_users",
         since="8.8.0",
         complexity="O(N) for N users",
         summary="Lists the identities of the users. Used by routers.",

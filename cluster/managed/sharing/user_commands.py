@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.catalog.definitions import Key, Transaction, measure
+from sentrio.catalog.definitions import JointProposal, Key, measure
 from sentrio.catalog.user_changes import MAX_RECENT_VERSIONS, Declaration, UserDraft
 from sentrio.catalog.user_lines import DEFAULT, NOPASS, parse_line
 from sentrio.cluster.managed.catalog_changes import CONFIRMATION_TIMEOUT_MS
@@ -27,7 +27,7 @@ from sentrio.node.acl.users import UsersFileError
 from sentrio.node.config.syntax import decode
 from sentrio.node.engine.interception import Interception
 from sentrio.node.engine.redaction import REDACTED
-from sentrio.node.protocol import refusals
+from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 from sentrio.node.server.tasks import TaskComponent
 from sentrio.node.services.access.commands import DEFAULT_IS_NEEDED
@@ -49,6 +49,7 @@ POLL_SECONDS: Final = 0.1
 # leaves the user with more passwords than this. So a user can always be revoked.
 GRANTS: Final = (b"+", b"~", b"%", b"&", b"(", b"db=")
 MAX_FREE_PASSWORDS: Final = 8
+SENSITIVE_ARGUMENTS: Final = {b"acl|setuser": slice(3, None), b"config|set": slice(3, None, 2)}
 
 
 class UserCommands(TaskComponent):
@@ -87,7 +88,7 @@ class UserCommands(TaskComponent):
     def _execute(
         self, command: Command, handler: Handler, ctx: Session, argv: list[bytes]
     ) -> Reply:
-        is_unrelated = command.name == b"config|set" and find_new_password(argv) is None
+        is_unrelated = command.traits & traits.SETS_DIRECTIVES and find_new_password(argv) is None
         if is_unrelated or not self.engine.users.is_shared:
             return handler(ctx, argv)
         is_postponed = False
@@ -96,9 +97,8 @@ class UserCommands(TaskComponent):
             return NO_REPLY if is_postponed else self._handlers[command.name](handler, ctx, argv)
         finally:
             # The slow log records the arguments after this function has run.
-            if not is_postponed and command.name in (b"acl|setuser", b"config|set"):
-                step = 1 if command.name == b"acl|setuser" else 2
-                argv[3::step] = [REDACTED] * len(argv[3::step])
+            if not is_postponed and (hidden := SENSITIVE_ARGUMENTS.get(command.name)):
+                argv[hidden] = [REDACTED] * len(argv[hidden])
 
     def _prepare(self, ctx: Session, argv: list[bytes]) -> bool:
         """Return True if a change may begin now, or else postpone it. Raises ReplyError."""
@@ -298,7 +298,7 @@ class UserCommands(TaskComponent):
                         raise ReplyError(b"NOPERM The user has lost the right to this command")
                     draft, reply = self._apply(edit)
                     version, contents, expected = draft.make_transaction()
-                    definitions.begin(Transaction(version, {**contents, **directives}, expected))
+                    definitions.begin(JointProposal(version, {**contents, **directives}, expected))
                     self._cluster.settle()
                     await self._wait_until(lambda: definitions.transaction is None)
                     recent = self._shared.users.state.recent

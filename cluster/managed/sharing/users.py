@@ -10,7 +10,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from sentrio.catalog.definitions import HISTORY, USER, format_changes
 from sentrio.catalog.user_changes import Declaration, UserDraft
@@ -37,10 +37,6 @@ if TYPE_CHECKING:
     from sentrio.node.engine.session import Session
     from sentrio.node.server.server import Server
     from sentrio.node.services.access.commands import AccessControl
-
-# These wait for the users even if a server sends them: a router would cache the outdated rules, and
-# a replica would show its master's writes to the clients that MONITOR it.
-NEED_USERS: Final = (b"acl|getuser", b"cluster|user-ids", b"cluster|replicate")
 
 
 class SharedUsers(Component):
@@ -139,7 +135,7 @@ class SharedUsers(Component):
         if session.is_replaying:
             return None
         # Writes need the sentinels anyway, and must also obey the catalog's directives.
-        is_refused = command.flags & WRITE != 0 or command.name in NEED_USERS
+        is_refused = command.flags & WRITE != 0 or command.traits & traits.NEEDS_USERS != 0
         if session.impersonation is not None and command.traits & traits.AUTHENTICATES:
             # This node could not end the login of a router's client later.
             is_refused = not self.engine.users.operator.accepts(argv[-1])

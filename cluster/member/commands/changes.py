@@ -471,6 +471,7 @@ class ClusterCommands(ClusterFamily):
         "cluster|replicate",
         -3,
         ADMIN,
+        traits="needs_users",
         since="3.0.0",
         complexity="O(1)",
         summary="Makes this node a replica of a master, or an empty master.",

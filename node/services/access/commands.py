@@ -411,6 +411,7 @@ class AccessControl(Component):
         "acl|getuser",
         3,
         ADMIN,
+        traits="needs_users",
         since="6.0.0",
         complexity="O(N) for a user with N passwords and rules",
         summary="Returns a user's rules.",
