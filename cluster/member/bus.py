@@ -292,6 +292,7 @@ class Bus:
         if socket_of(stream) is not None:
             link.write = find_writer(stream)
         _note_addresses(link, stream)
+        link.is_authenticated = link.tls is not None
         try:
             self.machine.link_opened(link, self._now())
             self._after_event()

@@ -214,6 +214,10 @@ class BusPeers(ABC):
         if node is not None and type == message.PING:
             node.ping_sent = machine.now
         packet = machine.packet(type)
+        if link.is_authenticated:
+            # Anyone can relay a connection. If the receiver took the relay's address for this
+            # node's, it would send the secret there.
+            packet.ip = packet.ip or link.local
         self._extend_ping(packet, node)
         packet.mflags |= message.MFLAG_EXT_DATA | message.MFLAG_ADDRESSES | message.MFLAG_INTEREST
         machine.send(link, packet)
@@ -317,6 +321,10 @@ class BusPeers(ABC):
                 self._complete_handshake(node, packet)
                 sender = node
                 self._learn_capabilities(node, packet)
+                where = (packet.ip, packet.port, packet.bus_port, packet.tls_port)
+                if link.is_authenticated and packet.ip and where != node.address:
+                    machine.set_address(node, where)  # CLUSTER MEET may have named a relay
+                    return
             elif node.name != packet.sender:
                 self._clear_address(node, packet)
                 return

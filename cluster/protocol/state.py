@@ -252,6 +252,7 @@ class ClusterLink:
         # The IP addresses of the other end and of this end, as this node sees them.
         self.peer = ""
         self.local = ""
+        self.is_authenticated = False  # whether both ends have proved that they know the secret
 
 
 class State:

@@ -208,6 +208,7 @@ LINKS: Final[list[Directive]] = [
         "Local address for outgoing connections.",
         absent_if_empty=True,
         scope=Scope.NODE,
+        needs_secret=True,
     ),
 ]
 
