@@ -47,7 +47,7 @@ class ClusterUsers(Component):
         self._access = access
         self._inputs: object = None  # what the current logins were derived from
         self._own: list[User] = []  # the sentinel's own users, while they are set aside
-        # For each cluster by name: its users here by name, each with its line in the catalog.
+        # For each catalog by ID: its users here by name, each with its line in the catalog.
         self._guests: dict[str, dict[bytes, tuple[User, bytes]]] = {}
         driver.on_settle.append(self._review)
         self.engine.table.intercept(Interception.SHARED_USERS, self._refuse_change)
@@ -68,11 +68,14 @@ class ClusterUsers(Component):
 
     def _review(self) -> None:
         state = self._state
-        # A cluster's list is None until its catalog is known.
-        lists = {
-            name: state.catalogs[each.catalog].users if state.has_catalog(each.catalog) else None
-            for name, each in state.clusters.items()
+        # The lists by the IDs of their catalogs. A cluster's is None until its catalog is known.
+        # A sentinel that no longer monitors a cluster may still vote on its catalog.
+        lists: dict[str, UserList | None] = {
+            name: each.users for name, each in state.catalogs.items() if each.users.state.is_seeded
         }
+        for cluster in state.clusters.values():
+            name = cluster.catalog
+            lists[name] = state.catalogs[name].users if state.has_catalog(name) else None
         has_masters = len(state.masters) > sum(len(each.shards) for each in state.clusters.values())
         inputs = [(name, each and each.version) for name, each in lists.items()], has_masters
         if inputs == self._inputs:

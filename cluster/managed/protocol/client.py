@@ -45,6 +45,7 @@ class CatalogClient:
         self.layout: dict[str, ShardEntry] | None = None  # of a pending CLUSTER BOOTSTRAP
         self._first_users: Changes = {}  # what a catalog gets if this node has no copy of it
         self.deadline = sys.maxsize  # when the next tick is needed
+        self.users_epoch = 0  # an epoch that has the current users, or 0 if there are none
         self._machine = machine
         self._state = machine.state
         self._driver = driver
@@ -106,6 +107,7 @@ class CatalogClient:
     def leave(self) -> None:
         """Forget the catalog, because this node leaves the cluster."""
         self.definitions.clear()
+        self.users_epoch = 0
         self.follower = self.layout = None
         self.deadline = sys.maxsize
         self._state.catalog = ""
@@ -171,6 +173,9 @@ class CatalogClient:
             interval = min(interval, SETTLING_MS // 2)
         if myself.name in topology.failed:
             interval = FAST_POLL_MS if is_answered else ALERT_POLL_MS
+        if self.users_epoch and self.follower.list_lagging(self.users_epoch):
+            # A sentinel that returns accepts revoked logins until a node has polled it.
+            interval = min(interval, max(ALERT_POLL_MS, len(topology.nodes) * CLUSTER_POLL_MS))
         for node in self._state.others():
             if (
                 node.ping_sent

@@ -185,7 +185,8 @@ class SharedUsers(Component):
             self._cluster.set_introducing_secret(not is_seeded)
             if is_trusted:
                 self._apply(is_seeded)
-            self.version = self.users.version
+            if self.version != self.users.version:
+                self.version, catalog.users_epoch = self.users.version, catalog.epoch
         if self.is_waiting:
             self._access.check_logins()
             self._stop_waiting()
