@@ -6,7 +6,8 @@ may be outdated, as after `helm rollback`, so it has less authority:
 
 1. It changes only the users whose lines differ from those of the last declaration.
 2. It restores no user that a command has deleted or disabled, and no password that a command has
-   removed. Such a part of a declaration is *withheld*, until an operator asks for it.
+   removed. Nor does it touch a later user with the name of a deleted one. Such a part of a
+   declaration is *withheld*, until an operator asks for it.
 3. It adds passwords to the default user, and removes none. It never opens or deletes that user.
 
 A cluster is seeded once. A new one takes the users of the node that creates it. In a running one,
@@ -96,11 +97,17 @@ class UserDraft:
 
     def set(self, name: bytes, line: bytes) -> None:
         """Give a user this line by a command, or delete the user if the line is empty."""
-        old, new = self._find(name), parse_line(line)
+        old, new, is_new = self._find(name), parse_line(line), name not in self.lines
         self._write(name, line)
         history = self._find_history(name)
         is_revoked = not new.is_enabled and (history.is_revoked or old.is_enabled or not line)
-        self._note(name, replace(history, is_revoked=is_revoked, is_disputed=False))
+        is_detached = bool(line) and (
+            history.declared is not None if is_new else history.is_detached
+        )
+        self._note(
+            name,
+            replace(history, is_revoked=is_revoked, is_detached=is_detached, is_disputed=False),
+        )
         self._revoke_passwords(name, old.passwords)
 
     def _revoke_passwords(self, name: bytes, passwords: Collection[bytes]) -> None:
@@ -114,8 +121,13 @@ class UserDraft:
     def load(self, lines: Mapping[bytes, bytes]) -> None:
         """Replace all users by those of a file (ACL LOAD). It need not name the default user."""
         for name in sorted((self.lines.keys() - {DEFAULT}) | lines.keys()):
-            self.set(name, lines.get(name, b""))
+            self._adopt(name, lines.get(name, b""))
         self.note_declared(lines)
+
+    def _adopt(self, name: bytes, line: bytes) -> None:
+        """Give a user its declared line by a command, so that later declarations apply to it."""
+        self.set(name, line)
+        self._note(name, replace(self._find_history(name), is_detached=False))
 
     # Declarations.
 
@@ -142,6 +154,8 @@ class UserDraft:
     def declare(self, declaration: Declaration) -> None:
         """Apply what has changed since the last declaration, by the rules at the top."""
         for name in self._list_redeclared(declaration.lines):
+            if self._find_history(name).is_detached:
+                continue
             if name in declaration.lines:
                 self._declare_user(parse_line(declaration.lines[name]))
             elif name in self.lines and name != DEFAULT:
@@ -164,14 +178,17 @@ class UserDraft:
         if history.is_revoked and name not in self.lines:
             return
         passwords = self._drop_revoked(name, user.passwords)
-        if name == DEFAULT:
+        # The passwords that commands have set in place of revoked ones stay.
+        if name == DEFAULT or passwords != user.passwords:
             passwords = self._find(name).add_passwords(passwords).passwords
         is_enabled = user.is_enabled and not history.is_revoked
         self._write(name, user._replace(is_enabled=is_enabled, passwords=passwords).encode())
         self._note(name, replace(self._find_history(name), is_disputed=False))
 
     def _drop_revoked(self, name: bytes, passwords: tuple[bytes, ...]) -> tuple[bytes, ...]:
-        revoked = self._find_history(name).revoked_passwords
+        revoked = set(self._find_history(name).revoked_passwords)
+        if revoked and NOPASS not in self._find(name).passwords:
+            revoked.add(make_fingerprint(NOPASS))  # it would admit the revoked passwords
         return tuple(each for each in passwords if make_fingerprint(each) not in revoked)
 
     def _list_declared(self, declaration: Declaration) -> list[UserLine]:
@@ -192,6 +209,7 @@ class UserDraft:
             for user in self._list_declared(declaration)
             if (user.is_enabled and self._find_history(user.name).is_revoked)
             or self._drop_revoked(user.name, user.passwords) != user.passwords
+            or (self._find_history(user.name).is_detached and user != self._find(user.name))
         ]
 
     def restore(self, declaration: Declaration) -> None:
@@ -200,8 +218,10 @@ class UserDraft:
             if user.name == DEFAULT:
                 passwords = self._find(DEFAULT).add_passwords(user.passwords).passwords
                 self.set(DEFAULT, user._replace(passwords=passwords).encode())
-            else:
-                self.set(user.name, user.encode())
+                continue
+            if self._find_history(user.name).is_detached:
+                self.lines.pop(user.name, None)  # the restored user gets a new identity
+            self._adopt(user.name, user.encode())
 
     # Seeding.
 

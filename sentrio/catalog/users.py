@@ -36,6 +36,7 @@ class UserHistory:
     identity           The version in which the user was created, or 0 if it was configured. It
                        tells the user from earlier ones with the same name.
     is_revoked         A command has deleted or disabled the user.
+    is_detached        A command has created the user under the name of a declared one that is gone.
     revoked_passwords  The passwords that commands have removed, oldest first.
     declared           The user's line in the last declaration: "" if the declaration has dropped
                        the user, and None if none has ever named it.
@@ -47,6 +48,7 @@ class UserHistory:
 
     identity: int = 0
     is_revoked: bool = False
+    is_detached: bool = False
     revoked_passwords: tuple[str, ...] = ()
     declared: str | None = None
     declared_password: str = ""

@@ -114,6 +114,35 @@ def test_a_changed_line_leaves_a_disabled_user_disabled() -> None:
     play(scenario)
 
 
+def test_a_changed_line_gives_a_namesake_no_rights() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        await scene.send(scene.router, "ACL", "DELUSER", "ann")
+        await scene.send(scene.router, "ACL", "SETUSER", "ann", "on", ">other", "+ping")
+        with closing(scene.open(scene.master, "ann", "other")) as namesake:
+            for lines in ([f"{ANN} -keys", BOB], [BOB], [ANN, BOB]):
+                scene.write_acl_file(*lines)
+                await declare(scene)
+                assert str(*await namesake.pipeline([("GET", KEY)])).startswith("NOPERM")
+            assert (await scene.describe_users())["withheld"] == [b"ann"]
+            await declare(scene, "RESTORE")
+            assert await secured.is_closed(namesake)
+        assert await works(scene, "ann", "ann")
+
+    play(scenario)
+
+
+def test_a_changed_line_keeps_the_password_that_has_replaced_its_own() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        await scene.send(scene.router, "ACL", "SETUSER", "ann", "resetpass", ">new")
+        for line in (f"{ANN} -keys", "ann on nopass ~* +@all"):
+            scene.write_acl_file(line, BOB)
+            await declare(scene)
+            assert [await works(scene, "ann", each) for each in ("ann", "new")] == [False, True]
+            assert (await scene.describe_users())["withheld"] == [b"ann"]
+
+    play(scenario)
+
+
 def test_files_that_differ_are_neither_declared_nor_loaded() -> None:
     async def scenario(scene: SecuredScene) -> None:
         scene.write_acl_file(ANN, nodes=scene.cluster.first)

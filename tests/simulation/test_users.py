@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 import trio
@@ -10,8 +10,9 @@ import trio
 from sentrio.catalog.definitions import MAX_DEFINITION_BYTES
 from sentrio.node.client.codec import Word
 from sentrio.node.client.errors import ErrorReply
+from tests.simulation.network import End
 from tests.simulation.routed import KEY
-from tests.simulation.safety.faults import HeldTraffic
+from tests.simulation.safety.faults import HeldTraffic, get_host
 from tests.simulation.secured import ALL, SECRET, SecuredScene, is_closed, play
 from tests.simulation.sparse_bus import SPARSE, await_catalog, drop_links
 from tests.simulation.two_shards import get_machine, is_recorded
@@ -441,6 +442,51 @@ def test_a_sentinel_has_its_own_users_only_while_it_monitors_something_else() ->
 # The secret.
 
 
+def test_a_sentinel_that_returns_soon_has_a_revocation() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        cluster = scene.cluster
+        sentinels = [cluster.sentinel, cluster.add_sentinel(), cluster.add_sentinel()]
+        addresses = " ".join(f"{each.host}:{cluster.platform.port}" for each in sentinels)
+        for sentinel in sentinels[1:]:
+            cluster.start_sentinel(sentinel, scene.master)
+        for node in cluster.nodes:
+            await cluster.call(node, "CONFIG", "SET", "sync-sentinels", addresses)
+        for downtime in (6, 9):  # a routine poll cannot follow both restarts by chance
+            await trio.sleep(5)
+            assert await scene.send(scene.master, *APP) == b"OK"
+            sentinels[2].crash(power=False)
+            assert await scene.send(scene.master, *REVOCATIONS["delete"]) == 1
+            await trio.sleep(downtime)
+            sentinels[2].start()
+            await trio.sleep(1.5)
+            assert await scene.try_login(sentinels[2], "app", "old") == "WRONGPASS"
+
+    play(scenario, password="first")
+
+
+def test_a_node_reports_its_users_to_other_servers() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        await scene.send(scene.master, *APP)
+        epoch = get_machine(scene.master).catalog.epoch
+        assert await scene.send(scene.replica, "CLUSTER", "AWAIT-USERS", epoch) == b"OK"
+        reply = await scene.send(scene.replica, "CLUSTER", "AWAIT-USERS", epoch + 100)
+        assert reply.code == "TRYAGAIN"
+        version, needs_password, users = await scene.send(scene.replica, "CLUSTER", "USER-IDS")
+        assert (needs_password, dict(users)[b"app"]) == (0, version)
+
+    play(scenario)
+
+
+def test_a_sentinel_that_only_votes_closes_with_its_cluster() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        sentinel = scene.cluster.sentinel
+        assert await scene.send(sentinel, "SENTINEL", "REMOVE", SERVICE, password="") == b"OK"
+        assert await scene.send(scene.master, "CONFIG", "SET", "requirepass", "first") == b"OK"
+        assert (await scene.send(sentinel, "SENTINEL", "MYID", password="")).code == "NOAUTH"
+
+    play(scenario)
+
+
 def test_no_rule_of_any_user_affects_the_servers() -> None:
     async def scenario(scene: SecuredScene) -> None:
         await scene.send(scene.router, *APP, password="")
@@ -462,6 +508,7 @@ RESERVED = (
     ("node", "CONFIG SET sync-sentinels 10.9.9.9:6379"),
     ("node", "CONFIG SET cluster-announce-ip 10.9.9.9"),
     ("node", "CONFIG SET cluster-announce-client-port 1"),
+    ("node", "CONFIG SET bind-source-addr 10.9.9.9"),
     ("node", "CREDENTIALS SECRET"),
     ("node", "CLUSTER ROUTER_ANNOUNCE 10.9.9.9 6379"),
     ("node", "PUBLISH __sentinel__:hello text"),
@@ -483,6 +530,37 @@ def test_only_its_holder_changes_the_secret_or_where_it_is_sent() -> None:
         for role, request in RESERVED:
             reply = await scene.send(servers[role], *request.split(), password="")
             assert str(reply).startswith("NOPERM"), f"the {role} answers {request} with {reply}"
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("is_member", [True, False])
+def test_a_relay_of_the_bus_does_not_become_a_node_s_address(is_member: bool) -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        cluster, host, port = scene.cluster, "10.9.9.9", scene.cluster.platform.port
+        target = (
+            scene.replica if is_member else cluster.create("new", "node", cluster.node_directives)
+        )
+        if not is_member:
+            target.start()
+        network = get_host(scene.master).network
+        listener = network.listen(host, port + 10000)
+        routes: dict[End, End] = {}
+        assert await scene.send(scene.master, "CLUSTER", "MEET", host, port, password="") == b"OK"
+        for _ in range(200):
+            with suppress(BlockingIOError):
+                inner, outer = listener.accept(), network.connect(host, target.host, port + 10000)
+                await trio.sleep(0.01)
+                routes |= {inner: outer, outer: inner}
+            for source, destination in routes.items():
+                with suppress(OSError):
+                    destination.send(source.recv(65536))
+            await trio.sleep(0.01)
+            for node in (scene.master, target):
+                peers = get_machine(node).state.others()
+                assert host not in [each.ip for each in peers if not each.in_handshake]
+        assert routes
+        assert get_machine(target).myself.name in get_machine(scene.master).state.nodes
 
     play(scenario)
 
