@@ -39,8 +39,8 @@ async def apply_declaration(pool: NodePool, display: Display) -> None:
     for report in list(reports.values())[:1]:
         if report.state == SEEDED and report.passwords and not report.declares_password:
             display.say(
-                "No `requirepass` is configured, which removes no password: clients still need "
-                f"one. To open the cluster, send {OPENING}."
+                "The default user has a password, although `requirepass` is not set. To open the "
+                f"cluster, send {OPENING}."
             )
 
 

@@ -195,6 +195,13 @@ def test_explicit_options_win_over_those_of_the_entry_point(role: str, place: st
     assert read("--port", "7001").items() >= {("--port", "0"), ("--tls-port", "7001")}
 
 
+def test_control_stays_protected_if_the_password_goes_missing(tmp_path: Path) -> None:
+    variables = {"NODES": "a:1", "SECRET_FILE": f"{tmp_path}/secret", "PROTECTED_CONTROL": "yes"}
+    for password, value in (("", "no"), ("sesame", "yes"), ("", "yes")):
+        _, config = record(["router"], {**variables, "PASSWORD": password})
+        assert f"protected-control {value}" in config
+
+
 @pytest.mark.parametrize("role", ["console", "archiver", "workload"])
 def test_explicit_options_of_tools_come_last(role: str) -> None:
     variables = {"TLS": "/tls", "NODES": "a:1", "ARCHIVE": "/archive"}

@@ -157,11 +157,12 @@ class ClusterPlan:
     def is_control_protected(self) -> bool:
         """Whether `protected-control` is on, so that the password is for applications only.
 
-        The directive is off if ``user`` is set, because the operator has then chosen an ACL user to
-        administer the cluster with.
+        By default, it is off if ``user`` is set, because the operator has then chosen an ACL user
+        to administer the cluster with.
         """
-        is_declined = self.find_value("protected-control").lower() == "no"
-        return bool(self.password) and not self.user and not is_declined
+        if value := self.find_value("protected-control").lower():
+            return value != "no"
+        return bool(self.password) and not self.user
 
     @property
     def secret_words(self) -> list[str]:

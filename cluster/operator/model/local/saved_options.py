@@ -75,7 +75,13 @@ def merge_options(
     old, new = (group_directives(each.get("directives", ())) for each in (saved, explicit))
     groups = [words for key, words in old.items() if key[0] not in dropped and key not in new]
     directives = (*(word for words in groups for word in words), *explicit.get("directives", ()))
-    return {**kept, **explicit, "directives": directives}
+    merged = {**kept, **explicit, "directives": directives}
+    before, after = index_options(saved), index_options(merged)
+    loses_password = any(map(before.get, passwords)) and not any(map(after.get, passwords))
+    if loses_password and not {"user", "protected-control"} & {*before, *after, *unset}:
+        # The cluster still has the password, which must not become an operator's.
+        merged["directives"] += ("--protected-control", "yes")
+    return merged
 
 
 def group_directives(words: Sequence[str]) -> dict[tuple[str, str], list[str]]:

@@ -25,7 +25,7 @@ from sentrio.cluster.operator.model.local.saved_options import (
         ("--loadmodule /a.py", "--loadmodule /b.py", "", "--loadmodule /a.py --loadmodule /b.py"),
         ("--loadmodule /1/a.py", "--loadmodule /2/a.py", "", "--loadmodule /2/a.py"),
         ("--aclfile /a --hz 5", "", "aclfile", "--hz 5"),
-        ("--requirepass a", "", "password", ""),
+        ("--requirepass a", "", "password", "--protected-control yes"),
     ],
 )
 def test_directives_are_replaced_by_name(saved: str, given: str, unset: str, merged: str) -> None:
@@ -43,6 +43,14 @@ def test_a_new_password_replaces_the_old_one_under_either_name() -> None:
 def test_an_empty_value_drops_no_protection(field: str) -> None:
     with pytest.raises(click.UsageError, match="use --unset"):
         merge_options({field: "a"}, {field: ""}, ())
+
+
+@pytest.mark.parametrize("saved", [{"secret": "a"}, {"directives": ["--requirepass", "a"]}])
+def test_control_stays_protected_without_the_password(saved: dict[str, object]) -> None:
+    merged = merge_options(saved, {}, ["password"])
+    assert ClusterPlan(1, 0, 7000, **merged).is_control_protected
+    merged = merge_options(merged, {}, ["protected-control"])
+    assert not ClusterPlan(1, 0, 7000, **merged).is_control_protected
 
 
 def test_a_misspelled_name_is_refused() -> None:
