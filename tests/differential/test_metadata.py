@@ -113,6 +113,7 @@ NEW: Final = frozenset(
         *(b"commandlog|get", b"commandlog|len"),  # of Valkey 8.1
         *(b"commandlog|reset", b"commandlog|help"),
         *(b"cluster|routers", b"cluster|router_announce", b"cluster|settings"),  # our own
+        *(b"cluster|users", b"cluster|declare-users", b"cluster|await-users", b"cluster|user-ids"),
     }
 )
 

@@ -15,6 +15,7 @@ from typing import Final
 import pytest
 
 from sentrio.node.acl.categories import CATEGORIES
+from sentrio.node.acl.control import LEVELS
 from sentrio.node.acl.selector import list_categories
 from sentrio.node.engine.command import BLOCKING, MODULE, NO_MULTI, NOSCRIPT, Command
 from sentrio.node.protocol import traits
@@ -71,7 +72,8 @@ def make_request(command: Command) -> Request:
     return argv + [b"1"] * (abs(command.arity) - len(argv))
 
 
-COMMANDS: Final = list_commands()
+# The commands that always need the cluster secret are left out, because no rule allows them.
+COMMANDS: Final = {name: each for name, each in list_commands().items() if name not in LEVELS}
 REQUESTS: Final = {name: make_request(command) for name, command in COMMANDS.items()}
 CONTAINERS: Final = sorted({name.partition(b"|")[0].decode() for name in COMMANDS if b"|" in name})
 ALL_CATEGORIES: Final = list_categories(COMMANDS)
