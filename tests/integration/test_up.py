@@ -344,7 +344,7 @@ def test_the_folder_remembers_its_options(tmp_path: Path) -> None:
     opened = run("--unset", "password", "--unset", "tls", "--unset", "archive")
     assert "is ready" in opened
     assert [sign for sign in signs if sign in opened] == ["--askpass"], opened
-    assert "removes no password" in opened
+    assert "although `requirepass` is not set" in opened
 
 
 @pytest.fixture
