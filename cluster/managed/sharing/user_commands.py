@@ -30,7 +30,7 @@ from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 from sentrio.node.server.tasks import TaskComponent
-from sentrio.node.services.access.commands import DEFAULT_IS_NEEDED
+from sentrio.node.services.access.commands import DEFAULT_IS_NEEDED, is_changing_users
 
 if TYPE_CHECKING:
     from sentrio.cluster.managed.component import ManagedCluster
@@ -244,7 +244,12 @@ class UserCommands(TaskComponent):
         engine = self.engine
         if engine.users.is_control_protected:
             return set()
-        links = [each.principal for each in engine.sessions.values() if each.modes.is_link]
+        # A router passes on a change over a link that has the login of its client.
+        links = [
+            each.principal
+            for each in engine.sessions.values()
+            if each.modes.is_link and each.running is None and not is_changing_users(each)
+        ]
         names = {user.name for user in links if user is not engine.users.operator}
         return {*names, engine.config.raw_bytes("masteruser") or DEFAULT}
 
