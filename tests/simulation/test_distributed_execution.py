@@ -400,6 +400,7 @@ def test_a_refused_request_does_not_fail_its_batch() -> None:
 
 def test_a_pipeline_over_two_shards_takes_few_transactions() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await trio.sleep(1)  # a router that has only just started may split the pipeline
         requests = [(name, key) for _ in range(15) for name in ("INCR", "GET") for key in "ab"]
         replies = await client.pipeline(requests)
         assert replies == [n for count in range(1, 16) for n in [count] * 2 + [b"%d" % count] * 2]

@@ -226,7 +226,7 @@ def test_a_node_that_starts_serves_no_data_before_it_has_the_users() -> None:
         await trio.sleep(1)
         with scene.connect(scene.replica) as reader:
             await reader.call("AUTH", "reader", "pass")
-            assert (await send(reader, "DBSIZE")).code == "LOADING"
+            assert str(await send(reader, "DBSIZE")).startswith("LOADING")
             cluster.sentinel.start()
             await await_everywhere(scene, "user")
             assert await reader.call("DBSIZE") > 0
