@@ -142,7 +142,12 @@ class TransactionRouter:
             if error is not None:
                 self.watches.end(client)
                 return Encoded(_explain_failure(encode_error(error.text)))
-            if self._is_refused(queued.command) or changes_users(queued.command, queued.argv):
+            # The traits spare other commands the call of an interpreted function.
+            is_setting = (
+                queued.command.traits & (traits.CHANGES_USERS | traits.SETS_DIRECTIVES) != 0
+            )
+            is_change = is_setting and changes_users(queued.command, queued.argv)
+            if is_change or self._is_refused(queued.command):
                 self.watches.end(client)
                 return Encoded(
                     ABORTED + b"the router cannot queue '%b'. Send it before MULTI or after EXEC."
