@@ -245,7 +245,9 @@ class Connections(Component):
         session.set_gate(GATE_UNAUTHENTICATED, unauthenticated)
         session.set_gate(GATE_RESTRICTED, not session.user.unlimited)
         if connection is not None:
-            connection.parser.unauthenticated = unauthenticated
+            # While the users load, a client of an open cluster must get LOADING for any request.
+            is_waiting = self._users.is_loading and self._users.default.is_open
+            connection.parser.unauthenticated = unauthenticated and not is_waiting
 
     def reset_user(self, session: Session) -> None:
         """Switch the client to the default user, authenticated if no password is required."""
