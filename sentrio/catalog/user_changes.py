@@ -212,6 +212,12 @@ class UserDraft:
             or (self._find_history(user.name).is_detached and user != self._find(user.name))
         ]
 
+    def withholds_nopass(self, declaration: Declaration) -> bool:
+        """Return whether a declaration would open the default user, which has a password."""
+        declared = parse_line(declaration.lines.get(DEFAULT, b""))
+        is_open = NOPASS in declared.passwords and not declaration.password
+        return is_open and NOPASS not in self._find(DEFAULT).passwords
+
     def restore(self, declaration: Declaration) -> None:
         """Apply the parts of a declaration that are withheld, as a command would."""
         for user in self.list_withheld(declaration):

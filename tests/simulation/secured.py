@@ -97,11 +97,12 @@ def play(
     password: str = "",
     secret: str = SECRET,
 ) -> None:
-    """Run a scenario. With a ``password``, the servers also have `protected-control`."""
+    """Run a scenario. A ``password`` beside the ``secret`` turns on `protected-control`."""
 
     async def prepare(cluster: TwoShards) -> None:
         await await_catalog(cluster)
-        scene = SecuredScene(cluster, "router-timeout 8000")
+        login = [f"masterauth {password}"] if password and not secret else []
+        scene = SecuredScene(cluster, "router-timeout 8000", *login)
         scene.router.start()
         await cluster.order(scene.router, "DBSIZE")
         await trio.sleep(0.1)  # for the router to announce itself

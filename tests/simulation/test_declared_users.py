@@ -7,6 +7,7 @@ from contextlib import closing
 
 import trio
 
+from sentrio.cluster.operator.model.users import OPENING
 from sentrio.node.client.codec import Reply
 from tests.simulation import secured
 from tests.simulation.routed import KEY
@@ -67,9 +68,13 @@ def test_a_declared_password_is_added_and_a_missing_one_changes_nothing() -> Non
             assert await works(scene, "default", "second")
             assert not await works(scene, "default", "wrong")
             assert (await scene.describe_users())["passwords"] == 2
+        assert (await scene.describe_users())["nopass"] == 0
         scene.write_acl_file("default on nopass ~* &* +@all")
         await declare(scene)
         assert not await works(scene, "default", "wrong")
+        assert (await scene.describe_users())["nopass"] == 1
+        await scene.send(scene.router, *OPENING.split())
+        assert (await scene.describe_users())["nopass"] == 0
 
     play(scenario)
 
@@ -234,6 +239,31 @@ def test_a_cluster_is_seeded_once_every_server_has_the_secret() -> None:
         assert await scene.send(scene.router, "ACL", "SETUSER", "default", "off") == b"OK"
 
     secured.play(scenario, f"user {ANN}", f"user {BOB}", secret="")
+
+
+def test_a_cluster_with_a_password_gets_a_secret_in_two_passes() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        cluster = scene.cluster
+        steps = [
+            (server, [f"cluster-secret-optional {optional}"])
+            for optional in ("yes", "no")
+            for server in (cluster.sentinel, *cluster.nodes)
+        ]
+        for server, lines in [*steps, (scene.router, [])]:
+            extend_config(server, [f"cluster-secret {SECRET}", *lines])
+            server.crash(power=False)
+            server.start()
+            await cluster.settle()
+            assert await scene.send(scene.router, "SET", KEY, 1, password="first") == b"OK"
+        await await_seeding(scene)
+        assert await works(scene, "ann", "ann")
+        assert await scene.send(scene.router, "ACL", "SETUSER", "default", "off") == b"OK"
+        assert not await works(scene, "default", "first")
+        scene.master.crash(power=False)
+        assert await scene.send(scene.router, "INCR", KEY) == 2
+
+    logins = "masterauth first", "sync-sentinel-pass first"
+    secured.play(scenario, f"user {ANN}", *logins, password="first", secret="")
 
 
 def test_seeding_grants_nothing_that_a_node_has_refused() -> None:

@@ -293,6 +293,19 @@ def test_a_restarted_node_admits_only_the_secret_until_it_has_the_users() -> Non
     play(scenario, password="first")
 
 
+def test_a_large_request_gets_loading_from_a_restarted_node_of_an_open_cluster() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        for process in (scene.replica, scene.cluster.sentinel):
+            process.crash(power=True)
+        scene.cluster.repair()
+        await trio.sleep(1)
+        # Each exceeds a limit for clients that must still log in.
+        for words in (("SET", KEY, bytes(20_000)), ("DEL", *[KEY] * 20)):
+            assert (await scene.send(scene.replica, *words, password="")).code == "LOADING"
+
+    play(scenario)
+
+
 def test_a_restarted_node_of_a_closed_cluster_is_never_open() -> None:
     async def scenario(scene: SecuredScene) -> None:
         cluster = scene.cluster

@@ -109,6 +109,7 @@ class TwoShards(Cluster):
             f"sentinel monitor-cluster {SERVICE} {self.nodes[0].host} {self.platform.port} 1",
             f"sentinel down-after-milliseconds {SERVICE} 1000",
             f"sentinel failover-timeout {SERVICE} 1000",
+            *([] if self.is_secured else self._list_sentinel_passwords()),
         ]
         extend_config(
             self.sentinel, lines if CONFIG_FILE in files.list_folder(folder) else [*first, *lines]
@@ -320,7 +321,7 @@ def run_scenario(
 ) -> None:
     """Run a scenario on a new cluster. The trace is printed, so pytest shows it after a failure.
 
-    All servers get the ``secret``. With a ``password``, they also have `protected-control`.
+    All servers get the ``secret``. With a ``password`` too, they have `protected-control`.
     """
     timeline = Timeline()
     trace = Trace(timeline, sys.stdout)

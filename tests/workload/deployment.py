@@ -68,7 +68,7 @@ class Deployment(ABC):
     is_synchronous = False
     secret = ""  # `cluster-secret`
     is_secured = False  # all servers have the secret, and log in with it. Otherwise only nodes may
-    password = ""  # the applications'. With it, the servers have `protected-control`
+    password = ""  # the applications'. With it, secured servers have `protected-control`
 
     def __init__(self, platform: Platform, draw: random.Random, persistence: str) -> None:
         self.platform = platform
@@ -121,10 +121,12 @@ class Deployment(ABC):
     @property
     def credentials(self) -> Credentials:
         """The operator's login."""
-        return Credentials("", self.secret if self.is_secured else "")
+        return Credentials("", self.secret if self.is_secured else self.password)
 
     def _list_control_lines(self) -> list[str]:
-        lines = [f"cluster-secret {self.secret}"] if self.is_secured else []
+        if not self.is_secured:
+            return []
+        lines = [f"cluster-secret {self.secret}"]
         return [*lines, "protected-control yes"] if self.password else lines
 
     @abstractmethod
@@ -170,12 +172,14 @@ class Deployment(ABC):
             f"sentinel failover-timeout {SERVICE} {3 * self.timeout_ms}",
             f"sentinel announce-port {port}",
             *self._list_control_lines(),
+            *self._list_sentinel_passwords(),
         ]
-        if self.password:
-            lines.append(f"requirepass {self.password}")
-            lines.append(f"sentinel auth-pass {SERVICE} {self.password}")
         extend_config(sentinel, lines)
         sentinel.start()
+
+    def _list_sentinel_passwords(self) -> list[str]:
+        lines = [f"requirepass {self.password}", f"sentinel auth-pass {SERVICE} {self.password}"]
+        return lines if self.password else []
 
     async def is_only_member(self, node: Process) -> bool:
         """Return whether a node is the only one in its in-sync set."""

@@ -73,6 +73,7 @@ class ClusterUserCommands(ManagedFamily):
         error         why the ACL file cannot be read, or empty
         is-new        1 if CLUSTER DECLARE-USERS has not applied that declaration yet
         withheld      the declared users that a command has revoked, or whose password it has
+        nopass        1 if the default user is declared with `nopass`, which is not in effect
         disputed      the users on whom the nodes disagreed at the seeding
         passwords     the number of the default user's passwords
         """
@@ -98,6 +99,7 @@ class ClusterUserCommands(ManagedFamily):
             b"error": error,
             b"is-new": int(is_compared and draft.is_new(declaration)),
             b"withheld": [user.name for user in withheld],
+            b"nopass": int(is_compared and draft.withholds_nopass(declaration)),
             b"disputed": [name for name in sorted(histories) if histories[name].is_disputed],
             b"passwords": len(set(passwords) - {NOPASS}),
         }

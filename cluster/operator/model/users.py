@@ -38,6 +38,7 @@ class UserReport(NamedTuple):
     error: str = ""
     is_new: bool = False
     withheld: tuple[str, ...] = ()
+    withholds_nopass: bool = False
     disputed: tuple[str, ...] = ()
     passwords: int = 0
 
@@ -79,6 +80,7 @@ def parse_user_report(reply: Reply) -> UserReport:
         fields["error"],
         bool(fields["is-new"]),
         list_names("withheld"),
+        bool(fields.get("nopass")),
         list_names("disputed"),
         fields["passwords"],
     )
@@ -132,6 +134,12 @@ def diagnose_users(reports: UserReports) -> list[UserFinding]:
         text = (
             f"These configured users, or passwords of theirs, were revoked and stay so: "
             f"{withheld}. To bring them back, run `sentrio cluster users --restore`."
+        )
+        findings.append(UserFinding(text, is_risk=False))
+    if any(report.withholds_nopass for report in seeded.values()):
+        text = (
+            "The default user is configured with `nopass`, but a configuration never opens a "
+            f"cluster. To open it, send {OPENING}."
         )
         findings.append(UserFinding(text, is_risk=False))
     if not seeded and (reason := _explain_unseeded(reports)):

@@ -31,6 +31,7 @@ def number(*reports: UserReport) -> dict[Address, UserReport]:
         ((APPLIED._replace(disputed=("ann", "bob")),) * 2, "allowed: ann, bob.", False, True),
         ((APPLIED._replace(passwords=2),), "The old password still works", False, True),
         ((APPLIED._replace(withheld=("default",)),), "stay so: default.", False, False),
+        ((APPLIED._replace(withholds_nopass=True),), "never opens a cluster", False, False),
         ((UserReport(UNSEEDED), WITHOUT_SECRET), "lack a secret: node:2.", False, False),
         ((UserReport(UNSEEDED, "router"),), "a router lacks the secret", False, False),
         ((UserReport(UNSEEDED, unsurveyed=("f00d",)),), "outdated: f00d.", False, False),
