@@ -252,6 +252,7 @@ class Router(Component):
         is_busy = (
             self.coordination.batches
             or self.coordination.masters.has_work
+            or self.coordination.read_masters.has_work
             or self.supervisor.claims.running
             or self._watches.ended
             or self._subscriptions.is_active

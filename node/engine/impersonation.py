@@ -28,13 +28,15 @@ class Impersonation:
     - ``name``, ``proof``: the client's login (:mod:`..acl.proofs`); empty for the router itself.
     - ``database_error``: why the client's database cannot be selected, or empty.
     - ``refusal``: the error for all of the client's requests, or empty.
+    - ``turn``: the router's number for a request that has met a transaction's lock before, or 0.
     """
 
-    __slots__ = ("principal", "name", "proof", "database_error", "refusal")
+    __slots__ = ("principal", "name", "proof", "database_error", "refusal", "turn")
 
     def __init__(self, principal: User) -> None:
         self.principal = principal
         self.name = self.proof = self.database_error = self.refusal = b""
+        self.turn = 0
 
     def find_user(self, users: Users) -> User:
         """Return the user whose rights apply now, and update ``refusal``."""

@@ -73,9 +73,9 @@ class SessionCommands(Component):
     def impersonate(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Without arguments, declare the connection. Otherwise switch to a client, without a reply.
 
-        The arguments are ``user proof database protocol modes watch count``. If the switch were
-        refused, the following requests would run as the previous client. So no ACL rule applies to
-        it, and malformed arguments close the connection.
+        The arguments are ``user proof database protocol modes watch count [turn]``. If the switch
+        were refused, the following requests would run as the previous client. So no ACL rule
+        applies to it, and malformed arguments close the connection.
         """
         impersonation = ctx.impersonation
         if impersonation is None:
@@ -102,6 +102,7 @@ class SessionCommands(Component):
 
     def _switch(self, ctx: Session, impersonation: Impersonation, argv: list[bytes]) -> None:
         impersonation.name, impersonation.proof = argv[2], argv[3]
+        impersonation.turn = convert_integer(argv[9]) if len(argv) > 9 else 0
         databases = ctx.engine.keyspace.databases
         index = convert_integer(argv[4])
         if 0 <= index < len(databases):

@@ -11,7 +11,8 @@ from sentrio.cluster.managed.modules.messages import OUTDATED, Referral, ShardAn
 from sentrio.cluster.member.routing import DOWN
 from sentrio.cluster.member.slot_keys import slot_index
 from sentrio.cluster.protocol.state import slot_bits
-from sentrio.cluster.transactions.shard.guard import IS_LOCKED, LONG_WAIT_NS
+from sentrio.cluster.transactions.protocol.participant import IN_DOUBT_MS
+from sentrio.cluster.transactions.shard.guard import IS_LOCKED
 from sentrio.cluster.transactions.shard.scratch import SESSION_ID
 from sentrio.node.engine.command import WRITE
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
@@ -114,10 +115,11 @@ class Answering:
         have been acknowledged, but a client may have read the writes of any other.
         """
         engine, participant = self._cluster.engine, self._cluster.transactions.participant
-        prepared = [txid for txid, part in participant.parts.items() if part.slots]
-        deadline_ns = engine.ended_ns + LONG_WAIT_NS
-        while any(txid in participant.parts for txid in prepared):
-            if engine.ended_ns > deadline_ns:
+        parts = participant.parts
+        prepared = [part for part in parts.values() if part.slots]
+        # The parts may be waiting for a slow disk, and a retry would only meet newer ones.
+        while prepared := [part for part in prepared if part.txid in parts]:
+            if engine.ended_ns // 1_000_000 - min(part.since for part in prepared) >= IN_DOUBT_MS:
                 raise ReplyError(IS_LOCKED.text)
             await suspend(partial(trio.sleep, COMMIT_POLL_SECONDS))
 

@@ -97,6 +97,8 @@ MAX_LOCK_WAIT_NS: Final = 2 * COORDINATOR_TIMEOUT_NS
 # The lock timeout for a batch of several jobs, as a multiple of the measured round-trip time. It
 # amounts to at least 200 ms.
 MAX_SHARED_LOCK_WAIT_ROUND_TRIPS: Final = 400
+# While reads usually wait for locks longer than this, those of several clients wait separately.
+MAX_USUAL_WAIT_NS: Final = 10_000_000
 # A job that meets lock conflicts is retried for at least this long, even if `router-timeout` is
 # shorter.
 MIN_CONFLICT_TIMEOUT_NS: Final = 5 * COORDINATOR_TIMEOUT_NS
@@ -125,12 +127,16 @@ INTERNAL_ERROR: Final = encode_error(refusals.COORDINATOR_FAILED)
 
 
 class BatchDriver:
-    """The interface between a batch and its router. ``start`` spawns a task."""
+    """The interface between a batch and its router. ``start`` spawns a task.
+
+    ``read_masters`` is for batches that only read, whose replies then wait for no fsync.
+    """
 
     def __init__(
         self, masters: Masters, start: Callable[[Callable[[], Awaitable[None]]], None]
     ) -> None:
         self.masters = masters
+        self.read_masters = Masters(masters.dispatcher, masters)
         self.start = start
         self.patterns = KeyPatterns()
         self.affinity = Affinity()
@@ -155,10 +161,13 @@ class BatchDriver:
 class TransactionBatch(ScheduledBatch):
     """One transaction of a router, with its attempts. :meth:`advance` starts it."""
 
-    def __init__(self, driver: BatchDriver, jobs: list[Job]) -> None:
-        super().__init__(driver.masters.dispatcher.engine.ended_ns)
+    def __init__(self, driver: BatchDriver, jobs: list[Job], was_held: bool) -> None:
+        is_read_only = all(job.is_read_only for job in jobs)
+        masters = driver.read_masters if is_read_only else driver.masters
+        super().__init__(masters.dispatcher.engine.ended_ns, masters.round_trip_ns)
         self.jobs = jobs
-        self.masters = driver.masters
+        self.is_read_only = is_read_only
+        self.masters = masters
         self.attempt: Coordinator | None = None
         self.missing = 0  # the number of outstanding replies in the current round
         self.has_conflicted = False
@@ -175,9 +184,11 @@ class TransactionBatch(ScheduledBatch):
         self._shortcuts = ALL_SHORTCUTS
         self._known = KnownLocks()
         self._conflicts = 0
+        self._is_queued = False  # the attempt is waiting for its turn at the shards
         self._planned = 0  # the number of jobs whose plans this attempt has started
         self._replies: list[bytes] = []  # the replies so far, in the order of `jobs`
-        is_simple = are_simple_reads(self._dispatcher.engine.table, jobs)
+        # Reads that have waited for a batch take locks, or else the next one would overtake them.
+        is_simple = not was_held and are_simple_reads(self._dispatcher.engine.table, jobs)
         is_quick = is_simple and sum([job.size or job.measure() for job in jobs]) <= MAX_QUICK_BYTES
         self._rounds = self._read() if is_quick else self._run()
 
@@ -188,6 +199,9 @@ class TransactionBatch(ScheduledBatch):
 
     def uses_locks(self) -> bool:
         return self.attempt is not None
+
+    def is_queued(self) -> bool:
+        return self._is_queued
 
     def conflicts_with(self, locks: Locks) -> bool:
         return self.attempt is not None and self.attempt.conflicts_with(locks)
@@ -279,10 +293,10 @@ class TransactionBatch(ScheduledBatch):
             yield from self._run()
 
     def _run(self) -> Rounds:
-        queues_first = self.masters.contention.is_high and not self.jobs[0].is_read
+        queues_first = self.masters.contention.is_high and not self.is_read_only
         while True:
             attempt = self._begin_attempt()
-            has_turn = False
+            has_turn, self._is_queued = False, True
             try:
                 if queues_first:
                     queues_first = False
@@ -292,7 +306,7 @@ class TransactionBatch(ScheduledBatch):
                         self._driver.fill(self)
                 elif self._conflicts:
                     yield from attempt.wait_for_locks()
-                has_turn = True
+                has_turn, self._is_queued = True, False
                 self._configure(attempt)
                 yield from self._execute(attempt)
                 return
@@ -372,6 +386,8 @@ class TransactionBatch(ScheduledBatch):
             since_ns = 0 if failure.is_conflict else self._sent_ns
             is_late |= self._dispatcher.record_failure(job.request, since_ns)
         if self.is_shared:
+            if len(self.entries) > 1 and self._is_behind_slow_locks():
+                return False  # only the clients whose keys are locked should wait
             if self._known.has_read_only_shard:
                 # That shard is released first, and a node's script could take more locks
                 # afterwards.
@@ -389,6 +405,9 @@ class TransactionBatch(ScheduledBatch):
         if error := self._check_retry(self.jobs[0], failure):
             self._replies = [error]
         return not error
+
+    def _is_behind_slow_locks(self) -> bool:
+        return self.is_read_only and self.masters.lock_wait_ns > MAX_USUAL_WAIT_NS
 
     def _is_last_chance(self) -> bool:
         """Return whether a long job would miss its deadline if the next attempt failed too."""
@@ -575,6 +594,7 @@ class _Delivery(Receiver):
         now_ns = masters.dispatcher.engine.clock.monotonic_ns()
         masters.contention.note_ticket(int(items[FIRST_REPLY][1:-2]), now_ns)
         if items[0] == READY:
+            masters.note_lock_wait(0)
             self.finish(wire)
             return
         batch.has_conflicted = True

@@ -89,6 +89,7 @@ class Coordination(BatchDriver):
                     self.dispatcher.record_failure(entry.jobs[0].request)
         self._scheduler.tick(now_ns)
         self.masters.tick(now_ns)
+        self.read_masters.tick(now_ns)
         self.dispatcher.flush()
 
     def _drop_abandoned(self, former: UpstreamNode, slots: set[int]) -> None:
@@ -117,7 +118,7 @@ class Coordination(BatchDriver):
     def end(self, batch: TransactionBatch, unexecuted: list[Job]) -> None:
         del self.batches[batch]
         self._scheduler.end(batch)
-        if not batch.jobs[0].is_read:
+        if not batch.is_read_only:
             self.masters.contention.note_transaction(batch.has_conflicted)
         executed = len(batch.jobs) - len(unexecuted)
         for at in range(executed):
@@ -136,7 +137,8 @@ class Coordination(BatchDriver):
             self._start([job], [])
 
     def _start(self, jobs: list[Job], entries: list[QueueEntry]) -> None:
-        batch = TransactionBatch(self, jobs)
+        batch = TransactionBatch(self, jobs, len(entries) > 0 and entries[0].holds > 0)
+        self.masters.send_commits()  # they may release locks that the batch needs
         self.batches[batch] = None
         self._scheduler.start(batch, entries)
         batch.advance()
@@ -145,7 +147,7 @@ class Coordination(BatchDriver):
         """Add to the requests that the dispatcher is about to send to the nodes."""
         scheduler = self._scheduler
         while scheduler.has_work:
-            entries = scheduler.take(self.dispatcher.engine.ended_ns, self.masters.round_trip_ns)
+            entries = scheduler.take(self.dispatcher.engine.ended_ns)
             if not entries:
                 break
             jobs = _take_jobs(entries)

@@ -78,6 +78,7 @@ class Job:
 
     - ``command``: the request's command, if the plan is that of this command alone.
     - ``is_read``: the request is a single command that changes nothing.
+    - ``is_read_only``: the same, but it may also be a transaction, a script or a keyless command.
     - ``may_be_slow``: it is a read that a node may want to offload to a child process.
     - ``is_script``: it is a single script or function.
     - ``is_optimistic``: it is a script that may be interleaved with other scripts on the same keys.
@@ -95,6 +96,7 @@ class Job:
         "command",
         "context",
         "is_read",
+        "is_read_only",
         "may_be_slow",
         "is_script",
         "is_optimistic",
@@ -117,7 +119,7 @@ class Job:
         self.make_plan = make_plan
         self.command: Command | None = None
         self.context: StepContext = request.identity.context
-        self.is_read = False
+        self.is_read = self.is_read_only = False
         self.may_be_slow = False
         self.is_script = False
         self.is_optimistic = False
@@ -177,6 +179,7 @@ class Job:
         """Let the next request share this job. The requests stay linked until they are answered."""
         self.followers.append(follower)
         self.is_read = self.is_read and not follower.is_write
+        self.is_read_only = self.is_read_only and not follower.is_write
         if self._locks is not None:
             add_lock(self._locks, follower.lock, follower.is_write)
 

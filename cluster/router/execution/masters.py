@@ -1,8 +1,9 @@
 """The connections over which a router's transaction coordinators reach the masters.
 
-All transactions share one connection to each master, on which the router logs in with its own
-credentials. A node never waits for a lock on this connection, because that would delay the request
-that releases the lock.
+Transactions share their connections, on which the router logs in with its own credentials. A node
+never waits for a lock on such a connection, because that would delay the request that releases the
+lock. It does wait for the fsync of a PREPARE, and its replies keep their order. So a router has two
+:class:`Masters`, each with one connection to each master: one for writes, and one for reads.
 """
 
 # Compiled by mypyc with -O2.
@@ -11,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from sentrio.cluster.router.execution.contention import Contention
+from sentrio.cluster.router.execution.contention import SMOOTHING, Contention
 from sentrio.cluster.router.execution.outcomes import FORGET, OutcomeCleanup
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import UNBOUND
@@ -26,40 +27,56 @@ from sentrio.cluster.transactions.protocol.steps import PREPARING, Message, Roun
 MIN_ROUND_TRIP_NS: Final = 500_000
 # A node that has left a request unanswered for this many round trips may have failed.
 MAX_SILENT_ROUND_TRIPS: Final = 40
+# A read holds its locks for no fsync, so it need not queue behind every waiting write. Its ticket
+# is earlier by this many of its usual waits. A write that has waited for longer still goes first.
+READ_HEAD_START: Final = 8
 
 
 class _LockWait:
     """A QUEUED ``reply``, which is passed to ``on_end`` when its node has granted the turn."""
 
-    __slots__ = ("node", "reply", "on_end", "deadline_ns")
+    __slots__ = ("node", "reply", "on_end", "began_ns", "timeout_ns")
 
     def __init__(
-        self, node: object, reply: bytes, on_end: Callable[[bytes], None], deadline_ns: int
+        self,
+        node: object,
+        reply: bytes,
+        on_end: Callable[[bytes], None],
+        began_ns: int,
+        timeout_ns: int,
     ) -> None:
         self.node = node
         self.reply = reply
         self.on_end = on_end
-        self.deadline_ns = deadline_ns
+        self.began_ns = began_ns
+        self.timeout_ns = timeout_ns
 
 
 class Masters(CoordinatorDriver):
     """Gives a router's transaction coordinators access to the masters.
 
     ``round_trip_ns`` estimates the median time that the nodes take to answer a round of steps.
+    ``lock_wait_ns`` is a moving average of the waits for locks that have ended with a grant.
     ``commits`` has the COMMITs that travel with the next request, or with :meth:`send_commits`.
+
+    The instance for reads gets the one for ``writes``, and shares what that knows of the nodes.
     """
 
-    def __init__(self, dispatcher: Dispatcher) -> None:
+    def __init__(self, dispatcher: Dispatcher, writes: Masters | None = None) -> None:
         super().__init__()
         self.dispatcher = dispatcher
         self.pool = dispatcher.open_pool(on_push=self._grant, on_loss=self._fail_waits)
         self.round_trip_ns = MIN_ROUND_TRIP_NS
-        self.contention = Contention()
-        self.reads = ReadHistory()
+        self.lock_wait_ns = 0
+        self.contention: Contention = Contention() if writes is None else writes.contention
+        self.reads: ReadHistory = ReadHistory() if writes is None else writes.reads
         self._waits: dict[tuple[bytes, str], _LockWait] = {}  # by attempt ID and the node's run ID
         self.commits: Round = []
         # For each request that :meth:`hold_new` has named: its node, and what waits for its reply.
         self.holds: dict[Request, tuple[object, list[Callable[[], None]]]] = {}
+        if writes is not None:
+            self.tokens, self.skewed, self.holds = writes.tokens, writes.skewed, writes.holds
+        self._is_for_reads = writes is not None
         self._heartbeats: dict[object, None] = {}
         self._cleanup = OutcomeCleanup(dispatcher)
         self._secret = b"%024x" % dispatcher.engine.keyspace.random.getrandbits(96)
@@ -76,6 +93,10 @@ class Masters(CoordinatorDriver):
         change = max(-step, min(step, duration_ns - self.round_trip_ns))
         self.round_trip_ns = max(self.round_trip_ns + change, MIN_ROUND_TRIP_NS)
 
+    def note_lock_wait(self, duration_ns: int) -> None:
+        """Update ``lock_wait_ns``."""
+        self.lock_wait_ns += (duration_ns - self.lock_wait_ns) // SMOOTHING
+
     def find_master(self, slot: int) -> object:
         node = self.dispatcher.slots.owners[slot]
         if node is None or node.is_failed or node.silent_since_ns:
@@ -83,7 +104,10 @@ class Masters(CoordinatorDriver):
         return node
 
     def draw_ticket(self) -> int:
-        return self.contention.draw_ticket(self.dispatcher.engine.clock.monotonic_ns())
+        ticket = self.contention.draw_ticket(self.dispatcher.engine.clock.monotonic_ns())
+        return (
+            max(1, ticket - READ_HEAD_START * self.lock_wait_ns) if self._is_for_reads else ticket
+        )
 
     def count_slots(self, node: object) -> int:
         assert isinstance(node, UpstreamNode)
@@ -156,12 +180,12 @@ class Masters(CoordinatorDriver):
     @property
     def has_work(self) -> bool:
         """Whether :meth:`tick` has anything to do."""
-        return bool(self._waits or self._heartbeats or self._cleanup.questions)
+        return bool(self._waits or self._heartbeats or self._cleanup.has_questions)
 
     def tick(self, now_ns: int) -> None:
         """End waits for locks that take too long, and send heartbeats."""
         for key, wait in list(self._waits.items()):
-            if now_ns > wait.deadline_ns:
+            if now_ns > wait.began_ns + wait.timeout_ns:
                 self._end_wait(key, encode_response(LOCKED, 0, 0, []))
         while self._heartbeats:
             self.post(self._heartbeats.popitem()[0], FORGET, None)
@@ -171,10 +195,10 @@ class Masters(CoordinatorDriver):
         self, message: Message, reply: bytes, on_end: Callable[[bytes], None], timeout_ns: int
     ) -> None:
         """Pass on a WAIT's reply once the turn has come. On a timeout, answer LOCKED instead."""
-        deadline_ns = self.dispatcher.engine.ended_ns + timeout_ns
+        now_ns = self.dispatcher.engine.ended_ns
         key = message.argv[2], message.origin
         self._end_wait(key, UNBOUND)  # an outdated slot map may list one node as two shards
-        self._waits[key] = _LockWait(message.node, reply, on_end, deadline_ns)
+        self._waits[key] = _LockWait(message.node, reply, on_end, now_ns, timeout_ns)
         self.pool.awaits_pushes = True
 
     def _end_wait(self, key: tuple[bytes, str], failure: bytes) -> None:
@@ -182,6 +206,8 @@ class Masters(CoordinatorDriver):
         if not self._waits:
             self.pool.awaits_pushes = False
         if wait is not None:
+            if not failure:
+                self.note_lock_wait(self.dispatcher.engine.ended_ns - wait.began_ns)
             wait.on_end(failure or wait.reply)
 
     def _grant(self, wire: bytes) -> None:

@@ -14,27 +14,30 @@ from sentrio.cluster.router.encoded import read_items, read_text
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Callback, Receiver
-from sentrio.cluster.transactions.protocol.messages import IS_COMMITTED, IS_PREPARED
+from sentrio.cluster.transactions.protocol.messages import IS_COMMITTED, IS_COMMITTING, IS_PREPARED
 from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.cluster.transactions.protocol.steps import Round
 from sentrio.node.protocol.replies import ERROR
 
 STATUS: Final = [b"CLUSTER", b"TRANSACTION_STATUS"]
 FORGET: Final = [b"CLUSTER", b"TRANSACTION_FORGET"]
-# A question costs a shard an fsync, as a commit does. So the shards are not asked at every tick,
-# but still well before they would ask each other.
+# A question costs a shard an fsync, unless a later transaction has asked for one. So a commit is
+# left alone for one interval, which is still well before the shards would ask each other.
 INTERVAL_NS: Final = COORDINATOR_TIMEOUT_MS * 1_000_000 // 4
+# How often one transaction's questions are repeated for shards that are still syncing.
+MAX_REPETITIONS: Final = 16
 
 
 class _Committed:
     """A transaction of which ``missing`` participants have not confirmed a durable commit."""
 
-    __slots__ = ("txid", "nodes", "missing")
+    __slots__ = ("txid", "nodes", "missing", "repetitions")
 
     def __init__(self, txid: bytes, nodes: list[object]) -> None:
         self.txid = txid
         self.nodes = nodes
         self.missing = len(nodes)
+        self.repetitions = 0
 
 
 class OutcomeCleanup:
@@ -47,23 +50,29 @@ class OutcomeCleanup:
     def __init__(self, dispatcher: Dispatcher) -> None:
         self.pool = dispatcher.open_pool()
         self.pool.is_recorded = False
-        # What to ask each node next, with the slot that addresses its part.
-        self.questions: dict[object, list[tuple[int, _Committed]]] = {}
+        # What to ask each node next, and in the interval after that, with the slot of its part.
+        self._due: dict[object, list[tuple[int, _Committed]]] = {}
+        self._recent: dict[object, list[tuple[int, _Committed]]] = {}
         self._dispatcher = dispatcher
         self._asked_ns = 0
+
+    @property
+    def has_questions(self) -> bool:
+        """Whether :meth:`tick` has anything to do."""
+        return len(self._due) > 0 or len(self._recent) > 0
 
     def add(self, txid: bytes, commits: Round) -> None:
         """Note a transaction whose COMMITs have been sent."""
         committed = _Committed(txid, [message.node for message in commits])
         for message in commits:
-            self.questions.setdefault(message.node, []).append((message.slot, committed))
+            self._recent.setdefault(message.node, []).append((message.slot, committed))
 
     def tick(self, now_ns: int) -> None:
         """Ask the nodes whether their commits are durable, if that is due."""
-        if not self.questions or now_ns - self._asked_ns < INTERVAL_NS:
+        if not self.has_questions or now_ns - self._asked_ns < INTERVAL_NS:
             return
         self._asked_ns = now_ns
-        questions, self.questions = self.questions, {}
+        questions, self._due, self._recent = self._due, self._recent, {}
         for node, asked in questions.items():
             words = [word for slot, each in asked for word in (b"%d" % slot, each.txid)]
             self._post(node, STATUS + words, Callback(partial(self._take, node, asked)))
@@ -75,7 +84,10 @@ class OutcomeCleanup:
         for (slot, committed), item in zip(asked, read_items(wire), strict=True):
             state = read_text(item).decode()
             if state == IS_PREPARED:  # the question has overtaken the COMMIT
-                self.questions.setdefault(node, []).append((slot, committed))
+                self._due.setdefault(node, []).append((slot, committed))
+            elif state == IS_COMMITTING and committed.repetitions < MAX_REPETITIONS:
+                committed.repetitions += 1
+                self._due.setdefault(node, []).append((slot, committed))
             elif state == IS_COMMITTED:
                 committed.missing -= 1
                 if not committed.missing:

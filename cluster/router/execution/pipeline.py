@@ -8,7 +8,12 @@ from typing import Final
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.execution.interleaving import CautiousScripts
 from sentrio.cluster.router.execution.job import Job, PipelinedRequest
-from sentrio.cluster.router.execution.scheduler import MAX_BATCH_BYTES, QueueEntry
+from sentrio.cluster.router.execution.scheduler import (
+    MAX_BATCH_BYTES,
+    OTHER_READS,
+    READS,
+    QueueEntry,
+)
 from sentrio.cluster.router.planning.planner import Planner, is_one_step, is_script
 from sentrio.cluster.router.upstream.request import Request
 from sentrio.cluster.transactions.protocol.locks import SLOT_MASK, Locks, add_lock
@@ -29,19 +34,28 @@ class JobFactory:
         """Return a job without followers."""
         client = request.sender
         assert isinstance(client, Client)
-        if request.group is not None and request.group.make_plan is not None:
-            return Job(client, request, request.group.make_plan)
-        command = client.dispatcher.engine.table.find(request.argv)
+        table, group = client.dispatcher.engine.table, request.group
+        if group is not None and group.make_plan is not None:
+            job = Job(client, request, group.make_plan)
+            job.is_read_only = all(
+                _is_read_only(table.find(argv)) for argv in group.requests[1:-1] if argv
+            )
+            return job
+        command = table.find(request.argv)
         assert type(command) is Command
         job = Job(client, request, self.planner.bind(command, request.argv))
-        job.command = command
+        job.command, job.is_read_only = command, _is_read_only(command)
         if is_script(command):
             job.is_script = True
             job.is_optimistic = self.cautious.admit(request.argv)
-        elif command.flags & READONLY and not command.flags & MAY_REPLICATE:
+        elif job.is_read_only:
             job.is_read = len(command.spec.keys) > 0
             job.may_be_slow = job.is_read and not command.flags & FAST
         return job
+
+
+def _is_read_only(command: object) -> bool:
+    return type(command) is Command and command.flags & (READONLY | MAY_REPLICATE) == READONLY
 
 
 class JobPipeline(QueueEntry):
@@ -76,7 +90,10 @@ class JobPipeline(QueueEntry):
             self._classify()
 
     def _classify(self) -> None:
-        if not self.jobs[0].is_read:
+        self.is_read_only = all(job.is_read_only for job in self.jobs)
+        if self.is_read_only:
+            self.kind = READS if self.jobs[0].is_read else OTHER_READS
+        else:
             owners = self.jobs[0].client.dispatcher.slots.owners
             shards: set[object] = {owners[lock & SLOT_MASK] for lock in self.find_locks()}
             if any(job.has_undeclared_keys for job in self.jobs):

@@ -1,14 +1,15 @@
 """Decides which requests share a transaction, and when it starts. It does no I/O.
 
-An *entry* is a client's request with those pipelined behind it. Its *kind* is READS, or else the
-set of shards that it needs. The rules:
+An *entry* is a client's request with those pipelined behind it. Its *kind* is READS, OTHER_READS,
+or else the set of shards that it needs. The rules:
 
 1. **Batch what has arrived, without waiting for more.** The first entry in the queue starts a
    batch, and the others join it in order, up to MAX_BATCH_BYTES.
 2. **Unrelated writes do not share a fate.** If a shard dies during a commit, all keys of the batch
    stay locked. So a batch's entries are all of one kind, or all write one key.
 3. **A router does not compete with itself.** An entry that needs a running batch's locks is HELD
-   until that batch ends. The batches for a hot key thus grow with its load.
+   until that batch ends. The batches for a hot key thus grow with its load. Reads are not held
+   while that batch itself waits for its locks, because the shards let them go first.
 4. **Busy shards get larger batches, not more.** An entry is THROTTLED while at least BUSY_ENTRIES
    of its kind are running. Under load, each kind thus has one batch at a time.
 5. **No entry starves.** Entries that have waited for a batch return to the front of the queue, the
@@ -47,15 +48,17 @@ THROTTLED: Final = "throttled"
 TAKEN: Final = "taken"
 
 Kind = frozenset[object]
-READS: Final[Kind] = frozenset(["reads"])
+READS: Final[Kind] = frozenset(["reads"])  # of single commands with keys
+OTHER_READS: Final[Kind] = frozenset(["other reads"])  # such as transactions that only read
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class QueueEntry:
-    """Requests that join a batch together. A subclass sets ``kind``, and ``size`` in bytes."""
+    """Requests that join a batch together. A subclass sets their kind, and ``size`` in bytes."""
 
     def __init__(self) -> None:
         self.kind: Kind = READS
+        self.is_read_only = False
         self.size = 0
         self.state = QUEUED
         self.holds = 0  # how often it has been HELD
@@ -72,14 +75,19 @@ class QueueEntry:
 class ScheduledBatch:
     """A running batch, as the scheduler sees it."""
 
-    def __init__(self, created_ns: int) -> None:
+    def __init__(self, created_ns: int, round_trip_ns: int) -> None:
         self.created_ns = created_ns
+        self.throttle_ns = MAX_THROTTLE_ROUND_TRIPS * round_trip_ns
         self.entries: list[QueueEntry] = []  # all TAKEN; empty for a request that must run alone
         self.held: list[QueueEntry] = []  # all HELD
         self.reserved: Locks = {}  # the locks of those that have been held before
 
     def uses_locks(self) -> bool:
         """Return whether the batch has or awaits locks. Between its attempts, it does not."""
+        raise NotImplementedError
+
+    def is_queued(self) -> bool:
+        """Return whether the batch only awaits its locks, in the shards' queues."""
         raise NotImplementedError
 
     def conflicts_with(self, locks: Locks) -> bool:
@@ -145,15 +153,14 @@ class Scheduler:
         """Hold an entry if it needs a running batch's locks. Return whether it is now HELD."""
         return self._try_to_hold(entry, now_ns, None)
 
-    def take(self, now_ns: int, round_trip_ns: int) -> list[QueueEntry]:
+    def take(self, now_ns: int) -> list[QueueEntry]:
         """Return the entries of the next batch, or [] if none may start."""
-        since_ns = now_ns - MAX_THROTTLE_ROUND_TRIPS * round_trip_ns
-        for kind in [each for each in self._throttled if not self._is_busy(each, since_ns)]:
+        for kind in [each for each in self._throttled if not self._is_busy(each, now_ns)]:
             self._unthrottle(kind)
         while self._queue:
             entry = self._queue.popleft()
             entry.refresh()
-            if not entry.holds and self._is_busy(entry.kind, since_ns):
+            if not entry.holds and self._is_busy(entry.kind, now_ns):
                 _move(entry, QUEUED, THROTTLED)
                 self._throttled.setdefault(entry.kind, []).append(entry)
             elif not self._try_to_hold(entry, now_ns, None):
@@ -216,10 +223,10 @@ class Scheduler:
         self._requeue(skipped, QUEUED)
         return selection.entries
 
-    def _is_busy(self, kind: Kind, since_ns: int) -> bool:
+    def _is_busy(self, kind: Kind, now_ns: int) -> bool:
         count = 0
         for batch in self._by_kind.get(kind, []):
-            if batch.created_ns > since_ns:
+            if now_ns - batch.created_ns < batch.throttle_ns:
                 count += len(batch.entries)
         return count >= BUSY_ENTRIES
 
@@ -263,6 +270,8 @@ def _may_hold(batch: ScheduledBatch, now_ns: int) -> bool:
 
 
 def _is_in_the_way(batch: ScheduledBatch, entry: QueueEntry) -> bool:
+    if entry.is_read_only and batch.is_queued():
+        return False
     if batch.reserved and share_a_lock(batch.reserved, entry.find_locks()):
         return True
     if entry.kind is READS and batch.entries and batch.entries[0].kind is READS:

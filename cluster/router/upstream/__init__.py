@@ -10,6 +10,7 @@ From the bottom up:
 - :mod:`.overtaking`: finds the requests that a retry would reorder.
 - :mod:`.slot_map`: the nodes, and the owner of each slot.
 - :mod:`.dispatcher`: picks the node, and holds requests back until it can execute them.
+- :mod:`.turns`: keeps later transactions from passing a request that waits for a lock.
 - :mod:`.recovery`: finds out whether the writes on a broken connection were executed.
 - :mod:`.slow_reads`: fetches the replies to slow reads over separate connections.
 - :mod:`.probe` and :mod:`.discovery`: verify the identity of nodes, and fetch the slot map.

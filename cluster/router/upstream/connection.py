@@ -383,6 +383,8 @@ class PipelinedConnection:
         parts: list[bytes] = []
         for request in self.queue:
             identity = request.identity.wire
+            if request.has_retry_state and request.retry.has_turn:
+                identity = request.identity.encode_with_turn(request.serial)
             if identity != self._identity:
                 self._identity = identity
                 parts.append(identity)

@@ -46,6 +46,7 @@ from sentrio.cluster.router.upstream.request import (
 )
 from sentrio.cluster.router.upstream.sequence import is_worth_a_transaction, must_wait
 from sentrio.cluster.router.upstream.slot_map import SlotMap
+from sentrio.node.protocol.retries import LOCKED
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
@@ -264,7 +265,9 @@ class Dispatcher(PoolDriver):
             self._choose_node(pool, request)  # later keyless requests will choose the same node
         hold = pool.hold(request.slot)
         if not hold.due:
-            hold.due = request.retry.failed_ns + RETRY_DELAY_NS
+            # A request that waits for a lock is resent sooner if its turn is called.
+            delay_ns = PARKING_DELAY_NS if error.startswith(LOCKED) else RETRY_DELAY_NS
+            hold.due = request.retry.failed_ns + delay_ns
             hold.reasons += 1
             self._delayed.append(hold)
             self.retry_needed.set()
@@ -345,6 +348,20 @@ class Dispatcher(PoolDriver):
                 self._send_held(hold)
         self.flush()
         return bool(self._delayed or self._parked)
+
+    def list_scheduled(self, pool: Pool) -> list[Hold]:
+        """Return a pool's holds that wait for a retry time, including the parked ones."""
+        return [hold for hold in self._delayed + self._parked if hold.pool is pool]
+
+    def release_early(self, hold: Hold) -> None:
+        """Treat a result of :meth:`list_scheduled` as if its retry time had come."""
+        if hold in self._delayed:
+            self._delayed.remove(hold)
+            hold.due = 0
+            self.release(hold)
+        else:
+            self._parked.remove(hold)
+            self._send_held(hold)
 
     def release(self, hold: Hold) -> None:
         """Clear one reason for a :class:`Hold`. After the last one, send its requests in order."""

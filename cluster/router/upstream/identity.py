@@ -61,6 +61,11 @@ class Identity:
         words = [login.user, login.proof, b"%d" % db, b"%d" % protocol, modes]
         self.wire = encode_request([*IMPERSONATE, *words, watch, b"%d" % watch_count])
 
+    def encode_with_turn(self, turn: int) -> bytes:
+        """Return ``wire`` with the number of a turn (:mod:`.turns`) as its tenth word."""
+        number = b"%d" % turn
+        return b"*10%b$%d\r\n%b\r\n" % (self.wire.removeprefix(b"*9"), len(number), number)
+
 
 # A client that no node has admitted yet. It has rights only while nodes need no password.
 ANONYMOUS: Final = Login(DEFAULT, b"")

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from sentrio.cluster.router.upstream.connection import PipelinedConnection, Transport
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Request
+from sentrio.cluster.transactions.protocol.messages import CALLED
 from sentrio.node.engine.engine import Engine
 from sentrio.node.server.event_loop import EventLoop
 from sentrio.node.services.tracking.invalidations import REPORT
@@ -30,6 +31,8 @@ class PoolDriver(Transport):
         self.on_failure: list[Callable[[Upstream], None]] = []  # it has broken, and is closed
         # A slow read has got a ticket for its reply. See :meth:`Upstream.take_ticket`.
         self.on_ticket: list[Callable[[Upstream, Request, bytes, list[Request]], None]] = []
+        # A node has called the turns of requests that wait for locks (:mod:`.turns`).
+        self.on_call: list[Callable[[Upstream, bytes], None]] = []
         # For client-side caching: the reports of nodes, and the ends of connections that had data.
         self.on_tracking_report: list[Callable[[bytes], None]] = []
         self.on_close: list[Callable[[UpstreamNode], None]] = []
@@ -213,6 +216,9 @@ class Upstream(PipelinedConnection):
         if wire.startswith(REPORT):
             for notify in pool.driver.on_tracking_report:
                 notify(wire)
+        elif wire.startswith(CALLED):
+            for answer in pool.driver.on_call:
+                answer(self, wire)
         elif pool.on_push is not None:
             pool.on_push(wire)
 

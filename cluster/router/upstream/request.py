@@ -175,12 +175,14 @@ class RetryState:
     - ``is_runaway``: it is a script that has made its node reply BUSY to other requests. Sentinels
       replace such a master, and the script is not resent to the successor.
     - ``is_cancelled``: it is dropped instead of being sent or retried (:meth:`Request.cancel`).
+    - ``has_turn``: it has met a lock, and nodes keep its turn under its serial (:mod:`.turns`).
+    - ``is_called``: a node has called that turn while the request was in flight.
     - ``script_state``: that of its job in a batch that ended without executing it, or None.
     """
 
     __slots__ = (
         *("failed_ns", "deadline", "connection_losses"),
-        *("is_stalled", "is_runaway", "is_cancelled", "script_state"),
+        *("is_stalled", "is_runaway", "is_cancelled", "has_turn", "is_called", "script_state"),
     )
 
     def __init__(self) -> None:
@@ -190,6 +192,7 @@ class RetryState:
         self.is_stalled = False
         self.is_runaway = False
         self.is_cancelled = False
+        self.has_turn = self.is_called = False
         self.script_state: ScriptState | None = None
 
 

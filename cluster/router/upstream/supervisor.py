@@ -50,6 +50,7 @@ from sentrio.cluster.router.upstream.request import (
 )
 from sentrio.cluster.router.upstream.sequence import must_wait
 from sentrio.cluster.router.upstream.slow_reads import Claims
+from sentrio.cluster.router.upstream.turns import answer_call, try_to_hurry
 from sentrio.node.protocol import traits
 from sentrio.node.protocol.retries import (
     LOCKED,
@@ -83,6 +84,7 @@ class ConnectionSupervisor:
         dispatcher.on_open.append(self._connect)
         dispatcher.on_stop.append(self._resume)
         dispatcher.on_failure.append(self._reroute)
+        dispatcher.on_call.append(partial(answer_call, dispatcher))
         dispatcher.on_ticket.append(self.claims.begin)
 
     def _connect(self, upstream: Upstream) -> None:
@@ -140,6 +142,8 @@ class ConnectionSupervisor:
                 if self._dispatcher.engine.table.find_traits(request.argv) & traits.RUNS_DIGEST:
                     request.is_distributed = True
                 parked[sender, request.slot] = self._dispatcher.park(pool, request, True)
+            elif wire.startswith(LOCKED) and try_to_hurry(request):
+                self._repeat(upstream, request, CONNECTION_STOPPED)
             elif wire.startswith(LOCKED) and self._should_wait_alone(request):
                 parked[sender, request.slot] = self._dispatcher.park(pool, request, True)
             elif request.pinned and not wire:

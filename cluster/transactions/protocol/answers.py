@@ -51,16 +51,24 @@ def may_reply_early(participant: ParticipantState, request: TransactionRequest, 
     return part.serial > 0 or not part.changes
 
 
-def plan_status_reply(state: str, *, can_sync: bool, is_writable: bool) -> tuple[str, int]:
+def plan_status_reply(
+    state: str, *, can_sync: bool, is_writable: bool, is_synced: bool, is_syncing: bool
+) -> tuple[str, int]:
     """Return what to report of a transaction in this state, and the reply's ACCESS_... bits.
 
     The shard that asks may commit after IS_PREPARED, and forget the outcome after IS_COMMITTED.
+    A commit that ``is_synced``, or that a requested fsync covers (``is_syncing``), causes no other
+    fsync, since the next transaction would have to wait for that one to end.
     """
     if not can_sync:
         return UNSYNCED_STATES.get(state, state), ACCESS_READ
     access = ACCESS_READ | ACCESS_DURABLE
     if state != IS_COMMITTED:
         return state, access
+    if is_synced:
+        access = ACCESS_READ
+    elif is_syncing:
+        return IS_COMMITTING, ACCESS_READ
     return (state, access | ACCESS_WRITE) if is_writable else (IS_COMMITTING, access)
 
 

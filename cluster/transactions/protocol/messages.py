@@ -177,6 +177,8 @@ IS_ELSEWHERE: Final = "elsewhere"  # the node cannot answer for that slot
 
 # The push message that tells a QUEUED transaction that its turn has come. Its ID and CRLF follow.
 GRANTED: Final = b">2\r\n+granted\r\n+"
+# The same for requests that were refused at a lock. Their turns' numbers follow, between blanks.
+CALLED: Final = b">2\r\n+called\r\n+"
 
 # How a transaction's step encodes a value. The encoding is empty if the key does not exist. A small
 # value is its time to live, a colon and its DUMP payload. Any other value is, or begins with, one

@@ -79,6 +79,7 @@ COORDINATOR_TIMEOUT_MS: Final = 1_000
 MAX_OPEN_MS: Final = 10 * COORDINATOR_TIMEOUT_MS
 # A part that stays prepared for this long is *in doubt*: asking the other shards has not ended it.
 IN_DOUBT_MS: Final = 2 * COORDINATOR_TIMEOUT_MS
+SMOOTHING: Final = 4  # `usual_sync_ms` is an average over about this many parts
 RETENTION_MS: Final = 120_000  # how long replies are kept for the coordinator to fetch
 MAX_RETAINED_BYTES: Final = 64 * 1024 * 1024  # the limit for outcomes and their replies
 
@@ -168,6 +169,8 @@ class Participant(ParticipantState):
         """Start acting as the master: restore the prepared transactions and their locks."""
         self.is_active = True
         self.token += 1
+        for outcome in self.outcomes.values():
+            outcome.offset = -1  # the log may have been replaced since this node was last a master
         for txid, record in self.prepared.items():
             part = self.parts[txid] = TransactionPart(txid, 0, now)
             part.is_started = True
@@ -321,6 +324,8 @@ class Participant(ParticipantState):
         if request.mode != MORE or request.steps or request.locks:
             return LOST
         if request.ending == COMMIT and request.slots == part.slots[:1]:
+            if part.needs_sync:
+                self.usual_sync_ms += (part.heard - part.since - self.usual_sync_ms) / SMOOTHING
             replies += self._commit(part, False, part.heard)
         elif request.ending == RELEASE:
             self._abort(part)
@@ -383,7 +388,7 @@ class Participant(ParticipantState):
     def _prepare(self, part: TransactionPart, request: TransactionRequest, now: int) -> None:
         assert part.is_started, fatal("a part is prepared without its locks")
         assert not part.slots, fatal("a part is prepared twice")
-        part.since = now
+        part.since, part.needs_sync = now, request.is_durable
         self._driver.prepare(part)
         self._mark_prepared(part, request.slots)
         locks = self.locks.held[part.txid]

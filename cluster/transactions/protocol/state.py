@@ -30,7 +30,7 @@ class TransactionPart:
     __slots__ = (
         *("txid", "link", "since", "heard", "is_started", "is_released"),
         *("needs_commit", "time", "changes", "ranks", "size", "slots", "unknown", "serial"),
-        *("script", "script_since", "grace_ms", "is_killed"),
+        *("script", "script_since", "grace_ms", "is_killed", "needs_sync"),
     )
 
     def __init__(self, txid: bytes, link: int, since: int) -> None:
@@ -42,6 +42,7 @@ class TransactionPart:
         self.is_started = False  # whether a request has acquired its locks and begun to run
         self.is_released = False  # whether a RELEASE has arrived, even if it was refused
         self.needs_commit = False  # set by the driver; see NEEDS_COMMIT
+        self.needs_sync = False  # the reply to its PREPARE waits for the disks
         # What the last RUNNING step has reported, and whether SCRIPT KILL has chosen that script.
         self.script = b""
         self.script_since = 0
@@ -63,13 +64,14 @@ class CommitOutcome:
     coordinator also keeps the ``replies`` of its deferred commands.
     """
 
-    __slots__ = ("slots", "replies", "size", "since", "is_durable")
+    __slots__ = ("slots", "replies", "size", "since", "offset", "is_durable")
 
     def __init__(self, slots: list[int], replies: list[bytes], since: int) -> None:
         self.slots = slots
         self.replies = replies
         self.size = OUTCOME_BYTES + sum([len(wire) for wire in replies])
         self.since = since
+        self.offset = -1  # set by the driver: a replication offset that includes the commit
         self.is_durable = False  # this shard's own commit is known to be on enough disks
 
     @property
@@ -92,4 +94,6 @@ class ParticipantState:
         self.prepared: dict[bytes, list[bytes]] = {}  # the log record of each prepared transaction
         self.outcomes: dict[bytes, CommitOutcome] = {}  # oldest first
         self.retained = 0  # the total size of `outcomes` in bytes
+        # A moving average of how long the parts that need an fsync have stayed prepared.
+        self.usual_sync_ms = 0.0
         self.serial = 0  # the highest `TransactionPart.serial` so far

@@ -39,7 +39,7 @@ from sentrio.cluster.transactions.protocol.participant import (
 from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.delegated_scripts import DelegatedScripts
 from sentrio.cluster.transactions.shard.expirations import Expirations
-from sentrio.cluster.transactions.shard.guard import LockGuard
+from sentrio.cluster.transactions.shard.guard import LockGuard, push
 from sentrio.cluster.transactions.shard.in_place import DEFERRED, EFFECT
 from sentrio.cluster.transactions.shard.long_scripts import LongScripts
 from sentrio.cluster.transactions.shard.ownership import owns_all
@@ -250,10 +250,14 @@ class ShardTransactions(TaskComponent):
         ):
             return IS_ELSEWHERE
         sync = self._cluster.sync
+        outcome = self.participant.outcomes.get(txid)
+        offset = -1 if outcome is None else outcome.offset
         state, access = plan_status_reply(
             self.participant.answer(slot, txid),
             can_sync=sync.replies.can_sync,
             is_writable=sync.machine is not None and sync.machine.is_writable,
+            is_synced=offset >= 0 and sync.replies.is_durable(offset),
+            is_syncing=offset >= 0 and sync.replies.is_sync_requested(offset),
         )
         sync.replies.require(session, access)
         return state
@@ -280,7 +284,7 @@ class ShardTransactions(TaskComponent):
         return writes[:limit]
 
     def session_closed(self, session: Session) -> None:
-        self._guard.forget(session)
+        self._guard.disconnect(session)
         if self._is_guarding:
             self.participant.disconnect(session.id)
 
@@ -316,13 +320,19 @@ class ShardTransactions(TaskComponent):
         """Resume the requests and transactions for which slots have become free."""
         if not self._guard.is_due or self.engine.suspension.is_active:
             return
+        self._note_commit_offsets()
         self._guard.resume()
         for part in self.participant.grant():
-            # `Session.send` would wait for the replicas, although a grant promises nothing.
-            link = self.engine.sessions[part.link]
-            link.out.append(b"%b%b\r\n" % (GRANTED, part.txid))
-            if link.wake is not None:
-                link.wake()
+            push(self.engine.sessions[part.link], b"%b%b\r\n" % (GRANTED, part.txid))
+
+    def _note_commit_offsets(self) -> None:
+        """Give the new outcomes their offset. No command runs, so their commits are in the log."""
+        outcomes = self.participant.outcomes
+        for txid in reversed(outcomes):
+            outcome = outcomes[txid]
+            if outcome.offset >= 0:
+                break
+            outcome.offset = self._cluster.sync.replies.written
 
     # Periodic work.
 
@@ -344,7 +354,7 @@ class ShardTransactions(TaskComponent):
         self._guard.tick()
         self._pass_locks_on()
         is_needed = participant.is_active and (participant.parts or participant.outcomes)
-        if not is_needed and not self._guard.waiting:
+        if not is_needed and not self._guard.waiting and not self._guard.turns:
             self._stop_guarding()
 
     def _confirm_outcomes(self, leaving: int) -> None:
@@ -361,7 +371,8 @@ class ShardTransactions(TaskComponent):
     def idle_time(self) -> float:
         if not self._is_guarding:
             return MAX_IDLE_SECONDS
-        if self._guard.waiting or self._cluster.machine.slot_moves.any_in_progress:
+        guard = self._guard
+        if guard.waiting or guard.turns or self._cluster.machine.slot_moves.any_in_progress:
             return 0.0
         return self.participant.idle_time(self._now()) / 1000
 

@@ -11,6 +11,7 @@ from sentrio.cluster.member.routing import Redirector
 from sentrio.cluster.member.slot_moves.grant_guard import list_requests
 from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, key_lock
 from sentrio.cluster.transactions.protocol.messages import (
+    CALLED,
     ENDING_INDEX,
     FIRST_STEP,
     MODE_INDEX,
@@ -18,7 +19,11 @@ from sentrio.cluster.transactions.protocol.messages import (
     TRY,
     WAIT,
 )
-from sentrio.cluster.transactions.protocol.participant import Participant
+from sentrio.cluster.transactions.protocol.participant import (
+    COORDINATOR_TIMEOUT_MS,
+    IN_DOUBT_MS,
+    Participant,
+)
 from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.in_place import InPlaceWrites
 from sentrio.cluster.transactions.shard.long_scripts import LongScripts
@@ -40,16 +45,17 @@ from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 from sentrio.node.protocol.slots import SLOTS, key_slot
 
-# A lock is usually held for a millisecond. After this long, its holder has probably hit a failure.
+# A lock is usually held for a millisecond. After this long, its holder waits for something slow.
 LONG_WAIT_NS: Final = 50_000_000
+# While parts that need an fsync usually stay prepared for longer, no router's request awaits one.
+MAX_USUAL_WAIT_MS: Final = 10
+# A turn lapses if its router has not resent the request for this long.
+TURN_TIMEOUT_NS: Final = COORDINATOR_TIMEOUT_MS * 1_000_000
 MAX_WAIT_NS: Final = 3_000_000_000  # shorter than the timeout after which redis-py resends
 IS_LOCKED: Final = Error(
     b"TRYAGAIN The slot is locked by a transaction over several slots. If this lasts, a shard of "
     b"that transaction has no master, and `sentrio status` names it."
 )
-# LONG_WAIT_NS for COMMITS. It is longer, since a request that is resent has to wait for newer
-# parts.
-LONG_COMMIT_WAIT_NS: Final = 5 * LONG_WAIT_NS
 
 
 class _HeldLock:
@@ -87,6 +93,22 @@ class _Reservation:
         self.is_stale = False  # at the last tick, the request was no longer postponed
 
 
+class _Turn:
+    """The place of a router's request that was refused, and that the router will resend.
+
+    ``locks`` has each lock that the request has met, and all of them are reserved.
+    """
+
+    __slots__ = ("reason", "serial", "heard_ns", "locks", "is_called")
+
+    def __init__(self, reason: _Reason, serial: int) -> None:
+        self.reason = reason
+        self.serial = serial  # the participant's, when the turn began
+        self.heard_ns = 0
+        self.locks: list[int] = []
+        self.is_called = False  # the router has been told to resend the request
+
+
 class LockGuard:
     """Postpones requests that conflict with the locks of transactions.
 
@@ -94,8 +116,9 @@ class LockGuard:
     be called.
 
     A request is refused after MAX_WAIT_NS. A router's request is refused after only LONG_WAIT_NS,
-    because other clients' requests wait behind it on the same connection. The router then resends
-    it.
+    or at once if a slow disk is in its way, because other clients' requests wait behind it on the
+    same connection. The router resends it, and the request keeps its *turn* meanwhile
+    (`cluster/router/upstream/turns.py`). Nothing waits in turn for a part that is in doubt.
     """
 
     def __init__(
@@ -107,10 +130,11 @@ class LockGuard:
         long_scripts: LongScripts,
     ) -> None:
         self.waiting: dict[Session, _Reservation] = {}
+        self.turns: dict[tuple[Session, int], _Turn] = {}  # by connection and number
         self.is_due = False
         # Each takes a request that registers a wait, and its keys. True lets it pass their locks.
         self.wait_checks: list[Callable[[list[bytes], list[bytes]], bool]] = []
-        self._listings: dict[Session, int] = {}  # the serials of waiting SNAPSHOT commands
+        self._listings: dict[Session | _Turn, int] = {}  # the serials of waiting SNAPSHOT commands
         # The coordinators whose next request has let waiting requests go first, as it may once.
         self._yielded: dict[Session, Wait] = {}
         self._engine = engine
@@ -144,6 +168,8 @@ class LockGuard:
             return self._yield(session, command, argv)
         if self.waiting or self._yielded:
             self.forget(session)
+        if self.turns and _is_last_command(session, command):
+            self._end_turn(_name_turn(session))
         return None
 
     def _should_yield(self, session: Session, command: Command, argv: list[bytes]) -> bool:
@@ -266,6 +292,9 @@ class LockGuard:
 
     def _find_arrival(self, session: Session) -> int:
         """Return the participant's serial at a time when a client's request had already arrived."""
+        turn = self.turns.get(_name_turn(session)) if self.turns else None
+        if turn is not None:
+            return turn.serial
         earlier = self.waiting.get(session)
         if earlier is not None:
             return earlier.serial
@@ -275,8 +304,13 @@ class LockGuard:
         """Return whether a waiting listing could see a write without its client's previous one."""
         if not self._listings or (session.wake is None and not self._engine.tentative.is_open):
             return False
-        serial, after = self._find_arrival(session), min(self._listings.values())
-        return self._participant.find_unapplied(serial, after) is not None
+        return self._find_unlisted(self._find_arrival(session)) is not None
+
+    def _find_unlisted(self, serial: int) -> TransactionPart | None:
+        """Return a part that was prepared by ``serial``, but too late for a waiting listing."""
+        if not self._listings:
+            return None
+        return self._participant.find_unapplied(serial, min(self._listings.values()))
 
     def _should_delay_info(self, session: Session) -> bool:
         """Return whether a router's INFO waits, to count acknowledged keys. It is never refused."""
@@ -310,23 +344,23 @@ class LockGuard:
         waited_ns = 0 if earlier is None else now_ns - earlier.began_ns
         if not session.is_proxy:
             return waited_ns <= MAX_WAIT_NS
-        if isinstance(reason, _HeldLock):
-            holder = self._participant.parts.get(self._locks.find_holder(reason.lock, True))
-            limit_ns = LONG_WAIT_NS
-        elif reason is _Awaited.COMMITS:
-            holder, limit_ns = self._find_unapplied(session), LONG_COMMIT_WAIT_NS
-        else:
-            return reason is _Awaited.LISTINGS and waited_ns <= LONG_WAIT_NS
-        age_ns = 0 if holder is None else now_ns - holder.since * 1_000_000
-        return max(age_ns, waited_ns) <= limit_ns
+        if reason is _Awaited.PROGRESS:
+            return False
+        holder = self._find_obstacle(reason, self._find_arrival(session))
+        if holder is None:
+            return waited_ns <= LONG_WAIT_NS
+        if holder.needs_sync and self._participant.usual_sync_ms > MAX_USUAL_WAIT_MS:
+            return False
+        return max(now_ns - holder.since * 1_000_000, waited_ns) <= LONG_WAIT_NS
 
-    def _is_ready(self, reservation: _Reservation) -> bool:
-        reason = reservation.reason
+    def _find_obstacle(self, reason: _Reason, serial: int) -> TransactionPart | None:
+        """Return a part for which a request that has arrived by ``serial`` must still wait."""
         if isinstance(reason, _HeldLock):
-            return not self._locks.find_holder(reason.lock, reason.is_exclusive)
+            holder = self._locks.find_holder(reason.lock, reason.is_exclusive)
+            return self._participant.parts.get(holder)
         if reason is _Awaited.LISTINGS:
-            return not self._would_overtake(reservation.wait.session)
-        return self._participant.find_unapplied(reservation.serial) is None
+            return self._find_unlisted(serial)
+        return self._participant.find_unapplied(serial)
 
     # Postponing and resuming requests.
 
@@ -339,6 +373,7 @@ class LockGuard:
             session.marked_requests = session.backlog_length
             session.mark = self._participant.serial
         if session.wake is None or not self._may_wait(session, reason):
+            self._keep_turn(session, command, argv, reason)
             return self._refuse(session, command, reason)
         now_ns = self._engine.ended_ns
         earlier = self.waiting.get(session)
@@ -379,10 +414,12 @@ class LockGuard:
         """
         self.is_due = False
         for reservation in list(self.waiting.values()):
-            if self._is_ready(reservation):
+            if self._find_obstacle(reservation.reason, reservation.serial) is None:
                 self._retry(reservation.wait)
         for wait in self._yielded.values():
             self._retry(wait)
+        if self.turns:
+            self._call_turns()
 
     def tick(self) -> None:
         """Retry all waiting requests, and drop the reservations of those that no longer wait."""
@@ -391,6 +428,9 @@ class LockGuard:
                 if reservation.is_stale:
                     self.forget(session)
                 reservation.is_stale = True
+        for name, turn in list(self.turns.items()):
+            if self._engine.ended_ns - turn.heard_ns > TURN_TIMEOUT_NS:
+                self._end_turn(name)
 
     def _retry(self, wait: Wait) -> bool:
         session = wait.session
@@ -399,6 +439,73 @@ class LockGuard:
         self._engine.blocking.cancel(wait)
         session.retry(wait.argv)
         return True
+
+    # The turns of routers' requests.
+
+    def _keep_turn(
+        self, session: Session, command: Command, argv: list[bytes], reason: _Reason
+    ) -> None:
+        """Begin or renew the turn of a request that is being refused, if it has a number."""
+        name, now_ns = _name_turn(session), self._engine.ended_ns
+        if not name[1] or session.wake is None:
+            return
+        holder = self._find_obstacle(reason, self._find_arrival(session))
+        if holder is not None and now_ns // 1_000_000 - holder.since >= IN_DOUBT_MS:
+            self._end_turn(name)  # its other locks would spread the outage
+            return
+        turn = self.turns.get(name)
+        if turn is None:
+            turn = self.turns[name] = _Turn(reason, self._participant.serial)
+            for each, _ in list_requests(session, command, argv):
+                if each.traits & traits.SNAPSHOT:
+                    self._listings[turn] = turn.serial
+        turn.reason, turn.heard_ns, turn.is_called = reason, now_ns, False
+        if isinstance(reason, _HeldLock) and reason.lock not in turn.locks:
+            turn.locks.append(reason.lock)
+            self._locks.reserve(reason.lock)
+
+    def _call_turns(self) -> None:
+        """Tell the routers which of their requests can run now."""
+        numbers: dict[Session, list[bytes]] = {}
+        for (link, number), turn in self.turns.items():
+            if not turn.is_called and self._find_obstacle(turn.reason, turn.serial) is None:
+                turn.is_called = True
+                numbers.setdefault(link, []).append(b"%d" % number)
+        for link, words in numbers.items():
+            push(link, b"%b%b\r\n" % (CALLED, b" ".join(words)))
+
+    def _end_turn(self, name: tuple[Session, int]) -> None:
+        turn = self.turns.pop(name, None)
+        if turn is not None:
+            self._listings.pop(turn, None)
+            for lock in turn.locks:
+                self._locks.unreserve(lock)
+            self.is_due = True
+
+    def disconnect(self, session: Session) -> None:
+        """Drop the reservation and the turns of a connection that has closed."""
+        self.forget(session)
+        for name in [name for name in self.turns if name[0] is session]:
+            self._end_turn(name)
+
+
+def push(link: Session, wire: bytes) -> None:
+    """Send a router a message that promises nothing, so it need not wait for the replicas."""
+    link.out.append(wire)
+    if link.wake is not None:
+        link.wake()
+
+
+def _name_turn(session: Session) -> tuple[Session, int]:
+    impersonation = session.impersonation
+    return session, 0 if impersonation is None else impersonation.turn
+
+
+def _is_last_command(session: Session, command: Command) -> bool:
+    """Return whether a command completes a router's request, which may be a whole transaction."""
+    if session.transaction is not None:
+        return command.traits & traits.RUNS_QUEUE != 0
+    return not command.traits & (traits.KEEPS_ASKING | traits.PRECEDES_COUNT)
 
 
 def _is_same(one: _Reason, other: _Reason) -> bool:

@@ -8,6 +8,7 @@ frames::
     SYNCFRAME RECORD <record>     the in-sync set has changed
     SYNCFRAME FSYNC ""            the replica is to sync its append-only file now
     SYNCFRAME FSYNC <offset>      the same, but a chunk that ends here is acknowledged only then
+    SYNCFRAME ACK ""              the replica is to acknowledge that chunk now after all
     SYNCFRAME TAKEOVER ""         the replica is to replace the master
 
 Any Sentrio replica also gets ``SYNCFRAME SCRUB`` (:mod:`sentrio.node.scrub.comparison`).
@@ -31,6 +32,7 @@ FRAME: Final = b"SYNCFRAME"
 LEASE: Final = b"LEASE"
 RECORD: Final = b"RECORD"
 FSYNC: Final = b"FSYNC"
+ACK: Final = b"ACK"
 TAKEOVER: Final = b"TAKEOVER"
 SCRUB: Final = b"SCRUB"
 DISK_FAULT: Final = b"DISK-FAULT"

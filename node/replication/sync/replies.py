@@ -36,7 +36,14 @@ from sentrio.node.protocol.resp import Error, encode_error
 from sentrio.node.replication.feed import Feed
 from sentrio.node.replication.replica import ONLINE, Replica
 from sentrio.node.replication.sync.commit_delay import CommitDelay
-from sentrio.node.replication.sync.frames import DISK_FAULT, FSYNC, LEASE, UNWRITTEN, encode_frame
+from sentrio.node.replication.sync.frames import (
+    ACK,
+    DISK_FAULT,
+    FSYNC,
+    LEASE,
+    UNWRITTEN,
+    encode_frame,
+)
 from sentrio.node.replication.sync.protocol.commit import (
     EARLY_RENEWAL_INTERVAL_MS,
     UNLIMITED,
@@ -56,6 +63,7 @@ if TYPE_CHECKING:
 # Replies to blocked commands that reveal nothing about the data, and only redirect the client.
 REDIRECTIONS: Final = (retries.MOVED, b"-REDIRECT ", retries.CLUSTER_DOWN, retries.UNBLOCKED)
 NOT_CONFIRMED: Final = "its in-sync replicas have not confirmed the request."
+ACK_FRAME: Final = encode_frame(ACK, b"")
 FSYNC_FRAME: Final = encode_frame(FSYNC, b"")
 
 
@@ -302,12 +310,21 @@ class ReplyQueue(Confirmer):
         for replica in self._feed.online:
             progress = replica.progress
             if progress is not None and progress.synced < offset:
-                replica.push(FSYNC_FRAME)
+                replica.push(ACK_FRAME)
 
     def is_durable(self, offset: int) -> bool:
         """Return whether a committed offset is on all disks that have to be waited for."""
         commit = self.commit
         return commit is not None and (commit.is_durable(offset) or not self._aof.is_syncing)
+
+    @property
+    def written(self) -> int:
+        """The replication offset after the last change."""
+        return self._feed.written
+
+    def is_sync_requested(self, offset: int) -> bool:
+        """Return whether the in-sync members have been asked to put an offset on their disks."""
+        return self.commit is not None and offset <= self.commit.sync_wanted
 
     def _note_disk(self) -> None:
         if self.commit is not None:

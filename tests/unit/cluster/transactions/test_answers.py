@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 import pytest
@@ -79,7 +80,15 @@ def test_a_commit_is_answered_early_only_if_no_client_waits_for_it() -> None:
 def test_a_status_promises_only_what_the_disks_and_replicas_keep(
     state: str, can_sync: bool, is_writable: bool, expected: tuple[str, int]
 ) -> None:
-    assert plan_status_reply(state, can_sync=can_sync, is_writable=is_writable) == expected
+    plan = partial(plan_status_reply, can_sync=can_sync, is_writable=is_writable)
+    assert plan(state, is_synced=False, is_syncing=False) == expected
+
+
+def test_a_question_about_a_commit_shares_a_later_sync() -> None:
+    plan = partial(plan_status_reply, IS_COMMITTED, can_sync=True, is_syncing=True)
+    assert plan(is_synced=False, is_writable=True) == (IS_COMMITTING, ACCESS_READ)
+    assert plan(is_synced=True, is_writable=True) == (IS_COMMITTED, ACCESS_READ | ACCESS_WRITE)
+    assert plan(is_synced=True, is_writable=False) == (IS_COMMITTING, ACCESS_READ)
 
 
 @pytest.mark.parametrize(

@@ -87,6 +87,10 @@ TRANSCRIPTS: Final = {
         add b 12 X -> b held
         abort a; wait 1 -> start b
     """,
+    "a batch that waits for its locks holds writes, but not reads": """
+        add a 12 X -> start a
+        queue a; add b 13 X; add c - x -> start c, b held
+    """,
     "a batch that has waited for another router takes related entries": """
         add a 12 X -> start a
         add b 13 X -> b held
@@ -102,6 +106,7 @@ class NamedEntry(QueueEntry):
         super().__init__()
         self.name, self.keys = name, keys
         self.kind = READS if shards == "-" else frozenset(shards)
+        self.is_read_only = shards == "-"
         self.size = 1024 * int(kilobytes)
 
     def __str__(self) -> str:
@@ -112,10 +117,13 @@ class NamedEntry(QueueEntry):
 
 
 class FakeBatch(ScheduledBatch):
-    is_aborted = False
+    is_aborted = is_waiting = False
 
     def uses_locks(self) -> bool:
         return not self.is_aborted
+
+    def is_queued(self) -> bool:
+        return self.is_waiting
 
     def conflicts_with(self, locks: Locks) -> bool:
         return any(share_a_lock(entry.find_locks(), locks) for entry in self.entries)
@@ -130,8 +138,8 @@ class TranscriptPlayer:
 
     def play(self, events: str) -> str:
         output = [line for event in events.split(";") for line in self._apply(*event.split())]
-        while self.scheduler.has_work and (taken := self.scheduler.take(self.now_ns, MS)):
-            batch = self.batches[str(taken[0])] = FakeBatch(self.now_ns)
+        while self.scheduler.has_work and (taken := self.scheduler.take(self.now_ns)):
+            batch = self.batches[str(taken[0])] = FakeBatch(self.now_ns, MS)
             self.scheduler.start(batch, taken)
             output.append("start " + "".join(map(str, taken)))
         waiting = [f"{entry} {entry.state}" for entry in self.entries if entry.state != TAKEN]
@@ -146,6 +154,8 @@ class TranscriptPlayer:
             self.scheduler.add(self.entries[-1])
         elif verb == "end":
             self.scheduler.end(self.batches[word])
+        elif verb == "queue":
+            self.batches[word].is_waiting = True
         elif verb == "abort":
             self.batches[word].is_aborted = True
         else:
