@@ -202,6 +202,21 @@ class CommitsWorld(ShopCluster):
             process.crash(power="power" in fault or draw.random() < 0.3)
 
 
+class SlowCommitsWorld(CommitsWorld):
+    """The same on slow disks, so that the fault also meets requests that wait for their turns."""
+
+    async def _build(self, *lines: str) -> None:
+        await super()._build(*lines)
+        for node in self.nodes:
+            assert isinstance(node, Node)
+            node.disk.sync_seconds = (0.02, self.draw.choice([0.05, 0.15, 0.4]))
+
+
+def run_slow_commits(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
+    """Like :func:`run_commits`, on slow disks."""
+    return simulate(seed, echo, lambda simulation: SlowCommitsWorld(simulation, seed).run())
+
+
 def run_commits(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
     """Run one seed, and return the trace and the counts of events. Raises Broken."""
     return simulate(seed, echo, lambda simulation: CommitsWorld(simulation, seed).run())

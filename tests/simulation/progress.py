@@ -26,6 +26,7 @@ import trio
 from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.node.client.info import parse_info
 from sentrio.node.protocol.slots import key_slot
+from tests.simulation.checkouts import NEEDING_HOT_KEYS, Checkouts, set_sync_time
 from tests.simulation.commits import (
     MAX_STEPS,
     PRICES,
@@ -65,6 +66,10 @@ SLOW_ROUTER_TIMEOUT: Final = 30.0  # the default, for slow servers
 # An error may be so much later than the short timeout, and take twice the long one. Only the end of
 # the first attempt sets the deadline, and the deadline does not interrupt the last attempt.
 MAX_OVERRUN: Final = 15.0
+
+# How many orders one buyer may complete while a request waits for their keys: the one that has the
+# locks, one until the request has its turn, and the same again for a second shard or request.
+MAX_PASSING_ORDERS: Final = 4
 
 PAUSE_MS: Final = 3_600_000
 OUTAGE_ERRORS: Final = ("CLUSTERDOWN", "TRYAGAIN", "UNCONFIRMED")
@@ -366,6 +371,38 @@ async def _slow_link(world: ProgressWorld) -> AsyncIterator[Outage]:
     delay(0)
 
 
+async def _check_turns(world: ProgressWorld) -> None:
+    """Raise Broken if later transactions keep passing a request that waits for their keys."""
+    shop = Checkouts(world, world.routers)
+    async with shop.running():
+        for text in world.draw.sample(NEEDING_HOT_KEYS, 4):
+            orders = (await shop.measure(text, 3)).orders
+            if orders > MAX_PASSING_ORDERS:
+                raise Broken(f"a buyer has completed {orders} orders during one {text}")
+
+
+@asynccontextmanager
+async def _slow_disks(world: ProgressWorld) -> AsyncIterator[Outage]:
+    """Let every fsync take long: on one node, on a shard, or everywhere."""
+    nodes = world.draw.choice([[world.draw.choice(world.shard)], world.shard, world.nodes])
+    await world.await_commit(partial(set_sync_time, nodes, world.draw.choice([0.05, 0.15, 0.4])))
+    yield SLOWNESS
+    await _check_turns(world)
+    set_sync_time(nodes, 0.002)
+
+
+@asynccontextmanager
+async def _slow_replica(world: ProgressWorld) -> AsyncIterator[Outage]:
+    """Delay a replica's acknowledgements, but not enough to remove it from the in-sync set."""
+    simulation, (master, replica) = world.platform, world.list_roles(world.shard)
+    assert isinstance(simulation, Simulation)
+    delay = partial(simulation.delay, replica.host, master.host)
+    await world.await_commit(partial(delay, world.draw.choice([0.03, 0.08, 0.15])))
+    yield SLOWNESS
+    await _check_turns(world)
+    delay(0)
+
+
 FAULTS: Final = {
     "paused master": Fault(_pause_master),
     "dead replica": Fault(partial(_kill, role="replica")),
@@ -376,6 +413,8 @@ FAULTS: Final = {
     "full disks": Fault(_fill_disks),
     "lost shard": Fault(_lose_shard, loses_shard=True),
     "slow link": Fault(_slow_link, is_slow=True),
+    "slow disks": Fault(_slow_disks, is_slow=True),
+    "slow replica": Fault(_slow_replica, is_slow=True),
     "starved node": Fault(partial(_starve, role="node"), is_slow=True),
     "starved router": Fault(partial(_starve, role="router"), is_slow=True),
     "stalled router": Fault(_stall_router, is_slow=True),

@@ -15,10 +15,10 @@ import trio
 
 from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.node.client.errors import ErrorReply
 from sentrio.node.system.compilation import USE_C
 from sentrio.node.system.files import Files
 from sentrio.node.system.sync_thread import SystemSyncThread
+from tests.simulation.checkouts import send, set_sync_time
 from tests.simulation.disk import _SyncThread
 from tests.simulation.everything import Node
 from tests.simulation.network import End, Network
@@ -38,17 +38,6 @@ REPETITIONS: Final = 20
 TASK: Final = "sentrio.node.server.server"  # it calls the event loop once per turn, not per request
 # Real clocks, and a real server's watch for stalls, are written in C.
 SIMULATED: Final = ("sentrio.node.system.clock", "sentrio.node.system.stall_watch")
-
-
-async def send(client: AsyncConnection, text: str) -> None:
-    replies = await client.pipeline([request.split() for request in text.split(";")])
-    assert not any(isinstance(reply, ErrorReply) for reply in replies), replies
-
-
-def set_sync_time(scene: Scene, seconds: float) -> None:
-    for node in scene.cluster.nodes:
-        assert isinstance(node, Node)
-        node.disk.sync_seconds = (seconds, seconds)
 
 
 def test_a_request_causes_only_the_documented_messages(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -78,7 +67,7 @@ def test_a_request_causes_only_the_documented_messages(monkeypatch: pytest.Monke
             return samples.most_common(1)[0][0]
 
         scene.simulation.set_latency(0.0001)
-        set_sync_time(scene, 0.001)
+        set_sync_time(scene.cluster.nodes, 0.001)
         monkeypatch.setattr(Network, "carry", count)
         assert await measure("GET {b}k", 0) == (1, 0, 0, 1)
         assert await measure("MGET {a}k {b}k", 0) == (1, 0, 0, 1)
@@ -95,7 +84,7 @@ def test_a_request_causes_only_the_documented_messages(monkeypatch: pytest.Monke
 def test_other_clients_do_not_wait_for_the_sync_of_a_prepare(request_text: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         scene.simulation.set_latency(0.0001)
-        set_sync_time(scene, 0.05)
+        set_sync_time(scene.cluster.nodes, 0.05)
         with scene.connect(scene.master) as other:
             await send(other, request_text)
             for _ in range(5):
@@ -111,7 +100,7 @@ def test_other_clients_do_not_wait_for_the_sync_of_a_prepare(request_text: str) 
 def test_a_read_that_waits_for_a_lock_does_not_fail_the_next_transaction() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         scene.simulation.set_latency(0.0001)
-        set_sync_time(scene, 0.005)
+        set_sync_time(scene.cluster.nodes, 0.005)
         participant = get_participant(scene.master)
         with scene.connect(scene.router) as second, scene.connect(scene.router) as reader:
             for each in (client, second, reader):
@@ -133,7 +122,7 @@ def test_a_read_that_waits_for_a_lock_does_not_fail_the_next_transaction() -> No
 def test_a_router_confirms_commits_at_most_four_times_a_second() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         scene.simulation.set_latency(0.0001)
-        set_sync_time(scene, 0.001)
+        set_sync_time(scene.cluster.nodes, 0.001)
         end = trio.current_time() + 2
         while trio.current_time() < end:
             await send(client, CHECKOUT)
@@ -149,7 +138,7 @@ def test_a_router_confirms_commits_at_most_four_times_a_second() -> None:
 def test_a_slot_move_does_not_wait_for_a_router_to_confirm_commits() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         scene.simulation.set_latency(0.0001)
-        set_sync_time(scene, 0.001)
+        set_sync_time(scene.cluster.nodes, 0.001)
         await send(client, CHECKOUT)
         await trio.sleep(0.001)
         scene.router.crash(power=False)
@@ -190,7 +179,7 @@ def test_requests_run_in_compiled_modules_in_all_processes() -> None:
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         scene.simulation.set_latency(0.00001)
-        set_sync_time(scene, 0.0001)
+        set_sync_time(scene.cluster.nodes, 0.0001)
         found = {}
         for text in REQUESTS:
             requests: Counter[tuple[str, str]] = Counter()

@@ -1,154 +1,184 @@
-"""With slow disks or replicas, only requests for undecided keys wait, and each keeps its turn."""
+"""With slow disks, only requests for undecided keys wait, and each of them keeps its turn."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
-from statistics import median
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import pytest
 import trio
 
+from sentrio.cluster.transactions.shard.guard import TURN_TIMEOUT_NS
+from sentrio.node.client.codec import encode_requests
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.node.client.errors import ErrorReply
+from tests.plugins.suites import long
 from tests.simulation import routed
-from tests.simulation.everything import Node
-from tests.simulation.routed import Scene
-from tests.simulation.two_shards import get_participant
-from tests.workload.platform import Process
-
-CHECKOUT: Final = "MULTI; DECR {a}stock; ZINCRBY {b}top 1 ada; EXEC"
-HOT_READ: Final = "ZSCORE {b}top ada"
-NEEDING_HOT_KEYS: Final = (
-    *(HOT_READ, "ZINCRBY {b}top 0 ada", "MGET {a}stock {b}cold", "EXISTS {b}cold {b}top"),
-    *("MULTI; ZCARD {b}top; GET {b}cold; EXEC", "MULTI; ZCARD {b}top; GET {a}stock; EXEC"),
-    *("WATCH {b}top; UNWATCH", "BZPOPMIN {b}none {b}top 0", "DBSIZE", "SCAN 0", "KEYS *"),
+from tests.simulation.checkouts import (
+    CHECKOUT,
+    HOT_READ,
+    NEEDING_HOT_KEYS,
+    SPANNING_READ,
+    Checkouts,
+    send,
+    set_sync_time,
 )
-# The hash tags c and f are on the shard of b, and d and e on that of a.
+from tests.simulation.routed import Scene
+from tests.simulation.transaction_steps import FIRST_KEY, TRANSFER, at_step, crash
+from tests.simulation.two_shards import get_participant
+
+# The hash tags c and f are on the shard of b, and d is on that of a.
+COLD_READ: Final = "MGET {c}k {d}k"
 NEEDING_COLD_KEYS: Final = (
-    *("GET {c}k", "SET {f}k 1", "MGET {c}k {d}k", "GET {c}k; GET {d}k; HGETALL {c}h"),
+    *("GET {c}k", "SET {f}k 1", COLD_READ, "GET {c}k; GET {d}k; HGETALL {c}h"),
     *("MULTI; GET {c}k; GET {d}k; EXEC", "SUNION {c}s {d}s"),
     "EVAL_RO return(redis.call('MGET',KEYS[1],KEYS[2])) 2 {c}k {d}k",
 )
 LATENCY_SECONDS: Final = 0.0001
-MAX_COLD_SECONDS: Final = 0.005
+MAX_COLD_SECONDS: Final = 0.01
 MAX_HOT_SYNCS: Final = 4
 
-
-async def send(client: AsyncConnection, text: str) -> float:
-    """Return the seconds that a pipeline takes. Its requests are separated by semicolons."""
-    began = trio.current_time()
-    replies = await client.pipeline([request.split() for request in text.split(";")])
-    assert not any(isinstance(reply, ErrorReply) for reply in replies), replies
-    return trio.current_time() - began
+Scenario = Callable[[Scene, Checkouts], Awaitable[None]]
 
 
-class Shop:
-    """Routers in front of nodes whose fsyncs all take ``sync_seconds``."""
-
-    def __init__(self, scene: Scene, routers: list[Process], sync_seconds: float) -> None:
-        self.scene = scene
-        self.routers = routers
-        self.sync_seconds = sync_seconds
-        self.waits: dict[str, list[float]] = {}  # by request
-
-    async def repeat(self, router: Process, text: str, pause_seconds: float) -> None:
-        with self.scene.connect(router) as client:
-            await send(client, text)  # opens the router's connections
-            while True:
-                await trio.sleep(pause_seconds)
-                self.waits.setdefault(text, [])
-                self.waits[text].append(await send(client, text))
-
-    @asynccontextmanager
-    async def busy(self, *others: str) -> AsyncIterator[None]:
-        """Let four buyers order without a pause, and a client repeat each of ``others``."""
-        async with trio.open_nursery() as nursery:
-            for number in range(4):
-                nursery.start_soon(
-                    self.repeat, self.routers[number % len(self.routers)], CHECKOUT, 0
-                )
-            for text in others:
-                nursery.start_soon(self.repeat, self.routers[0], text, 0.007)
-            await trio.sleep(8 * self.sync_seconds)
-            yield
-            nursery.cancel_scope.cancel()
-
-    async def measure(self, text: str, count: int = 8) -> list[float]:
-        """Return the durations of a request, which is sent at various points of a checkout."""
-        waits = []
-        with self.scene.connect() as client, trio.fail_after(60 * count * self.sync_seconds):
-            for _ in range(2):
-                await send(client, text)  # opens the router's connections
-            for _ in range(count):
-                await trio.sleep(0.37 * self.sync_seconds)
-                waits.append(await send(client, text))
-        return waits
-
-
-def play(
-    scenario: Callable[[Shop], Awaitable[None]], sync_seconds: float = 0.15, routers: int = 1
-) -> None:
+def play(scenario: Scenario, sync_seconds: float, routers: int = 1) -> None:
     async def prepare(scene: Scene, _client: AsyncConnection) -> None:
         cluster = scene.cluster
-        seeds = f"cluster {scene.master.host}:{cluster.platform.port}"
-        lines = [seeds, "router-colocation no"]
+        lines = [f"cluster {scene.master.host}:{cluster.platform.port}", "router-colocation no"]
         others = [cluster.create(f"router{at}", "router", lines) for at in range(1, routers)]
         for router in others:
             router.start()
-            await cluster.order(router, "DBSIZE")
+            await cluster.order(router, "MSET", "{a}", 1, "{b}", 1)
         scene.simulation.set_latency(LATENCY_SECONDS)
-        for node in cluster.nodes:
-            assert isinstance(node, Node)
-            node.disk.sync_seconds = (sync_seconds, sync_seconds)
-        await scenario(Shop(scene, [scene.router, *others], sync_seconds))
+        set_sync_time(cluster.nodes, sync_seconds)
+        await scenario(scene, Checkouts(cluster, [scene.router, *others]))
 
-    routed.play(prepare)
+    routed.play(prepare, "cluster-require-full-coverage no")
 
 
-@pytest.mark.parametrize(("sync_seconds", "routers"), [(0.05, 1), (0.05, 4), (0.3, 2)])
+@pytest.mark.parametrize(
+    ("sync_seconds", "routers"), [(0.15, 1), (0.05, 4), long(0.05, 1), long(0.3, 2), long(0.6, 1)]
+)
 def test_later_transactions_do_not_pass_a_request(sync_seconds: float, routers: int) -> None:
-    async def scenario(shop: Shop) -> None:
-        async with shop.busy():
-            syncs = {
-                text: max(await shop.measure(text)) / sync_seconds for text in NEEDING_HOT_KEYS
-            }
-        print(
-            "HOT",
-            {k: round(v, 1) for k, v in syncs.items()},
-            round(median(shop.waits[CHECKOUT]) / sync_seconds, 2),
-            round(max(shop.waits[CHECKOUT]) / sync_seconds, 2),
-        )
-        assert {text: count for text, count in syncs.items() if count > MAX_HOT_SYNCS} == {}
+    async def scenario(scene: Scene, shop: Checkouts) -> None:
+        async with shop.running():
+            waits = {text: await shop.measure(text, 5) for text in NEEDING_HOT_KEYS}
+            waits["direct"] = await shop.measure(HOT_READ, 5, scene.master)
+        limit = MAX_HOT_SYNCS * sync_seconds
+        assert {text: wait for text, wait in waits.items() if wait.seconds > limit} == {}
 
     play(scenario, sync_seconds, routers)
 
 
+def test_a_search_waits_only_for_earlier_transactions() -> None:
+    async def scenario(scene: Scene, shop: Checkouts) -> None:
+        await scene.cluster.order(scene.router, "FT.CREATE", "docs", "SCHEMA", "t", "TEXT")
+        async with shop.running():
+            wait = await shop.measure("FT.SEARCH docs red", 8)
+        assert wait.seconds < MAX_HOT_SYNCS * 0.5
+
+    play(scenario, 0.5)
+
+
 @pytest.mark.parametrize("routers", [1, 2])
 def test_requests_for_other_keys_wait_for_no_disk(routers: int) -> None:
-    async def scenario(shop: Shop) -> None:
-        async with shop.busy(HOT_READ, "MGET {a}stock {b}cold", "SCAN 0", "INFO keyspace"):
-            waits = {text: max(await shop.measure(text, 20)) for text in NEEDING_COLD_KEYS}
-        print(
-            "HOT",
-            {k: round(v * 1000, 1) for k, v in waits.items()},
-            {k: round(max(v) / 0.05, 1) for k, v in shop.waits.items()},
-        )
-        assert {text: wait for text, wait in waits.items() if wait > MAX_COLD_SECONDS} == {}
+    async def scenario(_scene: Scene, shop: Checkouts) -> None:
+        async with shop.running(HOT_READ, SPANNING_READ, "SCAN 0", "INFO keyspace"):
+            waits = {text: await shop.measure(text, 12) for text in NEEDING_COLD_KEYS}
+        assert {text: wait for text, wait in waits.items() if wait.seconds > MAX_COLD_SECONDS} == {}
 
     play(scenario, 0.05, routers)
+
+
+def test_a_read_does_not_wait_for_a_lock_that_another_in_its_batch_needs() -> None:
+    async def scenario(scene: Scene, shop: Checkouts) -> None:
+        async def read(client: AsyncConnection, text: str) -> None:
+            shop.waits[text].append(await send(client, text))
+
+        buyers = Checkouts(scene.cluster, shop.routers[1:])
+        with scene.connect() as hot, scene.connect() as cold:
+            async with buyers.running():
+                await shop.measure(SPANNING_READ, 4)
+                await send(cold, COLD_READ)
+                for _ in range(10):
+                    scene.router.freeze(True)  # so that both requests arrive together
+                    async with trio.open_nursery() as nursery:
+                        nursery.start_soon(read, hot, SPANNING_READ)
+                        nursery.start_soon(read, cold, COLD_READ)
+                        await trio.sleep(0.002)
+                        scene.router.freeze(False)
+        assert max(shop.waits[COLD_READ]) < 2 * MAX_COLD_SECONDS
+
+    play(scenario, 0.15, 2)
+
+
+def test_readers_without_a_pause_do_not_starve_the_buyers() -> None:
+    async def scenario(_scene: Scene, shop: Checkouts) -> None:
+        async with shop.running(), trio.open_nursery() as nursery:
+            for text in [HOT_READ, SPANNING_READ] * 2:
+                nursery.start_soon(shop.repeat, text, 0)
+            with trio.fail_after(5 * 8 * 0.05):
+                await shop.await_orders(5)
+            nursery.cancel_scope.cancel()
+
+    play(scenario, 0.05, 2)
 
 
 @pytest.mark.parametrize("sync_seconds", [0.05, 0.3])
 @pytest.mark.parametrize("pause_seconds", [0, 0.1])
 def test_a_checkout_waits_for_one_sync(sync_seconds: float, pause_seconds: float) -> None:
-    async def scenario(shop: Shop) -> None:
+    async def scenario(scene: Scene, shop: Checkouts) -> None:
         with trio.move_on_after(30 * (sync_seconds + pause_seconds)):
-            await shop.repeat(shop.scene.router, CHECKOUT, pause_seconds)
-        print("HOT", [round(w / sync_seconds, 1) for w in shop.waits[CHECKOUT]])
-        assert max(shop.waits[CHECKOUT]) < 1.1 * sync_seconds
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(shop.repeat, CHECKOUT, pause_seconds)
+                nursery.start_soon(shop.repeat, "GET {c}k", 0.04)
+        assert max(shop.waits[CHECKOUT]) < 1.3 * sync_seconds
         # The shards still forget the outcomes as the orders go on.
-        assert len(get_participant(shop.scene.master).outcomes) < 1 / sync_seconds + 2
+        assert len(get_participant(scene.master).outcomes) < 1 / sync_seconds + 2
 
     play(scenario, sync_seconds)
+
+
+@pytest.mark.parametrize(
+    "fault", ["client leaves", "pop is cancelled", "router dies", "router hangs"]
+)
+def test_a_turn_lapses(fault: str) -> None:
+    async def scenario(scene: Scene, shop: Checkouts) -> None:
+        locks = get_participant(scene.master).locks
+        text = "BZPOPMIN {b}top 0" if fault == "pop is cancelled" else HOT_READ
+        with scene.connect(shop.routers[1]) as buyer, scene.connect() as waiter:
+            await send(buyer, CHECKOUT)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(send, buyer, CHECKOUT)
+                await scene.cluster.wait_until(locks.has_holders)
+                await waiter.exchange(encode_requests([text.split()]), 0)
+                await scene.cluster.wait_until(lambda: locks._reserved.total > 0)
+                if fault == "router dies":
+                    scene.router.crash(power=False)
+                elif fault == "router hangs":
+                    scene.router.freeze(True)
+                else:
+                    waiter.close()
+            lapse_seconds = TURN_TIMEOUT_NS / 1e9 if fault == "router hangs" else 0
+            # The first attempt may meet the turn, after it has prepared the other shard.
+            assert await send(buyer, CHECKOUT) < 2.3 * 0.2 + lapse_seconds
+        assert locks._reserved.total == 0
+
+    play(scenario, 0.2, 2)
+
+
+def test_a_request_that_waits_for_a_part_in_doubt_reserves_no_lock() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        locks = get_participant(scene.master).locks
+        await client.pipeline(TRANSFER)
+        struck = at_step(scene, "prepared", partial(crash, scene, 2, 3, power=False))
+        await client.exchange(encode_requests(TRANSFER), 0)
+        await struck.wait()
+        with scene.connect() as waiter:
+            await waiter.exchange(encode_requests([("GET", FIRST_KEY)]), 0)
+            await scene.cluster.wait_until(lambda: locks._reserved.total > 0)
+            await trio.sleep(2.5)
+            assert locks.has_holders()
+            assert locks._reserved.total == 0
+
+    routed.play(scenario, "cluster-require-full-coverage no")

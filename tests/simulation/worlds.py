@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final, TextIO
 
 from tests.simulation.cluster import ClusterWorld
-from tests.simulation.commits import run_commits
+from tests.simulation.commits import run_commits, run_slow_commits
 from tests.simulation.cross_slot.world import CrossSlotWorld
 from tests.simulation.disks import run_disks
 from tests.simulation.everything import (
@@ -57,6 +57,7 @@ WORLDS: Final[dict[str, World]] = {
     "series": run_series,
     "sentinel": SentinelWorld.run_seed,
     "shop": run_shop,
+    "slow-commits": run_slow_commits,
     "sync": SyncWorld.run_seed,
     "ten-shards": run_ten_shards,
 }
