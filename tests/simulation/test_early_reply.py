@@ -123,19 +123,22 @@ def test_an_acknowledged_write_is_seen_before_its_commit(role: str) -> None:
     play(scenario)
 
 
-def test_a_waiting_listing_sees_a_clients_writes_in_order() -> None:
+@pytest.mark.parametrize("role", ["master", "router"])
+def test_a_waiting_listing_sees_a_clients_writes_in_order(role: str) -> None:
+    """The router's listing waits for so long that the node refuses it, and keeps its turn."""
+
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         lose_commits(scene)
 
         async def list_keys() -> None:
-            keys = await scene.cluster.call(scene.master, "KEYS", "*")
+            keys = await scene.cluster.call(getattr(scene, role), "KEYS", "*")
             assert b"{b}second" in keys or b"{b}third" not in keys
 
         scene.simulation.set_latency(0.0005)
         await transact(client, "SET {b}first 1")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(list_keys)
-            await trio.sleep(DELAY_SECONDS)
+            await trio.sleep(DELAY_SECONDS if role == "master" else 0.3)
             await transact(client, "SET {b}second 1", "{a}second")
             nursery.start_soon(client.call, "SET", "{b}third", 1)
             while get_participant(scene.master).prepared:

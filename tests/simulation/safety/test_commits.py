@@ -247,15 +247,17 @@ def test_a_shard_remembers_a_commit_that_the_other_has_missed(event: str) -> Non
     play_transfers(scenario)
 
 
-@pytest.mark.parametrize("disks", ["stalled", "failing"])
+@pytest.mark.parametrize("disks", ["stalled", "failing", "busy"])
 def test_a_shard_remembers_a_commit_that_the_other_has_not_synced(disks: str) -> None:
     async def scenario(scene: Scene, bank: TwoAccounts) -> None:
         await bank.transfer()
         for node in scene.cluster.second:
-            if disks == "stalled":
-                stall_disks(node)
-            else:
+            if disks == "failing":
                 get_host(node).fail_syncs(STALL_SECONDS)
+            else:
+                stall_disks(node)
+        if disks == "busy":  # with the sync for a later transaction, which includes the commit
+            await attempt(scene.router, ("MSET", "{a}later", 1, "{b}later", 1), seconds=0.1)
         await trio.sleep(6)
         cut_power(*scene.cluster.second)
         await bank.verify()
