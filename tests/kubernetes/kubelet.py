@@ -16,6 +16,7 @@ import os
 import random
 import re
 import signal
+import ssl
 import subprocess
 import threading
 from collections.abc import Sequence
@@ -199,7 +200,13 @@ class Pod(threading.Thread):
             return True
         target = self._container[kind]["httpGet"]
         ports = {port["name"]: port["containerPort"] for port in self._container["ports"]}
-        connection = http.client.HTTPConnection(self.host.ip, ports[target["port"]], 10)
+        address = self.host.ip, ports[target["port"]]
+        connection = http.client.HTTPConnection(*address, timeout=10)
+        if target.get("scheme") == "HTTPS":
+            # Like the kubelet, check no certificate, and show none.
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            connection = http.client.HTTPSConnection(*address, timeout=10, context=context)
         with self._kubelet.gateway.inside(), contextlib.closing(connection):
             try:
                 connection.request("GET", target["path"])
