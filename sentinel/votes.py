@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.catalog.acceptor import CatalogAcceptor
 from sentrio.catalog.messages import CatalogRequest, CatalogResponse
-from sentrio.node.acl.control import SERVERS
+from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET, SERVERS
 from sentrio.node.config.syntax import decode as decode_text
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
@@ -71,6 +71,9 @@ class VoteCommands(Component):
         except ValueError as error:
             raise ReplyError(f"ERR SENTINEL SYNC-VOTE is malformed: {error}".encode()) from None
         driver = self._driver
+        # The nodes would send the secret to the addresses in a record.
+        if ctx.lacks_secret(SERVERS) and self._may_be_in_cluster(request.shard):
+            raise ReplyError(NEEDS_CLUSTER_SECRET % b"SENTINEL SYNC-VOTE")
         acceptor = self._acceptor
         self._become_voter(request.refuted, request.shard)
         is_new_client = ctx.id not in self.runs
@@ -89,6 +92,14 @@ class VoteCommands(Component):
             each.users.version for each in catalogs if request.shard in each.topology.shards
         ]
         return encode(replace(response, runaway=runaway, users_version=max(versions, default=0)))
+
+    def _may_be_in_cluster(self, shard: str) -> bool:
+        """Return whether a shard is one of a cluster, or could be a new one."""
+        state = self._driver.state
+        if any(shard in each.topology.shards for each in state.catalogs.values()):
+            return True
+        is_monitored = any(shard in (name, each.sync_shard) for name, each in state.masters.items())
+        return len(state.catalogs) > 0 and not is_monitored
 
     @GROUP.command(
         "sentinel|sync-stall",

@@ -5,8 +5,8 @@ depends on the deployment, and each level includes the higher ones:
 
 SECRET   With any secret in a managed cluster, even an open one. Nobody else can read or change the
          secret, or make a server send it to another address.
-SERVERS  Once all servers of that cluster have the secret. Nobody else can announce a server either,
-         to whose address the others would send the secret.
+SERVERS  Once all servers of that cluster have the secret. Nobody else can act as a server or
+         announce one either, to whose address the others would send the secret.
 CONTROL  With `protected-control`. Every other client is an application's user, whatever its ACL
          rules say, and cannot influence a failover.
 
@@ -51,13 +51,14 @@ APPLICATION_COMMANDS: Final = frozenset(
         b"sentinel|sync-sets",
     )
 )
-# The commands above the level CONTROL. The handlers of CONFIG, PUBLISH, SENTINEL CONFIG and
-# SENTINEL SET restrict their arguments.
+# The commands above the level CONTROL. The handlers of CONFIG, PUBLISH, REPLCONF, SENTINEL CONFIG,
+# SENTINEL SET and SENTINEL SYNC-VOTE restrict their arguments.
 LEVELS: Final = {
     b"credentials": SECRET,
     b"sentinel|monitor": SECRET,
     b"sentinel|monitor-cluster": SECRET,
     b"cluster|router_announce": SERVERS,
+    b"cluster|syncslots": SERVERS,
     b"sentinel|sync-catalog": SERVERS,
 }
 # Commands for slot migration. They need the cluster secret although Redis does not flag them as

@@ -286,12 +286,12 @@ class Session:
         """Return whether requests of this level need the cluster secret, and the client lacks it.
 
         The levels are those of `acl/control.py`. Sessions that replay a master's commands or the
-        append-only file are exempt.
+        append-only file are exempt. The source of a slot move is not, since it is a client.
         """
         users = self.engine.users
-        return level >= users.reserved_from and not (
-            self.user is users.operator or self.is_replaying
-        )
+        if level < users.reserved_from or self.user is users.operator:
+            return False
+        return not self.is_replaying or (self.caller or self).gate & GATE_IMPORT != 0
 
     @property
     def is_application(self) -> bool:

@@ -69,7 +69,7 @@ CHANGES_SLOT: Final = 1 << 45  # its first argument is a slot, which must be unu
 INSPECTS: Final = 1 << 46  # it sees data, although it is not flagged as a read
 SYNCS: Final = 1 << 47  # it vouches for all acknowledged writes
 SNAPSHOT: Final = 1 << 48  # it describes the whole shard at one instant
-STATISTICS: Final = 1 << 49  # it reports sections of counters, and is never refused
+STATISTICS: Final = 1 << 49  # it reports sections of counters, even during an outage
 PRECEDES_COUNT: Final = 1 << 50  # the next command counts only committed keys
 READS_METADATA: Final = 1 << 51  # it needs the modules' committed metadata
 

@@ -43,8 +43,9 @@ class UserLine(NamedTuple):
         return b" ".join([b"user", self.name, *flags, self.payload_rule, *hashes, *self.rights])
 
     def add_passwords(self, passwords: tuple[bytes, ...]) -> UserLine:
-        """Return the user with further passwords. They end NOPASS, which is never added."""
-        hashes = [each for each in (*self.passwords, *passwords) if each != NOPASS]
+        """Return the user with these as its newest passwords. NOPASS ends, and is never added."""
+        older = [each for each in self.passwords if each not in passwords]
+        hashes = [each for each in (*older, *passwords) if each != NOPASS]
         return self._replace(passwords=tuple(dict.fromkeys(hashes)) or self.passwords)
 
     def covers(self, other: UserLine) -> bool:

@@ -271,6 +271,11 @@ def test_passwords_are_on_no_command_line(tmp_path: Path) -> None:
         node.stop()
 
 
+def test_the_password_is_a_secret_only_in_a_cluster() -> None:
+    for words, has_secret in ((["node"], False), (["node", "--cluster-enabled", "yes"], True)):
+        assert ('cluster-secret "sesame"' in record(words, {"PASSWORD": "sesame"})[1]) == has_secret
+
+
 def test_containers_that_start_together_generate_one_secret(tmp_path: Path) -> None:
     programs = Programs()
     path = tmp_path / "secret"

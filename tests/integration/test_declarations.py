@@ -53,7 +53,7 @@ def test_a_changed_password_is_added_and_a_retired_one_withheld(cluster: Rotated
     assert " --restore`" in start(cluster, "--password", OLD)
     assert not accepts(cluster.router, OLD)
     status = read_status(cluster)
-    assert "were revoked and stay so: default" in "".join(status["notes"])
+    assert "which stays revoked: default" in "".join(status["notes"])
     assert "revoked" not in "".join(status["problems"])
     cluster.run("cluster", "users", "--restore", "--yes")
     assert accepts(cluster.router, OLD)

@@ -13,6 +13,7 @@ import pytest
 from sentrio.testing import SENTRIO, SentinelProcess, scale_timeout, wait_until
 from tests.support.clients.plain_clients import Worker, use_redis_py
 from tests.support.clients.wire import OK, Client, Error, info
+from tests.support.deployments.clusters import make_managed_cluster
 from tests.support.deployments.servers import sentinel_command
 from tests.support.operator.rotations import (
     NEW,
@@ -179,6 +180,14 @@ def test_refusals_and_the_folder_of_a_deployment(tmp_path: Path) -> None:
         # The folder of `sentrio up` has followed, so its next start declares no revoked password.
         cluster.run("down")
         assert "revoked" not in cluster.run("up", "--wait")
+
+
+def test_without_a_secret_no_password_is_added() -> None:
+    with make_managed_cluster(1, password=OLD) as cluster:
+        command = [*SENTRIO, *ADD, cluster.form(1).nodes[0].endpoint]
+        variables = {**os.environ, "SENTRIO_AUTH": OLD, "SENTRIO_NEW_PASSWORD": NEW}
+        done = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+    assert (done.returncode, "`cluster-secret`" in done.stdout + done.stderr) == (REFUSED, True)
 
 
 def test_a_sentinel_shows_neither_values_nor_their_hashes() -> None:

@@ -350,6 +350,12 @@ def test_an_application_sets_masterauth_without_effect(start_node: StartServer) 
 
 
 @pytest.mark.long
+def test_a_former_password_does_not_become_the_secret(start_node: StartServer) -> None:
+    with Client(start_node("--requirepass", "old", "--cluster-secret", "old")) as client:
+        assert client("AUTH", "old") == client("CONFIG", "SET", "requirepass", "new") == OK
+        assert isinstance(client("AUTH", "old"), Error)
+
+
 def test_the_secret_changes_without_locking_anyone_out(start_node: StartServer) -> None:
     master = start_node(*PROTECTED)
     replica = start_node(*PROTECTED, "--replicaof", master.ip, str(master.port))

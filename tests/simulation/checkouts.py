@@ -24,6 +24,7 @@ NEEDING_HOT_KEYS: Final = (
     *(HOT_READ, SPANNING_READ, "ZINCRBY {b}top 0 ada", "EXISTS {b}cold {b}top"),
     *("MULTI; ZCARD {b}top; GET {b}cold; EXEC", "MULTI; ZCARD {b}top; GET {a}stock; EXEC"),
     *("WATCH {b}top; UNWATCH", "BZPOPMIN {b}none {b}top 0", "DBSIZE", "SCAN 0", "KEYS top"),
+    "INFO keyspace",
 )
 BUYERS: Final = 4
 TIMEOUT_SECONDS: Final = 60

@@ -262,7 +262,9 @@ def test_a_rewritten_catalog_does_not_take_the_lost_voters_of_a_record() -> None
     run_scenario(scenario)
 
 
-def test_recovery_goes_on_without_a_node_only_on_request() -> None:
+def test_recovery_goes_on_without_a_node_only_on_request(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     async def scenario(cluster: TwoShards) -> None:
         master, replica = cluster.second
         await cluster.call(master, "SET", OTHER_KEY, 1)
@@ -275,6 +277,7 @@ def test_recovery_goes_on_without_a_node_only_on_request() -> None:
         await cluster.verify()
 
     run_scenario(scenario)
+    assert "other nodes may have had a newer one" in capsys.readouterr().out
 
 
 def test_recovery_takes_no_slot_from_a_serving_shard_for_an_outdated_log() -> None:

@@ -8,7 +8,8 @@ from contextlib import closing
 import trio
 
 from sentrio.cluster.operator.model.users import OPENING
-from sentrio.node.client.codec import Reply
+from sentrio.node.acl.user import digest_password
+from sentrio.node.client.codec import Reply, parse_pairs
 from tests.simulation import secured
 from tests.simulation.routed import KEY
 from tests.simulation.secured import ACL_FILE, ALL, SECRET, SecuredScene
@@ -75,6 +76,19 @@ def test_a_declared_password_is_added_and_a_missing_one_changes_nothing() -> Non
         assert (await scene.describe_users())["nopass"] == 1
         await scene.send(scene.router, *OPENING.split())
         assert (await scene.describe_users())["nopass"] == 0
+
+    play(scenario)
+
+
+def test_the_declared_password_is_the_newest_after_a_rollback() -> None:
+    """`password retire` keeps the newest."""
+
+    async def scenario(scene: SecuredScene) -> None:
+        for password in ("second", "first"):
+            await scene.restart_nodes(f"requirepass {password}")
+            await declare(scene)
+        user = parse_pairs(await scene.send(scene.router, "ACL", "GETUSER", "default"))
+        assert user["passwords"] == [digest_password(b"second"), digest_password(b"first")]
 
     play(scenario)
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import closing, suppress
 
 import pytest
 import trio
 
 from sentrio.catalog.definitions import MAX_DEFINITION_BYTES
-from sentrio.node.client.codec import Word
+from sentrio.node.client.codec import Word, encode_requests
 from sentrio.node.client.errors import ErrorReply
 from tests.simulation.network import End
 from tests.simulation.routed import KEY
@@ -193,6 +194,9 @@ def test_a_full_catalog_refuses_grants_but_no_revocation() -> None:
         await scene.send(scene.router, "ACL", "SETUSER", "large", "~" + "x" * (free - 200))
         for words in (("other", "on"), ("app", "(~" + "x" * 300 + ")")):
             assert (await scene.send(scene.router, "ACL", "SETUSER", *words)).code == "REFUSED"
+        narrowing = ("resetkeys", "~" + "y" * 300), ("-@all", "+@read", "+client|id"), ("db=0",)
+        for rules in narrowing:
+            assert await scene.send(scene.router, "ACL", "SETUSER", "app", *rules) == b"OK"
         for rules in (("-get", "-set"), (">new",), ("<old",), ("off", "resetpass"), ("reset",)):
             assert await scene.send(scene.router, "ACL", "SETUSER", "app", *rules) == b"OK"
         assert await scene.send(scene.router, "CONFIG", "SET", "requirepass", "new") == b"OK"
@@ -524,6 +528,8 @@ RESERVED = (
     ("node", "CONFIG SET bind-source-addr 10.9.9.9"),
     ("node", "CREDENTIALS SECRET"),
     ("node", "CLUSTER ROUTER_ANNOUNCE 10.9.9.9 6379"),
+    ("node", f"CLUSTER SYNCSLOTS ESTABLISH SOURCE {'a' * 40} NAME {'b' * 40} SLOTSRANGE 1 1"),
+    ("node", "REPLCONF in-sync {}"),
     ("node", "PUBLISH __sentinel__:hello text"),
     ("router", "CONFIG SET sync-sentinels 10.9.9.9:6379"),
     ("router", "CREDENTIALS SECRET ADD other"),
@@ -545,6 +551,36 @@ def test_only_its_holder_changes_the_secret_or_where_it_is_sent() -> None:
             assert str(reply).startswith("NOPERM"), f"the {role} answers {request} with {reply}"
 
     play(scenario)
+
+
+def test_only_the_secret_s_holder_votes_on_a_shard_s_members() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        requests = HeldTraffic([scene.master], [scene.cluster.sentinel], b"SYNC-VOTE")
+        await requests.wait()
+        vote = re.search(rb"SYNC-VOTE\r\n\$\d+\r\n(.*)\r\n", next(iter(requests.held.values())))
+        assert vote is not None
+        shard = await scene.send(scene.master, "CLUSTER", "MYSHARDID")
+        for request in (vote[1], vote[1].replace(shard, b"f" * 40)):
+            words = "SENTINEL", "SYNC-VOTE", request
+            assert (await scene.send(scene.cluster.sentinel, *words, password="")).code == "NOPERM"
+
+    play(scenario)
+
+
+def test_a_source_of_slots_cannot_change_the_secret_before_all_servers_have_it() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        source = await scene.cluster.identify(scene.cluster.second[0])
+        await scene.cluster.call(scene.master, "CONFIG", "SET", "cluster-secret", SECRET)
+        words = ("SOURCE", source, "NAME", "b" * 40, "SLOTSRANGE", 16000, 16000)
+        with closing(scene.open(scene.master)) as client:
+            assert await client.call("CLUSTER", "SYNCSLOTS", "ESTABLISH", *words) == b"OK"
+            change = ("CONFIG", "SET", "cluster-previous-secret", "guessed")
+            await client.exchange(encode_requests([change]), 0)
+            await trio.sleep(0.1)
+        reply = await scene.send(scene.master, "CONFIG", "GET", "cluster-previous-secret")
+        assert reply[1] == b""
+
+    play(scenario, "cluster-secret-optional auto", secret="")
 
 
 @pytest.mark.parametrize("is_member", [True, False])

@@ -49,6 +49,10 @@ POLL_SECONDS: Final = 0.1
 # leaves the user with more passwords than this. So a user can always be revoked.
 GRANTS: Final = (b"+", b"~", b"%", b"&", b"(", b"db=")
 MAX_FREE_PASSWORDS: Final = 8
+# Rights are often narrowed by taking all away and granting some again, which can lengthen the line.
+# With a rule that has such a prefix, a line may therefore grow to this size without room.
+RESTRICTIONS: Final = (b"-", b"reset", b"nocommands", b"clearselectors", b"db=")
+MAX_FREE_LINE_BYTES: Final = 2048
 SENSITIVE_ARGUMENTS: Final = {b"acl|setuser": slice(3, None), b"config|set": slice(3, None, 2)}
 
 
@@ -126,6 +130,8 @@ class UserCommands(TaskComponent):
                 raise ReplyError(refusals.REFUSED + error.text) from None
             line = self._access.edit(user, rules).describe()
             is_grant = any(rule.lower().startswith(GRANTS) for rule in rules)
+            if len(line) <= MAX_FREE_LINE_BYTES:
+                is_grant &= not any(rule.lower().startswith(RESTRICTIONS) for rule in rules)
             if not old or is_grant or len(user.passwords) > MAX_FREE_PASSWORDS:
                 self._cluster.sharing.check_room(
                     len(line) - len(old) if old else measure(("", name), line)

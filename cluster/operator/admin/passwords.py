@@ -18,7 +18,7 @@ from sentrio.cluster.operator.admin.password_files import (
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.operator.model.node_pool import NodePool
-from sentrio.cluster.operator.model.users import OLD_PASSWORD
+from sentrio.cluster.operator.model.users import OLD_PASSWORD, SEEDED, fetch_user_reports
 from sentrio.node.client.codec import parse_pairs
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.config.credentials import hash_value
@@ -42,6 +42,12 @@ async def change_password(
         raise Refused(
             "The cluster has no password to change. Give its nodes one, or send `CONFIG SET "
             "requirepass PASSWORD`. Clients without it are refused from then on."
+        )
+    reports = await fetch_user_reports(pool, [pool.entry])
+    if any(report.state != SEEDED for report in reports.values()):
+        raise Refused(
+            "The servers still log in to each other with the password, so it cannot be changed. "
+            "Give them all a `cluster-secret` first. `sentrio status` says which ones lack it."
         )
     hashes = [digest.decode() for digest in user["passwords"]]  # the oldest first
     files = []

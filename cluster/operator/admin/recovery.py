@@ -63,6 +63,14 @@ async def recover(
             "commands have changed. If the servers have a cluster secret, only the secret will "
             "log in until then."
         )
+    elif topology.absent or any(each["cluster_catalog_epoch"] == "0" for each in infos.values()):
+        # A change is acknowledged once the reachable nodes have it, and those may be the ones
+        # without a copy now.
+        display.warn(
+            f"The catalog comes from {writer.address}, and other nodes may have had a newer one. "
+            "Users and passwords that were revoked while that node was out of contact would work "
+            "again. Afterwards, check ACL LIST."
+        )
     document = {"masters": [master.id for master in masters], "changed": not display.dry_run}
     if display.dry_run:
         return document

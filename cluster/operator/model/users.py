@@ -132,8 +132,9 @@ def diagnose_users(reports: UserReports) -> list[UserFinding]:
         findings.append(UserFinding(OLD_PASSWORD))
     if withheld := _join(name for report in seeded.values() for name in report.withheld):
         text = (
-            f"These configured users, or passwords of theirs, were revoked and stay so: "
-            f"{withheld}. To bring them back, run `sentrio cluster users --restore`."
+            f"The nodes were started with a revoked user or password, which stays revoked: "
+            f"{withheld}. Once their configuration lacks it, a restart ends this note. Only if "
+            "the revocation was a mistake, run `sentrio cluster users --restore`."
         )
         findings.append(UserFinding(text, is_risk=False))
     if any(report.withholds_nopass for report in seeded.values()):

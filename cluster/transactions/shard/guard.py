@@ -49,6 +49,7 @@ from sentrio.node.protocol.slots import SLOTS, key_slot
 LONG_WAIT_NS: Final = 50_000_000
 # While parts that need an fsync usually stay prepared for longer, no router's request awaits one.
 MAX_USUAL_WAIT_MS: Final = 10
+MAX_INFO_DELAY_MS: Final = 250
 # A turn lapses if its router has not resent the request for this long.
 TURN_TIMEOUT_NS: Final = COORDINATOR_TIMEOUT_MS * 1_000_000
 MAX_WAIT_NS: Final = 3_000_000_000  # shorter than the timeout after which redis-py resends
@@ -313,11 +314,16 @@ class LockGuard:
         return self._participant.find_unapplied(serial, min(self._listings.values()))
 
     def _should_delay_info(self, session: Session) -> bool:
-        """Return whether a router's INFO waits, to count acknowledged keys. It is never refused."""
-        if not session.is_proxy or self._engine.suspension.is_active:
+        """Return whether the INFO of a router's client waits, to count acknowledged keys.
+
+        It waits only for young parts, so that it answers during an outage.
+        """
+        impersonation = session.impersonation
+        if impersonation is None or not impersonation.name or self._engine.suspension.is_active:
             return False
-        is_behind = self._find_unapplied(session) is not None
-        return is_behind and self._may_wait(session, _Awaited.COMMITS)
+        part = self._find_unapplied(session)
+        now_ms = self._engine.ended_ns // 1_000_000
+        return part is not None and now_ms - part.since <= MAX_INFO_DELAY_MS
 
     def _find_watch_conflict(self, session: Session) -> _HeldLock | None:
         """Return the lock of a watched key that a prepared part may have changed."""

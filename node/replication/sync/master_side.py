@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET, SERVERS
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.protocol.resp import Reply, ReplyError, Status
 from sentrio.node.replication.replica import ONLINE, Replica
@@ -45,6 +46,9 @@ class SyncMasterSide:
     def introduce(self, replica: Replica, argv: list[bytes]) -> Reply:
         """Answer ``REPLCONF in-sync`` (:mod:`.introduction`). Raises ReplyError."""
         sync = self._sync
+        # The other members would send the secret to the addresses in a record.
+        if replica.session.lacks_secret(SERVERS):
+            raise ReplyError(NEEDS_CLUSTER_SECRET % b"REPLCONF in-sync")
         if not sync.is_enabled:
             self._early.add(replica)
             return Status(ASYNC)

@@ -142,6 +142,7 @@ class Connections(Component):
         self.on_wrong_password: list[Callable[[Session, bytes, bytes], None]] = []
         self._protected = True
         self._level = NOTHING_RESERVED  # the argument of `reserve`
+        self._ordinary: list[bytes] = []  # the cluster secrets that have been `requirepass`
         self._zone = b""
         # HELLO's reply before and after the client's ID, by protocol, mode, role and zone.
         self._greetings: dict[tuple[int, bytes, bytes, bytes], list[bytes]] = {}
@@ -183,8 +184,13 @@ class Connections(Component):
         secrets = [secret, config.raw_bytes("cluster-previous-secret")] if secret else []
         # Logging in with the cluster secret makes a client the operator user. But without
         # `protected-control`, a secret that equals `requirepass` logs in as the default user.
-        ordinary = b"" if is_protected else config.raw_bytes("requirepass")
-        self._users.set_secrets([each for each in secrets if each and each != ordinary])
+        # It stays an ordinary password after `requirepass` has changed, and so is revoked.
+        self._ordinary = [
+            each
+            for each in secrets
+            if each in (*self._ordinary, config.raw_bytes("requirepass")) and not is_protected
+        ]
+        self._users.set_secrets([each for each in secrets if each and each not in self._ordinary])
         level = self._level if find_secret(config) else NOTHING_RESERVED
         self._users.reserved_from = CONTROL if is_protected else level
 

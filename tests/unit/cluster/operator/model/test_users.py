@@ -30,7 +30,7 @@ def number(*reports: UserReport) -> dict[Address, UserReport]:
         ((APPLIED, CHANGED, APPLIED), "of node:2 differ", False, True),
         ((APPLIED._replace(disputed=("ann", "bob")),) * 2, "allowed: ann, bob.", False, True),
         ((APPLIED._replace(passwords=2),), "The old password still works", False, True),
-        ((APPLIED._replace(withheld=("default",)),), "stay so: default.", False, False),
+        ((APPLIED._replace(withheld=("default",)),), "stays revoked: default.", False, False),
         ((APPLIED._replace(withholds_nopass=True),), "never opens a cluster", False, False),
         ((UserReport(UNSEEDED), WITHOUT_SECRET), "lack a secret: node:2.", False, False),
         ((UserReport(UNSEEDED, "router"),), "a router lacks the secret", False, False),
