@@ -61,6 +61,9 @@ def test_reads_take_one_round_and_two_after_a_write(monkeypatch: pytest.MonkeyPa
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.call(*MGET)
         await client.call("MSET", "a", 1, "b", 2)
+        await trio.sleep(
+            0.05
+        )  # a read that overtakes the COMMIT, on its own connection, needs locks
         assert await client.call(*MGET) == [b"1", b"2"]
         assert count_rounds(scene) == (4, 0)
         await trio.sleep(3)
