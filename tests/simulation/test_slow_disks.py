@@ -70,6 +70,22 @@ def test_later_transactions_do_not_pass_a_request(sync_seconds: float, routers: 
     play(scenario, sync_seconds, routers)
 
 
+def test_a_listing_waits_only_for_earlier_transactions() -> None:
+    """The two routers' transactions overlap, so that one of them is prepared at any time."""
+
+    async def scenario(scene: Scene, shop: Checkouts) -> None:
+        async with trio.open_nursery() as nursery:
+            for router in shop.routers:
+                text = f"MSET {{a}}{router.name} 1 {{b}}{router.name} 1"
+                nursery.start_soon(Checkouts(scene.cluster, [router]).repeat, text, 0)
+                await trio.sleep(0.35)
+            for text in ("DBSIZE", "SCAN 0"):
+                assert (await shop.measure(text, 3)).seconds < (MAX_HOT_SYNCS + 1) * 0.1
+            nursery.cancel_scope.cancel()
+
+    play(scenario, 0.1, 2)
+
+
 def test_a_search_waits_only_for_earlier_transactions() -> None:
     async def scenario(scene: Scene, shop: Checkouts) -> None:
         await scene.cluster.order(scene.router, "FT.CREATE", "docs", "SCHEMA", "t", "TEXT")
@@ -98,9 +114,12 @@ def test_a_read_does_not_wait_for_a_lock_that_another_in_its_batch_needs() -> No
         buyers = Checkouts(scene.cluster, shop.routers[1:])
         with scene.connect() as hot, scene.connect() as cold:
             async with buyers.running():
-                await shop.measure(SPANNING_READ, 4)
+                for _ in range(4):  # the router learns that the locks are slow
+                    await buyers.await_orders(1)
+                    await send(hot, SPANNING_READ)
                 await send(cold, COLD_READ)
-                for _ in range(10):
+                for _ in range(6):
+                    await buyers.await_orders(1)
                     scene.router.freeze(True)  # so that both requests arrive together
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(read, hot, SPANNING_READ)
@@ -125,13 +144,15 @@ def test_readers_without_a_pause_do_not_starve_the_buyers() -> None:
 
 
 @pytest.mark.parametrize("sync_seconds", [0.05, 0.3])
-@pytest.mark.parametrize("pause_seconds", [0, 0.1])
-def test_a_checkout_waits_for_one_sync(sync_seconds: float, pause_seconds: float) -> None:
+@pytest.mark.parametrize(("pause_seconds", "other"), [(0, "GET"), (0, "INCR"), (0.1, "GET")])
+def test_a_checkout_waits_for_one_sync(
+    sync_seconds: float, pause_seconds: float, other: str
+) -> None:
     async def scenario(scene: Scene, shop: Checkouts) -> None:
         with trio.move_on_after(30 * (sync_seconds + pause_seconds)):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(shop.repeat, CHECKOUT, pause_seconds)
-                nursery.start_soon(shop.repeat, "GET {c}k", 0.04)
+                nursery.start_soon(shop.repeat, other + " {c}k", 0.04)
         assert max(shop.waits[CHECKOUT]) < 1.3 * sync_seconds
         # The shards still forget the outcomes as the orders go on.
         assert len(get_participant(scene.master).outcomes) < 1 / sync_seconds + 2

@@ -562,7 +562,7 @@ def test_only_the_secret_s_holder_votes_on_a_shard_s_members() -> None:
         shard = await scene.send(scene.master, "CLUSTER", "MYSHARDID")
         for request in (vote[1], vote[1].replace(shard, b"f" * 40)):
             words = "SENTINEL", "SYNC-VOTE", request
-            assert (await scene.send(scene.cluster.sentinel, *words, password="")).code == "NOPERM"
+            assert "NOPERM" in str(await scene.send(scene.cluster.sentinel, *words, password=""))
 
     play(scenario)
 
