@@ -304,7 +304,7 @@ def test_a_large_request_gets_loading_from_a_restarted_node_of_an_open_cluster()
         scene.cluster.repair()
         await trio.sleep(1)
         # Each exceeds a limit for clients that must still log in.
-        for words in (("SET", KEY, bytes(20_000)), ("DEL", *[KEY] * 20)):
+        for words in ([b"SET", KEY, bytes(20_000)], [b"DEL", *[KEY] * 20]):
             assert (await scene.send(scene.replica, *words, password="")).code == "LOADING"
 
     play(scenario)
