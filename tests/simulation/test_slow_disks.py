@@ -25,7 +25,7 @@ from tests.simulation.checkouts import (
 )
 from tests.simulation.routed import Scene
 from tests.simulation.transaction_steps import FIRST_KEY, TRANSFER, at_step, crash
-from tests.simulation.two_shards import get_participant
+from tests.simulation.two_shards import get_participant, get_record
 
 # The hash tags c and f are on the shard of b, and d is on that of a.
 COLD_READ: Final = "MGET {c}k {d}k"
@@ -156,6 +156,24 @@ def test_a_checkout_waits_for_one_sync(
         assert max(shop.waits[CHECKOUT]) < 1.3 * sync_seconds
         # The shards still forget the outcomes as the orders go on.
         assert len(get_participant(scene.master).outcomes) < 1 / sync_seconds + 2
+
+    play(scenario, sync_seconds)
+
+
+@pytest.mark.parametrize("sync_seconds", [0.4, long(0.9)])
+def test_a_shard_fails_over_heals_and_gives_up_a_slot(sync_seconds: float) -> None:
+    async def scenario(scene: Scene, shop: Checkouts) -> None:
+        cluster = scene.cluster
+        async with shop.running():
+            epoch = get_record(scene.master).epoch
+            await shop.await_orders(4)
+            assert get_record(scene.master).epoch == epoch, "the replica has left the in-sync set"
+            scene.kill()
+            await shop.await_orders(2)
+            cluster.repair()
+            await cluster.settle()
+            await cluster.move(cluster.second, key_by_key=False)
+            await shop.await_orders(2)
 
     play(scenario, sync_seconds)
 

@@ -97,6 +97,7 @@ MAX_LOCK_WAIT_NS: Final = 2 * COORDINATOR_TIMEOUT_NS
 # The lock timeout for a batch of several jobs, as a multiple of the measured round-trip time. It
 # amounts to at least 200 ms.
 MAX_SHARED_LOCK_WAIT_ROUND_TRIPS: Final = 400
+MAX_SHARED_LOCK_WAITS: Final = 4  # the same in usual waits, which slow disks make longer
 # While reads usually wait for locks longer than this, those of several clients wait separately.
 MAX_USUAL_WAIT_NS: Final = 10_000_000
 # A job that meets lock conflicts is retried for at least this long, even if `router-timeout` is
@@ -598,7 +599,10 @@ class _Delivery(Receiver):
             self.finish(wire)
             return
         batch.has_conflicted = True
-        shared_ns = MAX_SHARED_LOCK_WAIT_ROUND_TRIPS * masters.round_trip_ns
+        shared_ns = max(
+            MAX_SHARED_LOCK_WAIT_ROUND_TRIPS * masters.round_trip_ns,
+            MAX_SHARED_LOCK_WAITS * masters.lock_wait_ns,
+        )
         timeout_ns = min(shared_ns, MAX_LOCK_WAIT_NS) if batch.is_shared else MAX_LOCK_WAIT_NS
         masters.wait_for_grant(self.message, wire, self.finish, timeout_ns)
 
