@@ -49,6 +49,7 @@ from sentrio.node.services.diagnostics.info import Information
 from sentrio.node.services.diagnostics.latency import Latency
 from sentrio.node.services.diagnostics.monitor import Monitor
 from sentrio.node.services.diagnostics.slowlog import SlowLog
+from sentrio.node.services.diagnostics.waits import WaitStatistics
 from sentrio.node.services.keys import commands, expiry_commands, sort
 from sentrio.node.services.keys.expiration import Expiration
 from sentrio.node.services.memory.commands import MemoryCommands
@@ -66,6 +67,7 @@ from sentrio.node.system.clock import Clock
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import Network
+from sentrio.node.telemetry.samples import read_node_times
 from sentrio.node.telemetry.telemetry import Telemetry
 from sentrio.node.types.hash.registration import HASH_TYPE
 from sentrio.node.types.list.registration import LIST_TYPE
@@ -167,6 +169,7 @@ def _make_components(
     latency = Latency(server)
     debugging = Debugging(server)
     telemetry = Telemetry(server, slow_log, latency)
+    telemetry.sources.append(lambda: read_node_times(server.engine.times))
     scripts = Scripts(server)
     functions = Functions(server, scripts)
 
@@ -213,6 +216,7 @@ def _make_components(
         slow_log,
         HotKeys(server),
         latency,
+        WaitStatistics(server.engine),
         debugging,
         ServerCommands(server),
         key_transfers,

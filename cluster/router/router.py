@@ -48,7 +48,9 @@ from sentrio.node.config.logins import SECRET_DIRECTIVES, find_secret
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.protocol.replies import ERROR
+from sentrio.node.services.diagnostics.request_times import BUSY_FIELD, collect_router_times
 from sentrio.node.services.tracking.commands import Tracking
+from sentrio.node.telemetry.samples import read_router_times
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -129,7 +131,14 @@ class Router(Component):
             self._subscriptions.pending,
         )
 
-        self._peers = Peers(server, dispatcher, self.discovery, self._isolation, siblings)
+        self._peers = Peers(
+            server,
+            dispatcher,
+            self.discovery,
+            self._isolation,
+            siblings,
+            self._describe_recent_times,
+        )
         add_server_handlers(handlers, broadcasting)
         clients = ClusterClients(
             handlers, dispatcher, self._peers, broadcasting, scripts, self._start
@@ -161,6 +170,7 @@ class Router(Component):
             )
             telemetry.totals.append(self._totals.collect)
             WorkerState(handlers, siblings, broadcasting, clients, self.rights.log, self._totals)
+        telemetry.sources.append(lambda: read_router_times(server.engine.times))
         config.on_change(("router-order", "router-timeout"), self._configure)
         config.on_change(
             ("masteruser", "masterauth", "requirepass", *SECRET_DIRECTIVES), self._log_in
@@ -212,8 +222,21 @@ class Router(Component):
             ("router_abandoned_pops", self.blocking.registry.abandoned_pops),
             ("router_recoveries", self.supervisor.recoveries.count),
             ("router_slow_reads", len(self.supervisor.claims.running)),
+            *collect_router_times(self.engine.times, self.engine.clock.monotonic_ns()),
             *self.coordination.patterns.collect(),
         ]
+
+    def _describe_recent_times(self) -> str:
+        """Return the recent figures of all workers as lines of INFO, or "" if there are none."""
+        times = self.engine.times
+        fields = dict(collect_router_times(times, self.engine.clock.monotonic_ns()))
+        if self._totals is not None:
+            fields[BUSY_FIELD] = self._totals.measure_busy_percent()
+        return "".join(
+            f"{name.removeprefix('router_')}:{value}\r\n"
+            for name, value in fields.items()
+            if name.startswith("router_recent_") and value not in (0, "count=0")
+        )
 
     def _reset_statistics(self, argv: list[bytes], wire: bytes) -> bytes:
         """Reset the router's own counters when the nodes have reset theirs."""

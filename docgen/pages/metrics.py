@@ -42,7 +42,7 @@ connections, and each request must arrive within ten seconds.
 
 Names, types and labels match [redis_exporter](https://github.com/oliver006/redis_exporter), so
 dashboards and alerts written for it work unchanged. The exporter itself also works with Sentrio
-nodes and sentinels.
+nodes and sentinels. Only Sentrio has the metrics of [latency and waits](#latency-and-waits).
 
 """
 

@@ -36,6 +36,7 @@ from sentrio.node.engine.command import (
 from sentrio.node.engine.command_log import CommandLog
 from sentrio.node.engine.command_table import CommandTable
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.durations import RequestTimes
 from sentrio.node.engine.guards import Guards
 from sentrio.node.engine.links import ValueLinks
 from sentrio.node.engine.meter import OVERSIZED, SizeMeter, is_oversized
@@ -112,6 +113,7 @@ class Engine:
     links           lets a module's command use the keys in other slots that its values name
     offloading      passes slow reads to forked children
     observers       callbacks for executed commands (MONITOR, SLOWLOG, client tracking)
+    times           histograms of waits, and on a router of the clients' latency
     propagation     collects the changes of commands, and appends them to `command_log`
     recorder        logs the replies to a router's writes together with their changes
     output_limits   enforces client-output-buffer-limit
@@ -157,6 +159,7 @@ class Engine:
         self.suspension = Suspension(self)
         self.offloading = Offloading(keyspace)
         self.observers = EngineObservers()
+        self.times = RequestTimes(self.observers)
         # CONFIG RESETSTAT replaces this object, so do not keep a reference to it.
         self.statistics = EngineStatistics()
         self.command_log = CommandLog()
@@ -261,6 +264,8 @@ class Engine:
         self.keyspace.statistics = KeyspaceStatistics()
         self.keyspace.trash.freed = 0
         self.output_limits.disconnections = 0
+        for histogram in self.times.list_histograms():
+            histogram.clear()
         for command in self.table.walk():
             command.reset_stats()
         for component in self.components:

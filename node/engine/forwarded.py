@@ -12,13 +12,14 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import mypyc_attr
 
+from sentrio.node.engine.command import BLOCKING, Command
+from sentrio.node.engine.durations import SLOW_NS
 from sentrio.node.engine.meter import request_size
 from sentrio.node.engine.redaction import redact_request
 from sentrio.node.protocol.replies import ERROR, split_aggregate
 from sentrio.node.protocol.resp import ARRAY, NO_REPLY, Encoded, Reply, encode
 
 if TYPE_CHECKING:
-    from sentrio.node.engine.command import Command
     from sentrio.node.engine.session import Session
 
 # The errors with which a server refuses a command before it runs (`rejected_calls`).
@@ -32,16 +33,15 @@ REJECTIONS: Final = (
 class ForwardedCall:
     """A client's command, from its arrival at a router until its reply.
 
-    - ``spent_ns``: its duration so far.
+    - ``spent_ns``: its duration so far, of which the nodes have reported ``node_ns``.
     - ``queued``: for EXEC, the commands of the transaction.
     - ``is_awaited``: a promise or a wait has taken over the duty to call :meth:`finish`.
-    - ``is_timed``: a node has reported a duration for it.
     - ``is_open``: it has yet to be counted. The requests of other routers never are.
     """
 
     __slots__ = (
-        *("session", "command", "argv", "spent_ns", "queued"),
-        *("is_awaited", "is_timed", "is_open"),
+        *("session", "command", "argv", "spent_ns", "node_ns", "queued"),
+        *("is_awaited", "is_open"),
     )
 
     def __init__(self, session: Session, command: Command, argv: list[bytes]) -> None:
@@ -49,9 +49,9 @@ class ForwardedCall:
         self.command = command
         self.argv = argv
         self.spent_ns = 0
+        self.node_ns = 0
         self.queued: list[ForwardedCall] | None = None
         self.is_awaited = False
-        self.is_timed = False
         self.is_open = not session.is_proxy
 
     def finish(self, wire: bytes, size: int) -> None:
@@ -62,6 +62,9 @@ class ForwardedCall:
         engine = session.engine
         queued = self.queued
         self.discard()
+        if command.flags & BLOCKING and session.promises is not None:
+            # The wait for data must not count as the latency of the requests behind the command.
+            session.promises.arrived_ns = engine.read_clock_ns()
         if len(wire) > 0 and wire[0] == ERROR:
             engine.statistics.count_error(wire[1:-2])
             for observer in engine.observers.forwarded_errors:
@@ -72,6 +75,10 @@ class ForwardedCall:
             command.failed += 1
         elif queued is not None:
             _finish_queued(queued, wire)
+        if self.spent_ns - self.node_ns >= SLOW_NS and queued is None:
+            engine.times.note_slow_command(
+                self.spent_ns - self.node_ns, engine.ended_ns, command.name
+            )
         meter, request = engine.meter, request_size(argv)
         reply: Encoded | None = None
         if self.spent_ns > engine.observers.slow_ns:

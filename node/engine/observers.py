@@ -67,7 +67,7 @@ class EngineObservers:
             observer(session, command, argv)
 
     def report_stall(self, event: bytes, taken_ns: int) -> None:
-        """Report that something other than a command has blocked the server, such as a fork.
+        """Report that something other than a command has delayed requests, such as a fork.
 
         ``event`` is its name in LATENCY LATEST.
         """

@@ -17,17 +17,24 @@ from typing import Final
 from mypy_extensions import mypyc_attr
 
 from sentrio.node.engine.callbacks import ClientCallback
+from sentrio.node.engine.command import READONLY, WRITE
 from sentrio.node.engine.forwarded import ForwardedCall
 from sentrio.node.engine.session import LARGE_REPLY, Session
+from sentrio.node.protocol import traits
 
 SUPPRESSED: Final = -1  # the index of a reply that the client has turned off
+# A router counts the latency of these commands with that of writes, unless they are read-only.
+MAY_WRITE: Final = traits.RUNS_SCRIPT | traits.RUNS_QUEUE | traits.PUBLISHES
 
 
 @mypyc_attr(free_list_len=1)
 class ReplyBatch:
     """Consecutive replies of one client, of which ``missing`` are still placeholders."""
 
-    __slots__ = ("promises", "replies", "missing", "size", "chunks", "first_call", "calls")
+    __slots__ = (
+        *("promises", "replies", "missing", "size", "chunks", "first_call", "calls"),
+        *("arrived_ns", "reads", "writes"),
+    )
 
     def __init__(self, promises: Promises, replies: list[bytes]) -> None:
         self.promises = promises
@@ -41,6 +48,10 @@ class ReplyBatch:
         # which needs no dictionary.
         self.first_call: ForwardedCall | None = None
         self.calls: dict[int, ForwardedCall] | None = None
+        # On a router: when the requests arrived, and how many of them count as reads and as writes.
+        self.arrived_ns = promises.arrived_ns
+        self.reads = 0
+        self.writes = 0
 
     def fulfill_chunks(self, index: int, chunks: list[bytes]) -> None:
         """Like :meth:`fulfill`, for a large reply whose chunks would take too long to join."""
@@ -63,8 +74,15 @@ class ReplyBatch:
         if call is not None:
             call.finish(wire, size)
 
-    def insert_chunks(self) -> None:
-        """Insert the remaining chunks of each split reply after its first one, before sending."""
+    def complete(self) -> None:
+        """Record the latency, and insert the remaining chunks of split replies, before sending."""
+        if self.reads or self.writes:
+            engine = self.promises.session.engine
+            now_ns = engine.read_clock_ns()
+            if self.reads:
+                engine.times.reads.add(now_ns - self.arrived_ns, now_ns, self.reads)
+            if self.writes:
+                engine.times.writes.add(now_ns - self.arrived_ns, now_ns, self.writes)
         if self.chunks is not None:
             for index in sorted(self.chunks, reverse=True):
                 self.replies[index + 1 : index + 1] = self.chunks[index]
@@ -108,6 +126,7 @@ class Promises:
         "received",
         "on_all_fulfilled",
         "call",
+        "arrived_ns",
         "batches",
         "_current",
     )
@@ -123,6 +142,8 @@ class Promises:
         # Called when `count` has become 0.
         self.on_all_fulfilled: ClientCallback[Callable[[], None]] = None
         self.call: ForwardedCall | None = None  # on a router, the command that was routed last
+        # When input last arrived, or a blocking command ended, in monotonic nanoseconds.
+        self.arrived_ns = session.engine.ended_ns
         # The batches that still lack a reply, or that follow such a batch.
         self.batches: list[ReplyBatch] = []
         # The batch whose list of replies is ``session.out``, if that list is waiting for a reply.
@@ -147,6 +168,10 @@ class Promises:
         call = self.call
         if call is not None:
             call.is_awaited = True
+            if call.command.flags & READONLY:
+                batch.reads += 1
+            elif call.command.flags & WRITE or call.command.traits & MAY_WRITE:
+                batch.writes += 1
             if not out:
                 batch.first_call = call
             elif batch.calls is None:
@@ -198,7 +223,7 @@ class Promises:
             self._current = None
             if not batches and not current.missing:
                 self.reply_size = 0
-                current.insert_chunks()
+                current.complete()
                 return
             batches.append(current)
             session.out = []
@@ -213,7 +238,7 @@ class Promises:
                 break
             ready += 1
             self.reply_size -= batch.size
-            batch.insert_chunks()
+            batch.complete()
             replies = batch.replies
             if session.out:
                 session.out += replies

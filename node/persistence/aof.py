@@ -166,6 +166,7 @@ class AppendOnlyFile(Component):
             server.log,
             lambda: child.running,
             self.engine.observers.report_stall,
+            self.engine.times,
             end,
             position,
             PositionAnnotator(position, self.engine.command_log),

@@ -39,6 +39,7 @@ from typing import Final
 
 import trio
 
+from sentrio.node.engine.durations import RequestTimes
 from sentrio.node.persistence.aof_checksums import encode_timestamp, seal_batch
 from sentrio.node.persistence.aof_position import PositionAnnotator, ReplicationPosition
 from sentrio.node.system.assertions import fatal
@@ -82,6 +83,7 @@ class AofWriter:
 
     has_child      returns whether a forked child is writing to disk, too
     report_stall   (latency event, nanoseconds): called when writing or syncing blocked the server
+    times          gets the durations of syncs, and of whatever blocked the server
     exit_process   exits immediately with the given code; a test double may return
     position       the current replication ID and offset
     on_checkpoint  (replication offset, file offset): called for a checkpoint to index
@@ -118,6 +120,7 @@ class AofWriter:
         "_log",
         "_has_child",
         "_report_stall",
+        "_times",
         "_exit_process",
         "_last_sync_ns",
         "_postponed_ns",
@@ -150,6 +153,7 @@ class AofWriter:
         log: Log,
         has_child: Callable[[], bool],
         report_stall: Callable[[bytes, int], None],
+        times: RequestTimes,
         exit_process: Callable[[int], object],
         position: ReplicationPosition,
         annotations: PositionAnnotator,
@@ -194,6 +198,7 @@ class AofWriter:
         self._log = log
         self._has_child = has_child
         self._report_stall = report_stall
+        self._times = times
         self._exit_process = exit_process
         self._position = position
         self._on_checkpoint = on_checkpoint
@@ -473,6 +478,7 @@ class AofWriter:
         ended = self._clock.monotonic_ns()
         if ended - now > 1_000_000:
             self._report_write(ended - now)
+            self._times.note_disk_wait(ended - now, ended)
         if reason is not None:
             self._fail_write(data, written, reason)
             return
@@ -611,7 +617,7 @@ class AofWriter:
                 self._exit_process(1)
                 return
             ended = self._clock.monotonic_ns()
-            self._report_stall(b"aof-fsync-always", ended - now)
+            self._report_blocking_sync(now, ended)
             self.synced = self.offset
             self._last_sync_ns = ended
             self._succeed_sync(self.mark())
@@ -629,11 +635,22 @@ class AofWriter:
             self.synced = self.offset
             self._last_sync_ns = now
 
+    def _report_blocking_sync(self, began: int, ended: int) -> None:
+        self._report_stall(b"aof-fsync-always", ended - began)
+        self._times.note_fsync(ended - began, ended)
+        self._times.note_disk_wait(ended - began, ended)
+
+    def _report_background_sync(self, began: int) -> None:
+        now = self._clock.monotonic_ns()
+        if began:  # a sync of an earlier file may have ended meanwhile, and reset the time
+            self._times.note_fsync(now - began, now)
+        self._sync_began_ns = 0
+
     def end_sync(self, error: OSError | None) -> None:
         """Take the result of a sync by ``thread``, and begin the next if one is due."""
         self._is_thread_busy = False
         self._syncing_fd = -1
-        self._sync_began_ns = 0
+        self._report_background_sync(self._sync_began_ns)
         if self._retired:
             self._wakeup.set()
         if error is None:
@@ -666,7 +683,7 @@ class AofWriter:
         if not self.buffer and self.durable != self._written:
             began = self._clock.monotonic_ns()
             self.sync_now()
-            self._report_stall(b"aof-fsync-always", self._clock.monotonic_ns() - began)
+            self._report_blocking_sync(began, self._clock.monotonic_ns())
         return not self.buffer and self.durable == self._written
 
     def finish(self) -> None:
@@ -734,14 +751,14 @@ class AofWriter:
                 self.flush()
 
     async def _sync_in_thread(self, descriptor: int, position: LogPosition) -> None:
-        self._sync_began_ns = self._clock.monotonic_ns()
+        began = self._sync_began_ns = self._clock.monotonic_ns()
         try:
             await self._files.run_in_thread(self._files.fdatasync, descriptor)
         except OSError as error:
             self._fail_sync(error)
         else:
             self._succeed_sync(position)
-        self._sync_began_ns = 0
+        self._report_background_sync(began)
 
 
 def _describe(error: OSError) -> str:

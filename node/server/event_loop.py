@@ -176,6 +176,7 @@ class EventLoop(ConnectionOwner):
         self._turn_end = 0  # when the current turn ends, in monotonic nanoseconds
         # (descriptor, events) that the poller has reported, and that have not been handled yet.
         self._ready: list[tuple[int, int]] = []
+        self._polled_ns = 0  # when the poller reported them
         # Connections whose backlog can be executed, in the order in which they are served.
         self.runnable: deque[Connection] = deque()
 
@@ -437,7 +438,8 @@ class EventLoop(ConnectionOwner):
         engine, read_handlers = self.engine, self.read_handlers
         was_lingering = self.is_lingering
         is_busy = bool(self._ready or self.pending or self.runnable)
-        if not self._ready:
+        must_poll = not self._ready
+        if must_poll:
             if read_handlers.delayed:
                 timeout_ms = min(timeout_ms, SHORT_POLL_TIMEOUT_MS)
             if was_lingering and not is_busy:
@@ -454,6 +456,9 @@ class EventLoop(ConnectionOwner):
         self._serving = True
         self.statistics.cycles += 1
         engine.begin_batch()
+        began_ns = engine.ended_ns
+        if must_poll:
+            self._polled_ns = began_ns
         if not is_busy and timeout_ms > POLL_TIMEOUT_MS:
             # The loop was allowed to sleep, so no other task needs the thread. A new turn begins
             # here, because the end of the old one would split this batch for nothing.
@@ -466,6 +471,8 @@ class EventLoop(ConnectionOwner):
             self.barriers.run()
         self.flush()
         self._serving = False
+        now_ns = engine.read_clock_ns()
+        engine.times.batches.add(now_ns - began_ns, now_ns)
         return True
 
     def _has_work(self) -> bool:
@@ -630,6 +637,7 @@ class EventLoop(ConnectionOwner):
             self._count_read(session, size)
         promises = session.promises
         if promises is not None:
+            promises.arrived_ns = self._polled_ns
             if promises.is_routed and connection.is_at_rest:
                 connection.pipeline_length = 0
             # A client without a quota is checked only after the read, so that an EOF right after a

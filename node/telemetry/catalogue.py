@@ -29,6 +29,7 @@ from sentrio.node.telemetry.fields import (
     take_max,
     take_min,
     take_oldest,
+    take_slowest,
     take_worst,
 )
 
@@ -36,6 +37,7 @@ PREFIX: Final = "redis_"
 GAUGE: Final = "gauge"
 COUNTER: Final = "counter"
 SUMMARY: Final = "summary"
+HISTOGRAM: Final = "histogram"
 MASTERS: Final = Reporter.MASTERS
 ROUTER: Final = Reporter.ROUTER
 BOTH: Final = Reporter.BOTH
@@ -922,12 +924,49 @@ ROUTING: Final[Declarations] = [
     InfoField("router_colocated_slots", add, ROUTER, is_cumulative=True),
 ]
 
+REQUEST_TIMES: Final[Declarations] = [
+    _labelled(
+        "router_request_duration_seconds",
+        HISTOGRAM,
+        "kind",
+        "Time from the arrival of a `read` or a `write` at a router until its reply.",
+    ),
+    _labelled(
+        "wait_duration_seconds",
+        HISTOGRAM,
+        "cause",
+        "Waits of requests for the node's `disk`, for its `replicas`, or for `locks`.",
+    ),
+    Metric("fsync_duration_seconds", HISTOGRAM, "Duration of the append-only file's fsyncs."),
+    _gauge(
+        "recent_busy_percent",
+        "",
+        "Share of the last five seconds that the node spent serving requests.",
+        take_max,
+    ),
+    _gauge(
+        "router_recent_busy_percent",
+        "",
+        "Share of the last five seconds that the router's busiest worker spent serving requests.",
+        take_max,
+        ROUTER,
+    ),
+    # The main process of a router has the histograms of all its workers.
+    InfoField("router_recent_latency_usec", take_first, ROUTER),
+    *(
+        InfoField(f"router_{period}{name}_usec", take_first, ROUTER)
+        for period in ("", "recent_")
+        for name in ("read_latency", "write_latency", "lock_wait", "slow_command")
+    ),
+]
+
 SECTIONS: Final = [
     ("Process", PROCESS),
     ("Clients", CLIENTS),
     ("Memory", MEMORY),
     ("Persistence", PERSISTENCE),
     ("Commands and traffic", TRAFFIC),
+    ("Latency and waits", REQUEST_TIMES),
     ("Keys", KEYSPACE),
     ("Replication", REPLICATION),
     ("Synchronous replication", SYNC_REPLICATION),
@@ -948,6 +987,7 @@ SECTION_FIELDS: Final = {
         InfoField("Latencystats", take_first, ROUTER),
         InfoField("TLS", take_first, ROUTER),
         InfoField("Router", add, ROUTER),
+        InfoField("Waits", take_slowest),
         InfoField("Keyspace", add_databases),
         InfoField("Replication", omit),
         InfoField("Cluster", omit),

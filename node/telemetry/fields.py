@@ -99,6 +99,15 @@ def take_worst(values: list[str], section: Values) -> list[str]:
     return [next((value for value in values if value != "ok"), "ok")]
 
 
+def take_slowest(values: list[str], section: Values) -> list[str]:
+    """Merge summaries of durations, whose percentiles have no sum, by their 99th percentile.
+
+    >>> take_slowest(["count=0", "count=1,p50=7,p99=7", "count=9,p50=2,p99=30"], {})
+    ['count=9,p50=2,p99=30']
+    """
+    return [max(values, key=lambda text: int(text.partition("p99=")[2].partition(",")[0] or 0))]
+
+
 def take_oldest(values: list[str], section: Values) -> list[str]:
     """Merge versions. Clients may use only the features that all servers have.
 

@@ -5,6 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from sentrio.node.engine.durations import (
+    BUCKETS,
+    TOTAL_NS,
+    DurationHistogram,
+    RequestTimes,
+    find_bucket,
+)
 from sentrio.node.engine.information import Fields
 from sentrio.node.telemetry.catalogue import BY_FIELD, METRICS
 
@@ -13,13 +20,15 @@ WORDS: Final = {"ok": 1.0, "err": 0.0, "fail": 0.0, "up": 1.0, "down": 0.0}
 # This many databases, starting at 0, are reported even if empty, so that their time series have no
 # gaps.
 ALWAYS_REPORTED: Final = 16
+# The upper bounds of the exported buckets, in microseconds: from 0.128 ms to 17 s.
+BUCKET_BOUNDS: Final = tuple(1 << power for power in range(7, 25))
 
 
 class Sample(NamedTuple):
     """A value of a metric.
 
     ``name`` is the metric's name without the prefix ``redis_``. ``suffix`` distinguishes the
-    samples of a summary (``_sum``, ``_count``).
+    samples of a summary or a histogram (``_sum``, ``_count``, ``_bucket``).
     """
 
     name: str
@@ -99,6 +108,37 @@ def read_databases(counts: Sequence[tuple[int, int, int, int]]) -> Iterator[Samp
         yield Sample("db_keys", keys, labels)
         yield Sample("db_keys_expiring", volatile, labels)
         yield Sample("db_avg_ttl_seconds", ttl / 1000, labels)
+
+
+def read_node_times(times: RequestTimes) -> Iterator[Sample]:
+    """Yield the samples of a node's histograms."""
+    yield from _read_histogram("fsync_duration_seconds", times.fsyncs, {})
+    for cause, waits in (
+        ("disk", times.disk),
+        ("replicas", times.replicas),
+        ("locks", times.locks),
+    ):
+        yield from _read_histogram("wait_duration_seconds", waits, {"cause": cause})
+
+
+def read_router_times(times: RequestTimes) -> Iterator[Sample]:
+    """Yield the samples of a router's histograms."""
+    yield from _read_histogram("wait_duration_seconds", times.locks, {"cause": "locks"})
+    for kind, histogram in (("read", times.reads), ("write", times.writes)):
+        yield from _read_histogram("router_request_duration_seconds", histogram, {"kind": kind})
+
+
+def _read_histogram(
+    name: str, histogram: DurationHistogram, labels: Mapping[str, str]
+) -> Iterator[Sample]:
+    tally = histogram.tally
+    for bound in BUCKET_BOUNDS:
+        shorter = sum(tally[: find_bucket(bound)])
+        yield Sample(name, shorter, {**labels, "le": str(bound / 1e6)}, "_bucket")
+    count = sum(tally[:BUCKETS])
+    yield Sample(name, count, {**labels, "le": "+Inf"}, "_bucket")
+    yield Sample(name, count, labels, "_count")
+    yield Sample(name, tally[TOTAL_NS] / 1e9, labels, "_sum")
 
 
 def _read_command(name: str, stats: Mapping[str, str]) -> Iterator[Sample]:

@@ -83,6 +83,7 @@ def compare(ours: Client, theirs: Client) -> None:
     own, real = read(ours), read(theirs)
     # The real servers have no modules.
     own = {name: fields for name, fields in own.items() if not name.startswith("search_")}
+    del own["Waits"]  # only in Sentrio
     late = {"Keysizes", "Threads"}  # sections of Redis 8
     if "Hotkeys" not in real:
         assert own.pop("Hotkeys") == {}  # of Redis 8.6

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from sentrio.node.telemetry.catalogue import METRICS, PREFIX
@@ -35,8 +37,8 @@ def foreign(name: str) -> bool:
 
 
 def base(name: str) -> str:
-    """Return the metric that a series belongs to, which may be part of a summary."""
-    return name.removeprefix(PREFIX).removesuffix("_sum").removesuffix("_count")
+    """Return the metric that a series belongs to, which may be part of a summary or a histogram."""
+    return re.sub("_(sum|count|bucket)$", "", name.removeprefix(PREFIX))
 
 
 def test_metrics_port_is_disabled_by_default(node: ServerProcess) -> None:

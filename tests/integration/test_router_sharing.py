@@ -114,7 +114,6 @@ def test_scripts_cannot_name_a_node(cluster: Cluster, word: str) -> None:
         "REPLCONF ACK 1",
         "SCRIPT DEBUG NO",
         "SHUTDOWN",
-        "HOTKEYS GET",
     ],
 )
 def test_commands_for_one_node_are_refused(client: Client, words: str) -> None:

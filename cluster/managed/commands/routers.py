@@ -31,6 +31,7 @@ MAX_ROUTER_SILENCE_MS: Final = 3 * ANNOUNCE_INTERVAL_SECONDS * 1000
 RETENTION_MS: Final = 10 * 60 * 1000
 # Beyond this number, the router that has been silent longest is dropped.
 MAX_ROUTERS: Final = 1_000
+MAX_TIMES_BYTES: Final = 2048  # a longer report of latencies is dropped
 
 
 class RouterRegistry(ManagedFamily):
@@ -39,8 +40,8 @@ class RouterRegistry(ManagedFamily):
     def __init__(self, engine: Engine, cluster: ManagedCluster | None) -> None:
         super().__init__(engine, cluster)
         # Maps a router's address to the time of its last announcement (in milliseconds), the ID of
-        # its connection, and its clock skew. The most recent announcement comes last.
-        self._routers: dict[bytes, tuple[int, int, int]] = {}
+        # its connection, its clock skew and its latencies. The most recent announcement comes last.
+        self._routers: dict[bytes, tuple[int, int, int, bytes]] = {}
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -58,6 +59,7 @@ class RouterRegistry(ManagedFamily):
         """Return a map for each router: `address`, `state` (`ok` or `down`) and `silent-ms`.
 
         It also has the router's `clock-skew-ms`, and `node-time-ms`, by which routers measure that.
+        `times` has the router's recent latencies and load, as lines of INFO.
         FORGET removes one router or all, until they announce themselves again.
         """
         action = argv[2].lower() if len(argv) > 2 else b""
@@ -82,7 +84,7 @@ class RouterRegistry(ManagedFamily):
         since="7.4.0",
         complexity="O(N) for N routers",
         summary="Adds a router, and lists all. Only Sentrio has this command.",
-        syntax="host port:integer [clock-skew-ms:integer]",
+        syntax="host port:integer [clock-skew-ms:integer [times]]",
         doc_flags=("syscmd",),
     )
     def announce(self, ctx: Session, argv: list[bytes]) -> Reply:
@@ -90,10 +92,11 @@ class RouterRegistry(ManagedFamily):
 
         An empty host stands for the address that the connection comes from.
         """
-        if len(argv) > 5:
+        if len(argv) > 6:
             raise ReplyError(SYNTAX_ERROR)
-        skew_ms = integer(argv[4]) if len(argv) == 5 else 0
-        self._announce(ctx, argv[2], bounded_integer(argv[3], 1, MAX_PORT), skew_ms)
+        skew_ms = integer(argv[4]) if len(argv) > 4 else 0
+        times = argv[5] if len(argv) > 5 and len(argv[5]) <= MAX_TIMES_BYTES else b""
+        self._announce(ctx, argv[2], bounded_integer(argv[3], 1, MAX_PORT), skew_ms, times)
         return self._describe_all()
 
     def list_live(self) -> list[bytes]:
@@ -106,14 +109,14 @@ class RouterRegistry(ManagedFamily):
         return any(session.principal is not self.engine.users.operator for session in sessions)
 
     def _is_live(self, address: bytes) -> bool:
-        announced_at, session_id, _ = self._routers[address]
+        announced_at, session_id, _, _ = self._routers[address]
         is_recent = self._mode.now() - announced_at <= MAX_ROUTER_SILENCE_MS
         return is_recent and session_id in self.engine.sessions
 
     def _describe_all(self) -> Reply:
         return [self._describe(address) for address in sorted(self._routers)]
 
-    def _announce(self, ctx: Session, host: bytes, port: int, skew_ms: int) -> None:
+    def _announce(self, ctx: Session, host: bytes, port: int, skew_ms: int, times: bytes) -> None:
         peer = ctx.socket.address.rpartition(b":")[0].strip(b"[]")
         if not host or (_is_loopback(host) and not _is_loopback(peer)):
             host = peer
@@ -124,15 +127,27 @@ class RouterRegistry(ManagedFamily):
             for name, entry in self._routers.items()
             if name != address and now - entry[0] < RETENTION_MS
         ]
-        self._routers = dict([*others, (address, (now, ctx.id, skew_ms))][-MAX_ROUTERS:])
+        self._routers = dict([*others, (address, (now, ctx.id, skew_ms, times))][-MAX_ROUTERS:])
 
     def _describe(self, address: bytes) -> Reply:
-        announced_at, _, skew_ms = self._routers[address]
+        announced_at, _, skew_ms, times = self._routers[address]
         silent_ms = self._mode.now() - announced_at
         state = b"ok" if self._is_live(address) else b"down"
         now_ms = int(self.engine.clock.wall() * 1000)
         clocks: list[Reply] = [b"clock-skew-ms", skew_ms, b"node-time-ms", now_ms]
-        return Map([b"address", address, b"state", state, b"silent-ms", silent_ms, *clocks])
+        return Map(
+            [
+                b"address",
+                address,
+                b"state",
+                state,
+                b"silent-ms",
+                silent_ms,
+                *clocks,
+                b"times",
+                times,
+            ]
+        )
 
 
 def _is_loopback(host: bytes) -> bool:

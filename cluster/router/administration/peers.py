@@ -7,7 +7,7 @@ main process of a router registers. The worker that gets a request asks the othe
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
@@ -39,6 +39,7 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
 from sentrio.node.config.logins import find_secret
 from sentrio.node.engine.proxies import ROUTER_NAME
+from sentrio.node.services.diagnostics.request_times import SLOW_SHARE
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -67,7 +68,10 @@ def _measure_skew_ms(sent_at: float, received_at: float, node_ms: int) -> int:
 
 
 class Peers:
-    """Announces this router, finds the other routers, and connects to servers for clients."""
+    """Announces this router, finds the other routers, and connects to servers for clients.
+
+    ``describe_times`` returns the router's recent figures, which the nodes pass on to the tools.
+    """
 
     def __init__(
         self,
@@ -76,9 +80,12 @@ class Peers:
         discovery: Discovery,
         isolation: IsolationDetector,
         siblings: Siblings | None,
+        describe_times: Callable[[], str],
     ) -> None:
         self.id_base = find_id_base(server.run_id)
         self._siblings = siblings
+        self._describe_times = describe_times
+        self._times = ""  # as of the last periodic announcement
         self._worker = siblings if isinstance(siblings, WorkerProcess) else None
         self._config = server.config
         self._log = server.log
@@ -108,11 +115,14 @@ class Peers:
         await self._discovery.known.wait()
         while self._worker is None:
             was_skewed = bool(self._skew_ms)
+            self._times = self._describe_times()
             await self.find_routers()
             if bool(self._skew_ms) != was_skewed:
                 await self.find_routers()  # tells the nodes what the first round has measured
+            # While requests are slow, the tools compare this router's figures with the nodes'.
+            interval = 1 if SLOW_SHARE in self._times else ANNOUNCE_INTERVAL_SECONDS
             # Idle nodes are awake on whole seconds anyway.
-            await trio.sleep(ANNOUNCE_INTERVAL_SECONDS - self._dispatcher.engine.clock.wall() % 1)
+            await trio.sleep(interval - self._dispatcher.engine.clock.wall() % 1)
 
     async def announce(self) -> None:
         """Register this router with all nodes now."""
@@ -223,8 +233,7 @@ class Peers:
         host = hosts[0] if hosts and WILDCARD_ADDRESSES.isdisjoint(hosts) else ""
         if not port:
             return ["CLUSTER", "ROUTERS"]
-        skew = [str(self._skew_ms)] if self._skew_ms else []
-        return ["CLUSTER", "ROUTER_ANNOUNCE", host, str(port), *skew]
+        return ["CLUSTER", "ROUTER_ANNOUNCE", host, str(port), str(self._skew_ms), self._times]
 
     def _warn_refused(self, error: ErrorReply) -> None:
         if error.code == "NOPERM" and not self._has_warned:

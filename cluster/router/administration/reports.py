@@ -28,10 +28,12 @@ from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.node.config import Scope
 from sentrio.node.config.directives import find_scope
 from sentrio.node.protocol import refusals
-from sentrio.node.protocol.resp import encode_error
+from sentrio.node.protocol.resp import encode, encode_error
+from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.services.diagnostics.hotkeys import MAX_KEYS
+from sentrio.node.services.diagnostics.latency import SPIKES_TITLE
 
 TEXT_REPORTS: Final = (
-    b"latency|doctor",
     b"latency|graph",
     b"memory|doctor",
     b"memory|malloc-stats",
@@ -41,6 +43,13 @@ INTEGER: Final = ord(":")
 DOUBLE: Final = ord(",")
 DEFAULT_LOG_COUNT: Final = 10
 MAX_LATENCY_SAMPLES: Final = 160  # per event, the same limit as on a single server
+# The numbers in HOTKEYS GET that are not summed.
+HOT_KEYS_MERGES: Final = {
+    b"tracking-active": merge_max,
+    b"sample-ratio": merge_max,
+    b"collection-start-time-unix-ms": merge_min,
+    b"collection-duration-ms": merge_max,
+}
 # The ratios in MEMORY STATS, as field name -> (dividend, divisor, factor).
 MEMORY_QUOTIENTS: Final = {
     b"dataset.percentage": (b"dataset.bytes", b"net", 100),
@@ -68,6 +77,8 @@ def list_report_merges(dispatcher: Dispatcher, info: RouterInfo) -> dict[bytes, 
         b"acl|log": merge_acl_log,
         **list_log_merges(dispatcher.engine),
         b"function|stats": lambda _, parts: merge_function_stats(parts),
+        b"hotkeys|get": lambda _, parts: merge_hot_keys(parts),
+        b"latency|doctor": lambda _, parts: merge_diagnoses(list_masters(), parts),
         b"latency|history": lambda _, parts: merge_latency_history(parts),
         b"latency|latest": lambda _, parts: merge_latency_latest(parts),
         b"memory|stats": lambda _, parts: merge_memory_stats(parts),
@@ -174,6 +185,30 @@ def merge_function_stats(parts: list[bytes]) -> bytes:
     return next(running, parts[0])
 
 
+def merge_hot_keys(parts: list[bytes]) -> bytes:
+    """Merge HOTKEYS GET: the sums of the masters' totals, and the heaviest of all their keys."""
+    reports = [report for part in parts for report in read_items(part)]
+    if not reports:
+        return parts[0]
+    values = _group(reports)
+    count = max(map(read_number, values.pop(b"count", [write_number(MAX_KEYS)])))
+    fields = {}
+    for name, each in values.items():
+        if name == b"selected-slots":
+            fields[name] = encode([[0, SLOTS - 1]], 2)
+        elif name.startswith(b"by-"):
+            items = [item for ranking in each for item in read_items(ranking)]
+            pairs = sorted(zip(items[::2], items[1::2], strict=True), key=_get_weight, reverse=True)
+            fields[name] = write_items([item for pair in pairs[:count] for item in pair])
+        else:
+            fields[name] = HOT_KEYS_MERGES.get(name, merge_sum)(each)
+    return write_items([write_pairs(fields, reports[0])])
+
+
+def _get_weight(pair: tuple[bytes, bytes]) -> int:
+    return read_number(pair[1])
+
+
 def merge_latency_latest(parts: list[bytes]) -> bytes:
     """Merge LATENCY LATEST: each event's latest spike and worst duration over all masters."""
     events: dict[bytes, list[list[bytes]]] = {}
@@ -196,10 +231,18 @@ def merge_latency_history(parts: list[bytes]) -> bytes:
     return write_items(pairs[-MAX_LATENCY_SAMPLES:])
 
 
+def merge_diagnoses(masters: Sequence[str], parts: list[bytes]) -> bytes:
+    """Merge LATENCY DOCTOR. A report of spikes always appears under its master's address."""
+    has_spikes = read_text(parts[0]).startswith(SPIKES_TITLE.encode())
+    return _label_texts(masters, parts) if has_spikes else merge_texts(masters, parts)
+
+
 def merge_texts(masters: Sequence[str], parts: list[bytes]) -> bytes:
     """Merge text reports: one copy if all are equal, or each under its master's address."""
-    if len(set(parts)) == 1:
-        return parts[0]
+    return parts[0] if len(set(parts)) == 1 else _label_texts(masters, parts)
+
+
+def _label_texts(masters: Sequence[str], parts: list[bytes]) -> bytes:
     names = masters if len(masters) == len(parts) else ["One of the masters"] * len(parts)
     texts = [
         b"# %b\n%b\n" % (name.encode(), read_text(part).rstrip(b"\n"))

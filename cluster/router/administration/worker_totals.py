@@ -26,6 +26,7 @@ from sentrio.node.engine.statistics import MAX_ERROR_CODES
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_error
+from sentrio.node.services.diagnostics.request_times import BUSY_FIELD
 from sentrio.node.services.diagnostics.slowlog import SlowLog, SlowLogEntry
 
 if TYPE_CHECKING:
@@ -43,6 +44,7 @@ class WorkerReport:
     """A worker's SUMMED_SECTIONS, and what it has counted and logged since its last report.
 
     ``commands`` has the nanoseconds, rejected calls, failed calls and histogram of each command.
+    ``times`` has the tally and the source of each of ``RequestTimes.list_histograms``.
     """
 
     id_base: int
@@ -52,6 +54,7 @@ class WorkerReport:
     logs: list[list[SlowLogEntry]]
     node_counts: NodeCounts
     patterns: PatternCounts
+    times: list[tuple[list[int], str]]
 
 
 class WorkerTotals:
@@ -131,7 +134,10 @@ class WorkerTotals:
             [list(log.entries) for log in logs],
             info.node_counts,
             patterns,
+            [(each.tally, each.source) for each in engine.times.list_histograms()],
         )
+        for histogram in engine.times.list_histograms():
+            histogram.clear()
         for command in used:
             command.reset_stats()
         for log in logs:
@@ -157,6 +163,13 @@ class WorkerTotals:
             log.adopt(entries)
         self._info.add_node_counts(report.node_counts)
         self._patterns.add_counts(report.patterns)
+        now_ns = engine.clock.monotonic_ns()
+        for histogram, counted in zip(engine.times.list_histograms(), report.times, strict=True):
+            histogram.merge(*counted, now_ns)
+
+    def measure_busy_percent(self) -> int:
+        """Return the recent load of the busiest process."""
+        return int(self._add_up()[ROUTER_SECTION][BUSY_FIELD][0])
 
     def _find_totals(self) -> Sections:
         return self._info.read_own(self._add_up())

@@ -9,6 +9,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from sentrio.cluster.router.execution.scheduler import ScheduledBatch
+from sentrio.cluster.transactions.protocol.locks import find_lock_slot
+from sentrio.node.engine.durations import SLOW_NS, RequestTimes
+
 SMOOTHING: Final = 8  # the conflict rate is a moving average over about this many transactions
 MAX_CONFLICT_RATE: Final = 0.25
 
@@ -45,3 +49,16 @@ class Contention:
     def draw_ticket(self, now_ns: int) -> int:
         """Return a ticket that is later than all known ones."""
         return now_ns + self._offset_ns + 1
+
+
+def note_holds(batch: ScheduledBatch, times: RequestTimes, now_ns: int) -> None:
+    """Record the waits of the entries that have needed the locks of a batch that is ending."""
+    slot = -1
+    if now_ns - batch.held[0].held_ns >= SLOW_NS and batch.entries:
+        wanted = batch.held[0].find_locks()
+        for lock, is_exclusive in batch.entries[0].find_locks().items():
+            if lock in wanted and (is_exclusive or wanted[lock]):
+                slot = find_lock_slot(lock)
+                break
+    for entry in batch.held:
+        times.note_lock_wait(now_ns - entry.held_ns, now_ns, slot)

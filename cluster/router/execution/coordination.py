@@ -8,6 +8,7 @@ from typing import Final
 
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.execution.batch import BatchDriver, TransactionBatch
+from sentrio.cluster.router.execution.contention import note_holds
 from sentrio.cluster.router.execution.job import Job
 from sentrio.cluster.router.execution.masters import Masters
 from sentrio.cluster.router.execution.pipeline import JobFactory, JobPipeline
@@ -117,6 +118,8 @@ class Coordination(BatchDriver):
 
     def end(self, batch: TransactionBatch, unexecuted: list[Job]) -> None:
         del self.batches[batch]
+        if batch.held:
+            note_holds(batch, self.dispatcher.engine.times, self.dispatcher.engine.ended_ns)
         self._scheduler.end(batch)
         if not batch.is_read_only:
             self.masters.contention.note_transaction(batch.has_conflicted)

@@ -62,6 +62,7 @@ class QueueEntry:
         self.size = 0
         self.state = QUEUED
         self.holds = 0  # how often it has been HELD
+        self.held_ns = 0  # when it was last HELD
 
     def refresh(self) -> None:
         """Include the requests that the client has pipelined since the last call."""
@@ -239,6 +240,7 @@ class Scheduler:
                     for lock, is_exclusive in entry.find_locks().items():
                         add_lock(batch.reserved, lock, is_exclusive)
                 entry.holds += 1
+                entry.held_ns = now_ns
                 return True
         return False
 

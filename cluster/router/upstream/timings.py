@@ -21,11 +21,11 @@ def add_timing(calls: list[ForwardedCall], wire: bytes) -> None:
     for outer in calls:
         for call in outer.queued or [outer]:
             if call.command.name == name and cut_argument(call.argv) == argument:
-                rank = 2 if call.is_timed else 3
+                rank = 2 if call.node_ns else 3
             else:
                 rank = int(argument in call.argv)
             if rank > best_rank:
                 best_rank, best = rank, [call] if call is outer else [call, outer]
     for call in best:
         call.spent_ns += duration_ns
-        call.is_timed = True
+        call.node_ns += duration_ns

@@ -50,6 +50,11 @@ def intention_lock(slot: int) -> int:
     return slot | 1 << SLOT_BITS
 
 
+def find_lock_slot(lock: int) -> int:
+    """Return the slot of a lock, or -1 for WHOLE_SHARD."""
+    return -1 if lock == WHOLE_SHARD else lock & SLOT_MASK
+
+
 def add_lock(locks: Locks, lock: int, is_exclusive: bool) -> bool:
     """Add a lock to ``locks``, or upgrade it to exclusive. Return whether ``locks`` changed."""
     count = len(locks)

@@ -10,6 +10,7 @@ from sentrio.cluster.member.slot_moves.dialer import MigrationDialer, Rejected
 from sentrio.cluster.transactions.protocol.answers import may_reply_early, plan_status_reply
 from sentrio.cluster.transactions.protocol.locks import (
     Locks,
+    find_lock_slot,
 )
 from sentrio.cluster.transactions.protocol.messages import (
     COMMIT,
@@ -323,6 +324,7 @@ class ShardTransactions(TaskComponent):
         self._note_commit_offsets()
         self._guard.resume()
         for part in self.participant.grant():
+            self._note_queue_wait(part)
             push(self.engine.sessions[part.link], b"%b%b\r\n" % (GRANTED, part.txid))
 
     def _note_commit_offsets(self) -> None:
@@ -333,6 +335,12 @@ class ShardTransactions(TaskComponent):
             if outcome.offset >= 0:
                 break
             outcome.offset = self._cluster.sync.replies.written
+
+    def _note_queue_wait(self, part: TransactionPart) -> None:
+        """Record the wait of a transaction whose turn has come. With one lock, name its slot."""
+        locks, now_ns = list(self.participant.locks.waiting[part.txid].locks), self.engine.ended_ns
+        slot = find_lock_slot(locks[0]) if len(locks) == 1 else -1
+        self.engine.times.note_lock_wait(now_ns - part.since * 1_000_000, now_ns, slot)
 
     # Periodic work.
 

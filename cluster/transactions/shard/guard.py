@@ -9,7 +9,7 @@ from typing import Final
 
 from sentrio.cluster.member.routing import Redirector
 from sentrio.cluster.member.slot_moves.grant_guard import list_requests
-from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, key_lock
+from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, find_lock_slot, key_lock
 from sentrio.cluster.transactions.protocol.messages import (
     CALLED,
     ENDING_INDEX,
@@ -411,6 +411,8 @@ class LockGuard:
             self._listings.pop(session, None)
             if isinstance(reservation.reason, _HeldLock):
                 self._locks.unreserve(reservation.reason.lock)
+                now_ns, slot = self._engine.ended_ns, find_lock_slot(reservation.reason.lock)
+                self._engine.times.note_lock_wait(now_ns - reservation.began_ns, now_ns, slot)
             self.is_due = True
 
     def resume(self) -> None:

@@ -48,6 +48,7 @@ from sentrio.node.replication.sync.protocol.commit import (
     EARLY_RENEWAL_INTERVAL_MS,
     UNLIMITED,
     CommitPoint,
+    Progress,
 )
 from sentrio.node.replication.sync.refusals import UNCONFIRMED, refuse
 from sentrio.node.server.barriers import BARRIER_COMMIT_DELAY, BARRIER_DURABILITY
@@ -74,13 +75,17 @@ class HeldReplies:
     is valid at ``time`` (see :class:`CommitPoint`).
     """
 
-    __slots__ = ("batch", "runs", "access", "offset", "time")
+    __slots__ = ("batch", "runs", "access", "offset", "time", "since_ns", "awaits_disk")
 
     def __init__(self, session: Session, offset: int, time: int) -> None:
         self.access = session.marks.combined
         self.runs = session.marks.take()
         self.offset = offset
         self.time = time
+        # For the histograms of waits: whether the replies wait for the master's own disk, or else
+        # for the replicas, and since when.
+        self.awaits_disk = False
+        self.since_ns = session.engine.read_clock_ns()
         promises = session.promises
         if promises is None:
             promises = session.promises = Promises(session)
@@ -182,11 +187,17 @@ class ReplyQueue(Confirmer):
         if not commit.covers_reply(marks.combined, offset, now):
             if not marks.combined & ACCESS_DURABLE:
                 self._request_receipts()
-            self.held.append(HeldReplies(session, offset, now))
+            self.held.append(self._hold(session, commit, offset, now))
         elif marks.combined & ACCESS_DURABLE and not self.is_durable(offset):
-            self.syncing.append(HeldReplies(session, offset, now))
+            self.syncing.append(self._hold(session, commit, offset, now))
         else:
             marks.clear()
+
+    def _hold(self, session: Session, commit: CommitPoint, offset: int, now: int) -> HeldReplies:
+        replies = HeldReplies(session, offset, now)
+        if replies.access & ACCESS_DURABLE and offset > commit.synced:
+            replies.awaits_disk = self._aof.is_syncing
+        return replies
 
     def _hold_behind_script(self, session: Session) -> None:
         engine = self._engine
@@ -200,6 +211,7 @@ class ReplyQueue(Confirmer):
         for replies in waiting:
             replies.offset = self._feed.written
             replies.time = self.now()
+            replies.since_ns = self._engine.read_clock_ns()
             self.held.append(replies)
         self.probe()
         self.release()
@@ -329,7 +341,17 @@ class ReplyQueue(Confirmer):
     def _note_disk(self) -> None:
         if self.commit is not None:
             self.commit.note_synced(self._aof.durable_offset)
+            self._end_disk_waits(self.syncing, self.commit.synced)
+            self._end_disk_waits(self.held, self.commit.synced)
             self.release()
+
+    def _end_disk_waits(self, waiting: deque[HeldReplies], synced: int) -> None:
+        for replies in waiting:
+            if replies.awaits_disk and replies.offset <= synced:
+                now_ns = self._engine.read_clock_ns()
+                self._engine.times.note_disk_wait(now_ns - replies.since_ns, now_ns)
+                replies.awaits_disk = False
+                replies.since_ns = now_ns
 
     def _request_leases(self, commit: CommitPoint) -> None:
         for replica in self._feed.online:
@@ -367,16 +389,16 @@ class ReplyQueue(Confirmer):
             self.request_sync()
         self._request_replica_sync(commit, replica, FSYNC_FRAME)
         self._request_lease(commit, replica)
-        self.release()
+        self.release(progress)
         return progress.is_required and progress.join_offset < 0
 
-    def release(self) -> None:
-        """Send the replies that are committed."""
+    def release(self, acknowledger: Progress | None = None) -> None:
+        """Send the replies that are committed, possibly thanks to a replica's acknowledgement."""
         commit = self.commit
         while self.waiters:
             self.waiters.pop().set()
         while self.syncing and self.is_durable(self.syncing[0].offset):
-            self.syncing.popleft().batch.fulfill(SUPPRESSED, b"")
+            self._send(self.syncing.popleft(), acknowledger)
         if commit is None or not self.held:
             return
         for replica in self._feed.online:
@@ -389,7 +411,25 @@ class ReplyQueue(Confirmer):
             if first.access & ACCESS_DURABLE and not self.is_durable(first.offset):
                 self.syncing.append(first)
             else:
-                first.batch.fulfill(SUPPRESSED, b"")
+                self._send(first, acknowledger)
+
+    def _send(self, replies: HeldReplies, acknowledger: Progress | None) -> None:
+        replies.batch.fulfill(SUPPRESSED, b"")
+        now_ns = self._engine.read_clock_ns()
+        waited_ns = now_ns - replies.since_ns
+        if replies.awaits_disk:
+            self._engine.times.note_disk_wait(waited_ns, now_ns)
+        else:
+            last = acknowledger or self._find_laggard()
+            address = "" if last is None else last.member.name
+            self._engine.times.note_replica_wait(waited_ns, now_ns, address)
+
+    def _find_laggard(self) -> Progress | None:
+        """Return a replica that the master no longer waits for, because it has fallen behind."""
+        for replica in self._feed.online:
+            if replica.progress is not None and replica.progress.is_lagging:
+                return replica.progress
+        return None
 
     def release_all(self) -> None:
         """Send all replies, because synchronous replication has been switched off."""

@@ -15,6 +15,7 @@ from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.proxies import serves_router
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.protocol.slots import SLOTS, find_ranges
@@ -68,6 +69,7 @@ class HotKeys(Component):
         super().__init__(server.engine)
         self._costs: KeyCosts | None = None
         self._active = False
+        self._count = 0  # the option COUNT
         self._started = 0  # Unix milliseconds
         self._duration = 0  # milliseconds from start to stop, once it is stopped
         self._end_ns = 0  # when to stop, in monotonic nanoseconds; 0: never
@@ -116,7 +118,7 @@ class HotKeys(Component):
         "hotkeys|start",
         -2,
         "admin noscript",
-        traits="single_node",
+        across_shards="live_masters",
         since="8.6.0",
         complexity="O(1)",
         summary="Starts to measure what each key costs.",
@@ -128,7 +130,7 @@ class HotKeys(Component):
         """Start measuring, and delete earlier results."""
         if self._active:
             raise ReplyError(b"ERR hotkey tracking session already in progress")
-        request = self._parse(argv)
+        request = self._parse(ctx, argv)
         self._costs = KeyCosts(
             TopKeys(request.count) if b"CPU" in request.metrics else None,
             TopKeys(request.count) if b"NET" in request.metrics else None,
@@ -143,10 +145,11 @@ class HotKeys(Component):
         self._times = process_times()
         self._spent_ns = self.engine.meter.spent_ns
         self._active = True
+        self._count = request.count
         self.engine.meter.observe(self._costs.observe, True)
         return OK
 
-    def _parse(self, argv: list[bytes]) -> HotKeysOptions:
+    def _parse(self, ctx: Session, argv: list[bytes]) -> HotKeysOptions:
         """Return the arguments of START. Raises ReplyError."""
         if len(argv) < 4 or argv[2].upper() != b"METRICS":
             raise ReplyError(b"ERR METRICS parameter is required")
@@ -178,7 +181,8 @@ class HotKeys(Component):
                 error = b"ERR SAMPLE ratio must be positive"
                 request.ratio = bounded_integer(value, 1, INT_MAX, error=error)
             elif option == b"slots":
-                if self.engine.cluster is None:
+                # A router presents the cluster as one server without slots.
+                if self.engine.cluster is None or serves_router(ctx):
                     raise ReplyError(b"ERR SLOTS parameter cannot be used in non-cluster mode")
                 if request.slots is not None:
                     raise ReplyError(b"ERR SLOTS parameter already specified")
@@ -208,7 +212,8 @@ class HotKeys(Component):
         "hotkeys|stop",
         2,
         "admin noscript",
-        traits="single_node",
+        across_shards="live_masters",
+        merge="any",
         since="8.6.0",
         complexity="O(1)",
         summary="Stops measuring what keys cost.",
@@ -225,7 +230,8 @@ class HotKeys(Component):
         "hotkeys|get",
         2,
         "admin noscript",
-        traits="single_node",
+        across_shards="live_masters",
+        traits="harmless",
         since="8.6.0",
         complexity="O(K), K being the number of keys returned",
         summary="Returns the most expensive keys.",
@@ -271,13 +277,15 @@ class HotKeys(Component):
             found += [b"by-cpu-time-us", _list(costs.time)]
         if costs.bytes is not None:
             found += [b"by-net-bytes", _list(costs.bytes)]
+        if serves_router(ctx):
+            found += [b"count", self._count]  # how many of all masters' keys the router keeps
         return [Map(found)]
 
     @GROUP.command(
         "hotkeys|reset",
         2,
         "admin noscript",
-        traits="single_node",
+        across_shards="live_masters",
         since="8.6.0",
         complexity="O(1)",
         summary="Deletes what has been measured.",

@@ -1,4 +1,4 @@
-"""The LATENCY command: events that blocked the server, and the duration of commands.
+"""The LATENCY command: events that delayed requests, and the duration of commands.
 
 The *monitor* records, for each class of event, spikes of at least ``latency-monitor-threshold``
 milliseconds: up to 160 samples, at most one a second (the worst). Behaviour follows Redis's
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.arguments import cut_at_nul, help_reply
 from sentrio.node.engine.command import FAST, Command, Group
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.observers import NEVER_NS
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Map, Reply, ReplyError, Verbatim
 from sentrio.node.services.diagnostics.sparkline import draw
@@ -65,7 +66,24 @@ ADVICE: Final[dict[bytes, str]] = {
     b"eviction-cycle": (
         "Keys are evicted because of maxmemory. Raise it, or lower maxmemory-eviction-tenacity."
     ),
+    b"aof-fsync": (
+        "The disk is slow to sync the append-only file. Check whether it is throttled, or shared "
+        "with other work."
+    ),
+    b"disk-wait": (
+        "Replies have waited for this node's disk. Transactions across shards always do, and other "
+        "writes do with appendfsync always, or without an in-sync replica."
+    ),
+    b"replica-wait": (
+        "Replies have waited for an in-sync replica. Check its processor and its network, and ask "
+        "it for LATENCY DOCTOR to check its disk."
+    ),
+    b"lock-wait": (
+        "Requests have waited for keys that transactions across shards had locked. Unless a slow "
+        "disk or replica prolongs these transactions, look for a contended key with HOTKEYS."
+    ),
 }
+SPIKES_TITLE: Final = "Latency spikes so far:"
 
 
 class LatencyEvent:
@@ -106,6 +124,7 @@ class Latency(Component):
         self.engine.observers.observe_slow(
             self._add_command, self._threshold * 1_000_000 if self._threshold else None
         )
+        self.engine.times.spike_ns = self._threshold * 1_000_000 or NEVER_NS
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -221,9 +240,14 @@ class Latency(Component):
             return Verbatim(
                 b"No latency spikes of %d milliseconds or more so far.\n" % self._threshold
             )
-        lines = ["Latency spikes so far:", ""]
+        lines = [SPIKES_TITLE, ""]
         lines += [describe(name, event) for name, event in self.events.items()]
         lines.append("")
+        times = self.engine.times
+        if b"replica-wait" in self.events and times.replicas.source:
+            lines.append(f"- The last replica to delay replies was {times.replicas.source}.")
+        if b"lock-wait" in self.events and times.locks.source:
+            lines.append(f"- The last long wait for a lock was in slot {times.locks.source}.")
         logged_from = self._config.integer("slowlog-log-slower-than")
         if logged_from < 0 or logged_from > self._threshold * 1000 > 0:
             lines.append(
