@@ -1,5 +1,5 @@
 # Alerts for Sentrio. The metrics have redis_exporter's names, so the rules also work for Redis,
-# except those about synchronous replication and the archive.
+# except those about synchronous replication, waits and the archive.
 groups:
   - name: sentrio
     rules:
@@ -92,6 +92,35 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Writes on {{ $labels.instance }} have waited for a stalled disk"
+
+      - alert: RequestsSlow
+        expr: histogram_quantile(0.99, rate(redis_router_request_duration_seconds_bucket[5m])) > 0.25
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "One {{ $labels.kind }} in 100 at {{ $labels.instance }} takes over {{ $value | humanizeDuration }}"
+          description: "`sentrio status` names the cause."
+
+      - alert: DiskSlow
+        expr: histogram_quantile(0.9, rate(redis_fsync_duration_seconds_bucket[5m])) > 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "One fsync in 10 on {{ $labels.instance }} takes over {{ $value | humanizeDuration }}"
+
+      - alert: WaitsLong
+        expr: histogram_quantile(0.9, rate(redis_wait_duration_seconds_bucket[5m])) > 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "One wait in 10 for {{ $labels.cause }} on {{ $labels.instance }} takes over {{ $value | humanizeDuration }}"
+
+      - alert: RouterOverloaded
+        expr: avg_over_time(redis_router_recent_busy_percent[5m]) > 85
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A worker of {{ $labels.instance }} is busy {{ $value | humanize }}% of the time"
 
       - alert: WatchedMasterDown
         expr: redis_sentinel_master_status == 0

@@ -50,6 +50,7 @@ x-environment: &environment
     --sync-master-name shop
     --appendonly yes
     --appendfsync ${APPENDFSYNC:-everysec}
+    --latency-monitor-threshold 50
     --maxmemory ${MAXMEMORY:-256mb}
     --maxmemory-policy ${MAXMEMORY_POLICY:-noeviction}
 

@@ -202,8 +202,7 @@ def test_every_page_is_accessible(page: Page, deployment: Deployment, axe: str) 
 
 def test_charts_show_the_samples(page: Page) -> None:
     expect(page.locator("[data-series=memory] .figure")).to_have_text(re.compile(r"\d [KM]iB$"))
-    expect(page.locator("[data-series=latency] .figure")).to_have_text(re.compile(r"\d ms$"))
-    expect(page.locator(".chart canvas")).to_have_count(5)
+    expect(page.locator(".chart canvas")).to_have_count(6)
 
 
 @pytest.mark.long

@@ -489,7 +489,9 @@ def test_down_stops_a_cluster_in_a_terminal(tmp_path: Path) -> None:
         wait_until(lambda: path.read_bytes().endswith(b"}\n"), "the document", LIMIT)
         nodes = json.loads(path.read_bytes())["nodes"]
         assert [node["metrics_port"] for node in nodes] == [metrics, metrics + 1]
-        for node in nodes:
+        router = json.loads(path.read_bytes())["router"]
+        assert router["metrics_port"] == metrics + 2
+        for node in (*nodes, router):
             place = f"http://127.0.0.1:{node['metrics_port']}/metrics"
             with urllib.request.urlopen(place) as answer:
                 assert f"redis_process_id {node['process_id']}.0\n" in answer.read().decode()

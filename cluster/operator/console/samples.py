@@ -19,14 +19,17 @@ more often while the deployment changes.
 class DeploymentSample(NamedTuple):
     """The deployment's metrics at the Unix time ``at``. A metric is None if it is unavailable.
 
-    ``requests`` (per second) and ``memory`` (bytes) are the sums over all masters. ``latency`` is
-    the slowest master's round trip in milliseconds, ``hit_rate`` the percentage of key lookups
-    since the last sample that found their key, and ``lag`` the greatest replication lag in bytes.
+    ``requests`` (per second) and ``memory`` (bytes) are the sums over all masters. ``latency`` and
+    ``latency_p99`` are the clients' median and 99th percentile at the slowest router, in
+    milliseconds. Without routers, ``latency`` is the slowest master's round trip. ``hit_rate`` is
+    the percentage of key lookups since the last sample that found their key, and ``lag`` the
+    greatest replication lag in bytes.
     """
 
     at: float
     requests: int | None
     latency: float | None
+    latency_p99: float | None
     memory: int | None
     hit_rate: float | None
     lag: int | None
@@ -47,10 +50,16 @@ class Samples:
         self._added_at, now = time.monotonic(), round(time.time(), 1)
         nodes = {node.address: node for node in survey.nodes if node.is_reachable}
         masters = [node for node in survey.masters if node.is_reachable]
+        clients = survey.latency
+        if survey.routers:
+            latency = None if clients is None else clients.p50_ms
+        else:
+            latency = max((node.round_trip_ms for node in masters), default=None)
         sample = DeploymentSample(
             now,
             requests=sum(node.ops for node in masters) if masters else None,
-            latency=max((node.round_trip_ms for node in masters), default=None),
+            latency=latency,
+            latency_p99=None if clients is None else clients.p99_ms,
             memory=sum(node.memory for node in masters) if masters else None,
             hit_rate=self._measure_hit_rate(nodes),
             lag=max((node.lag for node in nodes.values() if node.lag is not None), default=None),

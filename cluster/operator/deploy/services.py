@@ -23,6 +23,7 @@ from sentrio.cluster.operator.model.local.plan import (
     DATABASES,
     DOWN_AFTER_MS,
     FAILOVER_TIMEOUT_MS,
+    LATENCY_MONITOR_MS,
     NODE_TIMEOUT_MS,
 )
 from sentrio.cluster.operator.model.renewal import FOLLOW_VARIABLE
@@ -126,6 +127,7 @@ def _describe_node(plan: DeploymentPlan, host: Host, number: int) -> Service:
         f"sync-sentinels {' '.join(map(str, plan.sentinels))}",
         "repl-diskless-sync-delay 0",
         "appendonly yes",
+        f"latency-monitor-threshold {LATENCY_MONITOR_MS}",
         "",
         f"# The process may use {host.node_memory // MIB}mb. Buffers and snapshots need the rest.",
         f"maxmemory {plan.maxmemory // MIB}mb",

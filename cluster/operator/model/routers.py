@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 import trio
@@ -28,6 +28,7 @@ class RouterReport:
     is_up: bool
     silent: int
     clock_skew_ms: int = 0  # how far it is ahead of some node, or 0 if it agrees with all
+    times: Mapping[str, str] = field(default_factory=dict)  # its recent figures, as in INFO
 
     def as_json(self) -> dict[str, Any]:
         """Return the report for `--json`."""
@@ -109,6 +110,7 @@ async def fetch_routers(pool: NodePool, nodes: Iterable[Address]) -> list[Router
             each["state"] == "ok",
             each["silent-ms"] // 1000,
             each.get("clock-skew-ms", 0),
+            parse_info(each.get("times")),
         )
         for each in map(parse_pairs, reply)
     ]

@@ -41,6 +41,7 @@ from sentrio.cluster.operator.observer.reading import (
     read_sentinel,
 )
 from sentrio.cluster.operator.observer.sentinels import SentinelTracker
+from sentrio.cluster.operator.observer.slowdowns import explain_slowdowns
 from sentrio.cluster.operator.observer.supervised import SupervisedProcesses
 from sentrio.cluster.operator.observer.survey import (
     JOINING,
@@ -459,7 +460,11 @@ class DeploymentObserver:
         # A node that was removed from the cluster need not be started.
         commands = {address: text for address, text in commands.items() if survey.find(address)}
         return replace(
-            survey, obstacles=tuple(obstacles), predictions=predictions, start_commands=commands
+            survey,
+            obstacles=tuple(obstacles),
+            predictions=predictions,
+            start_commands=commands,
+            slowdowns=tuple(explain_slowdowns(survey)),
         )
 
     def _list_routers(self) -> list[RouterReport]:

@@ -30,6 +30,7 @@ UNRESPONSIVE_AFTER_SECONDS: Final = 1.0
 REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 SECTIONS: Final = (
     *("server", "cluster", "memory", "stats", "replication", "keyspace", "clients", "persistence"),
+    "waits",
 )
 """The INFO sections that each poll requests."""
 

@@ -20,6 +20,7 @@ from sentrio.cluster.operator.model.guarantees import (
 from sentrio.cluster.operator.model.routers import RouterReport
 from sentrio.cluster.operator.observer.probes import REFUSED, NodeProbe, ServerProbe, get_integer
 from sentrio.cluster.operator.observer.sentinels import SentinelProbe
+from sentrio.cluster.operator.observer.slowdowns import read_times
 from sentrio.cluster.operator.observer.survey import (
     CONNECTING,
     OK,
@@ -89,6 +90,8 @@ def read_node(
         hits=get_integer(info, "keyspace_hits"),
         misses=get_integer(info, "keyspace_misses"),
         round_trip_ms=round(1000 * probe.round_trip, 3),
+        times=read_times(info) if silence is None else {},
+        busy_percent=get_integer(info, "recent_busy_percent"),
         zone=info.get("availability_zone", ""),
         archive_age=int(info["archive_age_seconds"]) if "archive_age_seconds" in info else None,
         in_doubt=get_integer(cluster, "cluster_in_doubt_transactions"),
@@ -260,7 +263,12 @@ def read_sentinel(
 def read_router(report: RouterReport, is_any_up: bool, end: str) -> NodeStatus:
     """Return a router's status. A router that is down is less severe while another router is up."""
     if report.is_up and not end:
-        return NodeStatus(report.address, ServerRole.ROUTER)
+        return NodeStatus(
+            report.address,
+            ServerRole.ROUTER,
+            times=read_times(report.times),
+            busy_percent=get_integer(report.times, "recent_busy_percent"),
+        )
     return NodeStatus(
         report.address,
         ServerRole.ROUTER,

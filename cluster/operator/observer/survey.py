@@ -38,6 +38,23 @@ class Severity(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
+class RecentTimes:
+    """A summary of one of a server's histograms, for the last few seconds.
+
+    ``slow_ms`` is the mean of the slow durations, or 0 if there were none, and ``slow_percent`` the
+    share of the time during which one was in progress. ``source`` names the replica, the slot or
+    the command behind the last of them, or is empty.
+    """
+
+    count: int
+    p50_ms: float
+    p99_ms: float
+    slow_ms: float = 0.0
+    slow_percent: int = 0
+    source: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class NodeStatus:
     """The latest state and statistics of a node, a sentinel or a router.
 
@@ -53,6 +70,9 @@ class NodeStatus:
       join the set.
     - ``hits`` and ``misses`` count key lookups since the node started.
     - ``round_trip_ms`` is how long the node took to answer the last poll.
+    - ``times`` has the histograms that have counted anything recently, by their names in INFO: for
+      example `disk_wait` on a node, and `latency` on a router.
+    - ``busy_percent`` is the share of that time that the server spent serving requests.
     - ``archive_age`` is the node's `archive_age_seconds`, or None if no archiver has reported to
       it.
     - ``zone`` is the node's `availability-zone`, if it has one.
@@ -85,6 +105,8 @@ class NodeStatus:
     hits: int = 0
     misses: int = 0
     round_trip_ms: float = 0.0
+    times: Mapping[str, RecentTimes] = field(default_factory=dict, hash=False)
+    busy_percent: int = 0
     archive_age: int | None = None
     zone: str = ""
     in_doubt: int = 0
@@ -173,6 +195,7 @@ class Survey:
     is_cluster: bool = False
     warnings: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()  # consequences of settings and of unfinished changes, not faults
+    slowdowns: tuple[str, ...] = ()  # why requests are slow, which does not affect the health
     outages: tuple[str, ...] = ()  # the warnings about outages that only an operator can end
     routers: tuple[NodeStatus, ...] = ()
     obstacles: tuple[str, ...] = ()
@@ -191,6 +214,12 @@ class Survey:
         return [
             n for n in self.nodes if n.role is ServerRole.MASTER and (n.is_reachable or n.slots)
         ]
+
+    @property
+    def latency(self) -> RecentTimes | None:
+        """The clients' latency at the slowest router, or None if no router has had requests."""
+        found = [each.times["latency"] for each in self.routers if "latency" in each.times]
+        return max(found, key=lambda times: times.p99_ms, default=None)
 
     @property
     def archive_age(self) -> int | None:

@@ -39,6 +39,7 @@ from sentrio.cluster.operator.top.table import (
     choose_columns,
     draw_failover,
     draw_header,
+    draw_latency,
     draw_problem,
     draw_row,
     draw_title,
@@ -101,9 +102,11 @@ class Top(App[int]):
 
     def compose(self) -> ComposeResult:
         yield Static(id="title")
+        yield Static(id="latency")
         yield Static(id="header")
         yield SelectionList(id="nodes")
         yield Static(id="problem")
+        yield Static(id="notes")
         yield Static(id="notices")
         yield Static(id="failovers")
         yield Static(id="events")
@@ -172,7 +175,9 @@ class Top(App[int]):
         self._first("#nodes", SelectionList).show(rows)
         is_known = bool(self.survey.nodes)
         self._put("title", draw_title(self.survey, width) if is_known else Text("Starting", "bold"))
+        self._put("latency", Text("\n").join(draw_latency(self.survey)))
         self._put("problem", draw_problem(self.survey))
+        self._put("notes", Text("\n".join(self.survey.notes), "dim"))
         self._put("notices", Text("\n".join(self._notices), "yellow"))
         lines = [draw_failover(failover) for failover in self.survey.failovers[:FAILOVERS_SHOWN]]
         self._put("failovers", Text("\n").join([Text("failovers", "dim"), *lines] if lines else []))

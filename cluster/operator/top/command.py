@@ -172,6 +172,7 @@ def describe_survey(survey: Survey) -> dict[str, Any]:
         "nodes": [_describe(node) for node in survey.all()],
         "warnings": list(survey.warnings),
         "notes": list(survey.notes),
+        "slowdowns": list(survey.slowdowns),
         "archive_age": survey.archive_age,
         "failovers": [_describe_failover(failover) for failover in survey.failovers],
     }

@@ -17,7 +17,9 @@ from sentrio.cluster.operator.top.table import (
     GAP,
     STYLES,
     count,
+    describe_latency,
     draw_failover,
+    draw_slowdowns,
     draw_state,
     format_bytes,
 )
@@ -36,10 +38,12 @@ def format_summary(survey: Survey, width: int, folder_option: str = "") -> list[
     """
     health = assess(survey)
     problems = [add_option(str(problem), folder_option) for problem in health.problems]
-    lines = [_draw_headline(survey, health), Text(), *_draw_shards(survey), Text()]
+    lines = [_draw_headline(survey, health), *draw_slowdowns(survey), Text()]
+    lines += [*_draw_shards(survey), Text()]
     facts = {
         "sentinels": _draw_count(survey.sentinels),
         "routers": _draw_count(survey.routers),
+        "latency": Text(describe_latency(survey)),
         "failovers": Text("" if survey.obstacles else _describe_guarantee(survey.masters)),
         "zone": Text(
             survey.sole_zone and f"all nodes are in {survey.sole_zone}, whose loss is not covered"

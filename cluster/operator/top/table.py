@@ -12,6 +12,7 @@ from rich.text import Text
 
 from sentrio.cluster.operator.model.guarantees import ASYNCHRONOUS, DISK, MEMORY, REPLICAS
 from sentrio.cluster.operator.observer.health import assess
+from sentrio.cluster.operator.observer.slowdowns import WAITS, format_milliseconds
 from sentrio.cluster.operator.observer.survey import (
     OK,
     FailoverEvent,
@@ -29,7 +30,7 @@ BAR_WIDTH: Final = 40
 MIN_BAR_WIDTH: Final = 6
 MIN_WIDE_COLUMNS: Final = 110
 """The terminal width from which the less important statistics are shown."""
-OPTIONAL_COLUMNS: Final = ("role", "lag", "memory", "ops/s", "keys")
+OPTIONAL_COLUMNS: Final = ("longest wait", "busy", "role", "lag", "memory", "ops/s", "keys")
 """The columns that are left out if a terminal is too narrow, in this order."""
 UNITS: Final = ("", "K", "M", "G", "T", "P")
 
@@ -74,12 +75,16 @@ def choose_columns(survey: Survey, width: int) -> list[TableColumn]:
         "ops/s": TableColumn("ops/s", 7 if is_wide else 6, _draw_ops, is_number=True),
         "clients": TableColumn("clients", 7, _draw_clients, is_number=True),
         "lag": TableColumn("lag", 6 if is_wide else 5, _draw_lag, is_number=True),
+        "busy": TableColumn("busy", 4, _draw_busy, is_number=True),
+        "longest wait": TableColumn("longest wait", 14, _draw_wait),
         "state": TableColumn("state", 16 if is_wide else 14, lambda node, _: draw_state(node)),
     }
     if not is_wide:
         del columns["clients"]
         if survey.is_cluster:
             del columns["role"]
+    if not is_wide or not any(node.times for node in survey.all()):
+        del columns["busy"], columns["longest wait"]
     for name in OPTIONAL_COLUMNS:
         if sum(column.width + GAP for column in columns.values()) - GAP > width:
             columns.pop(name, None)
@@ -160,6 +165,20 @@ def _draw_lag(node: NodeStatus, _: int) -> Text:
     return _draw_number(node, "" if node.lag is None else format_bytes(node.lag))
 
 
+def _draw_busy(node: NodeStatus, _: int) -> Text:
+    is_known = node.is_reachable and node.role is not ServerRole.SENTINEL
+    return Text(f"{node.busy_percent}%" if is_known else "")
+
+
+def _draw_wait(node: NodeStatus, _: int) -> Text:
+    """Return the kind of wait with the highest 99th percentile, and that percentile."""
+    waits = [(node.times[name].p99_ms, word) for name, word in WAITS.items() if name in node.times]
+    if not waits or node.role is ServerRole.REPLICA:
+        return Text()
+    p99_ms, word = max(waits)
+    return Text.assemble((f"{word} ", "dim"), format_milliseconds(p99_ms))
+
+
 def draw_state(node: NodeStatus) -> Text:
     """Return a node's state, followed by the state's duration or the replication guarantee."""
     text = Text(node.state, STYLES[node.level])
@@ -225,6 +244,28 @@ def draw_title(survey: Survey, width: int) -> Text:
     return text
 
 
+def describe_latency(survey: Survey) -> str:
+    """Return the clients' latency and the routers' load, or "" if there were no requests."""
+    if survey.latency is None:
+        return ""
+    median, p99 = map(format_milliseconds, (survey.latency.p50_ms, survey.latency.p99_ms))
+    busy = max(router.busy_percent for router in survey.routers)
+    router = "the router" if len(survey.routers) == 1 else "the busiest router"
+    return f"median {median}, 99th percentile {p99}; {router} is {busy}% busy"
+
+
+def draw_slowdowns(survey: Survey) -> list[Text]:
+    """Return a line for each reason why requests are slow."""
+    style = STYLES[Severity.TRANSIENT]
+    return [Text(f"Requests are slow: {each}.", style) for each in survey.slowdowns]
+
+
+def draw_latency(survey: Survey) -> list[Text]:
+    """Return the lines below the title: the clients' latency, and why requests are slow."""
+    latency = describe_latency(survey)
+    return [Text.assemble(("latency ", "dim"), latency)] * bool(latency) + draw_slowdowns(survey)
+
+
 def draw_problem(survey: Survey) -> Text:
     """Return the worst problem with its remedy, or an empty text if the deployment is healthy."""
     health = assess(survey)
@@ -263,11 +304,14 @@ def draw_row(columns: Sequence[TableColumn], node: NodeStatus) -> Text:
 def format_lines(survey: Survey, width: int) -> list[Text]:
     """Return the state of all servers as lines, for output without a terminal."""
     columns = choose_columns(survey, width)
-    lines = [draw_title(survey, width), Text(), draw_header(columns)]
+    lines = [draw_title(survey, width), *draw_latency(survey), Text(), draw_header(columns)]
     lines += [draw_row(columns, node) for node in survey.all()]
     if warnings := list(map(str, assess(survey).problems)):
         lines += [Text(), Text("warnings")]
         lines += [Text(line) for text in warnings for line in textwrap.wrap(text, width)]
+    if survey.notes:
+        lines += [Text(), Text("notes")]
+        lines += [Text(line) for text in survey.notes for line in textwrap.wrap(text, width)]
     if survey.failovers:
         lines += [Text(), Text("failovers"), *map(draw_failover, survey.failovers)]
     return lines

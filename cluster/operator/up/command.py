@@ -135,7 +135,7 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     default=0,
     metavar="PORT",
     help="The port on which the first node serves metrics for Prometheus. The other nodes use the "
-    "next ones.",
+    "next ones, followed by the router.",
 )
 @click.option(
     "--router",

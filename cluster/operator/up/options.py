@@ -148,6 +148,8 @@ def make_plan(
     if not plan.port:
         plan = replace(plan, port=FIRST_PORT)
         plan = replace(plan, port=find_ports(LOOPBACK, plan.ports, min_offset=0) or FIRST_PORT)
+    if plan.metrics_port and plan.router:
+        plan = replace(plan, router_metrics_port=plan.metrics_port + plan.nodes)
     check_size(plan)
     return plan
 

@@ -100,6 +100,7 @@ class ControlHandlers:
         for process in self._supervisor.routers:
             return {
                 **_describe(process),
+                "metrics_port": plan.router_metrics_port or None,
                 "url": plan.make_url(plan.router),
                 "command": plan.router_command(self._supervisor.folder.absolute()),
             }

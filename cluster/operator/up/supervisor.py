@@ -320,8 +320,9 @@ class ClusterSupervisor:
     def _claim_ports(self, nodes: int) -> None:
         """Claim the ports that are still missing for ``nodes`` nodes. Raises Refused."""
         plan = self.plan
-        firsts = [plan.port, plan.port + BUS_PORT_OFFSET, *plan.metrics_ports[:1]]
-        ports = [first + n for first in firsts for n in range(self._claimed_nodes, nodes)]
+        numbers = range(self._claimed_nodes, nodes)
+        ports = [first + n for first in (plan.port, plan.port + BUS_PORT_OFFSET) for n in numbers]
+        ports += filter(None, map(plan.find_metrics_port, numbers))
         self._claims.enter_context(claim_ports(LOOPBACK, ports, option=""))
         self._claimed_nodes = max(self._claimed_nodes, nodes)
 

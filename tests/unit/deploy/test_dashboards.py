@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
-from sentrio.node.telemetry.catalogue import METRICS, PREFIX, SUMMARY
+from sentrio.node.telemetry.catalogue import HISTOGRAM, METRICS, PREFIX, SUMMARY, Metric
 from tests.support.checkout.installation import ROOT
 from tests.support.machines.containers import read_compose
 
@@ -36,17 +36,22 @@ def expressions() -> list[str]:
     return found
 
 
+def find_metric(name: str) -> Metric:
+    return METRICS[name.removeprefix(PREFIX).removesuffix("_bucket")]
+
+
 def test_metrics_are_exported() -> None:
     names = {name for text in expressions() for name in NAME.findall(text)}
     assert len(names) > 30
     for name in names:
-        assert name.removeprefix(PREFIX) in METRICS, name
+        metric = find_metric(name)
+        assert name.endswith("_bucket") == (metric.kind == HISTOGRAM), name
 
 
 def test_labels_are_those_of_the_metrics() -> None:
     for text in expressions():
         for name, selector in SELECTOR.findall(text):
-            metric = METRICS[name.removeprefix(PREFIX)]
+            metric = find_metric(name)
             known = {*metric.labels, *TARGET_LABELS}
             if metric.kind == SUMMARY:
                 known.add("quantile")

@@ -11,6 +11,7 @@ from markupsafe import Markup, escape
 
 from sentrio.cluster.operator.cli.replies import format_data
 from sentrio.cluster.operator.console.keyspace import KeyRef
+from sentrio.cluster.operator.observer.slowdowns import format_milliseconds
 from sentrio.node.client.address import Address
 from sentrio.node.client.progress import format_seconds
 from sentrio.node.protocol.slots import find_ranges
@@ -92,6 +93,7 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "duration": format_seconds,
     "key_url": link_key,
     "message": format_message,
+    "milliseconds": format_milliseconds,
     "number": format_number,
     "plural": format_count,
     "prefix_url": link_prefix,

@@ -10,6 +10,7 @@ from starlette.responses import Response
 from sentrio.cluster.operator.console.pages.handling import Visit, page
 from sentrio.cluster.operator.console.pages.slot_map import draw_loads, draw_slots, place_label
 from sentrio.cluster.operator.observer.health import Problem
+from sentrio.cluster.operator.observer.slowdowns import WAITS
 from sentrio.cluster.operator.observer.survey import NodeStatus, Severity, Survey
 
 BUSIEST_SLOTS: Final = 5
@@ -38,7 +39,7 @@ def group_shards(survey: Survey) -> list[ShardOverview]:
 async def show_overview(visit: Visit) -> Response:
     """Show the state of all servers, the slots, the charts and the findings of `cluster check`."""
     survey = visit.console.survey
-    context: dict[str, Any] = {"check": None, "findings": [], "loads": None}
+    context: dict[str, Any] = {"check": None, "findings": [], "loads": None, "waits": WAITS}
     if survey.is_cluster:
         situation = tuple((each.address, each.state, each.role) for each in survey.all())
         check = visit.account.reports.findings.request((situation, survey.warnings))

@@ -6,6 +6,8 @@ const HEIGHT = 72;
 
 const formatNumber = (value, digits = 0) => value.toLocaleString("en", { maximumFractionDigits: digits });
 
+const formatDuration = (ms) => `${formatNumber(ms, ms < 10 ? 1 : 0)} ms`;
+
 function formatSize(bytes) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB"];
   const power = Math.min(units.length - 1, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
@@ -17,7 +19,8 @@ function formatSize(bytes) {
 // keeps noise from filling the chart.
 const SERIES = {
   requests: [formatNumber, 100],
-  latency: [(ms) => `${formatNumber(ms, ms < 10 ? 1 : 0)} ms`, 5],
+  latency: [formatDuration, 5],
+  latency_p99: [formatDuration, 5],
   memory: [formatSize, 1],
   hit_rate: [(percent) => `${formatNumber(percent)}%`, 100],
   lag: [formatSize, 4096],

@@ -51,6 +51,8 @@ FAILOVER_TIMEOUT_MS: Final = 5 * DOWN_AFTER_MS
 """The sentinels' `failover-timeout`."""
 NODE_TIMEOUT_MS: Final = 5000
 """The nodes' `cluster-node-timeout`, in milliseconds."""
+LATENCY_MONITOR_MS: Final = 50
+"""The nodes' `latency-monitor-threshold`."""
 INSPECTED_DIRECTIVES: Final = (
     "requirepass",
     "cluster-secret",
@@ -65,6 +67,7 @@ class ClusterPlan:
     """The options of `sentrio up`.
 
     - ``metrics_port`` is 0 if the nodes serve no metrics.
+    - ``router_metrics_port`` follows the ports of the nodes that the cluster starts with, or is 0.
     - ``router`` and ``console`` are ports, or 0 if that process does not run.
     - ``archive`` is an absolute path or a URL, or empty.
     - ``directives`` are added to every node's command line. The router gets those for clients.
@@ -80,6 +83,7 @@ class ClusterPlan:
     replicas: int
     port: int
     metrics_port: int = 0
+    router_metrics_port: int = 0
     router: int = 0
     console: int = 0
     sentinels: int = SENTINELS
@@ -129,8 +133,14 @@ class ClusterPlan:
 
     @property
     def metrics_ports(self) -> list[int]:
-        """The nodes' metrics ports, or an empty list if metrics are disabled."""
-        return [self.metrics_port + n for n in range(self.nodes)] if self.metrics_port else []
+        """The metrics ports of the nodes and then the router, or [] if metrics are disabled."""
+        ports = [*map(self.find_metrics_port, range(self.nodes)), self.router_metrics_port]
+        return list(filter(None, ports))
+
+    def find_metrics_port(self, number: int) -> int:
+        """Return the metrics port of a node, counted from 0, or 0 if metrics are disabled."""
+        port = self.metrics_port and self.metrics_port + number
+        return port + 1 if 0 < self.router_metrics_port <= port else port
 
     @property
     def password(self) -> str:
@@ -192,7 +202,7 @@ class ClusterPlan:
 
     def node_words(self, address: Address) -> list[str]:
         """Return the command line of one node."""
-        metrics = self.metrics_port + address.port - self.port
+        metrics = self.find_metrics_port(address.port - self.port)
         return [
             *NODE_COMMAND,
             *("--bind", address.host),
@@ -203,6 +213,7 @@ class ClusterPlan:
             *("--cluster-require-full-coverage", "no"),
             # Start a full sync at once, without waiting for more replicas to connect.
             *("--appendonly", "yes", "--repl-diskless-sync-delay", "0"),
+            *("--latency-monitor-threshold", str(LATENCY_MONITOR_MS)),
             *(("--metrics-port", str(metrics)) if self.metrics_port else ()),
             *(("--requirepass", self.secret) if self.secret else ()),
             *self.secret_words,
@@ -258,6 +269,11 @@ class ClusterPlan:
             *self.secret_words,
             *("--databases", str(config.integer("cluster-databases"))),
             *list_router_words(config),
+            *(
+                ("--metrics-port", str(self.router_metrics_port))
+                if self.router_metrics_port
+                else ()
+            ),
             *self._port_words(self.router),
         ]
 

@@ -58,6 +58,9 @@ spec:
                 {{- if not (hasKey $.Values.nodes.config "appendonly") }}
                 --appendonly yes
                 {{- end }}
+                {{- if not (hasKey $.Values.nodes.config "latency-monitor-threshold") }}
+                --latency-monitor-threshold 50
+                {{- end }}
                 --shutdown-on-sigterm failover
                 --shutdown-timeout {{ div (mul 3 $.Values.nodes.terminationGracePeriodSeconds) 4 }}
                 --cluster-enabled yes
