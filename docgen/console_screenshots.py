@@ -1,7 +1,8 @@
 """Takes the pictures in `docs/images/console/`: `python -m docgen.console_screenshots [FOLDER]`.
 
 Starts `sentrio up`, runs the sample shop, and causes three failovers. Given a folder, it saves all
-pages there instead, in both colour schemes and on a phone, for a review of the design.
+pages there instead, in both colour schemes and on a phone, for a review of the design. The picture
+of slow requests comes from a second cluster, whose disks are slow.
 """
 
 from __future__ import annotations
@@ -13,14 +14,17 @@ from pathlib import Path
 from typing import Final
 
 import redis
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Browser, Page, expect
 
+from bench.slow_disk import delay_fsyncs
 from tests.support.operator.consoles import running_browser, running_up
 
 IMAGES: Final = Path(__file__).resolve().parents[1] / "docs/images/console"
 WIDTH: Final = 1280
 CHART_MS: Final = 60_000
 """How long the charts take to fill."""
+SLOW_FSYNC_MS: Final = 300
+SLOW_HEIGHT: Final = 800
 # The pages of the docs, with their heights.
 PUBLISHED: Final = {"overview": 890, "failovers": 640, "keys": 560, "playground": 840}
 PAGES: Final = {
@@ -80,13 +84,37 @@ def visit(page: Page, name: str) -> None:
         expect(figure).not_to_have_text("–")
 
 
+def show_slow_disks(browser: Browser) -> None:
+    """Take the picture of the overview while writes across shards wait for slow disks."""
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        delay_fsyncs(SLOW_FSYNC_MS),
+        running_up(Path(folder), "--router-colocation", "no") as cluster,
+        redis.Redis.from_url(cluster["router"]["url"]) as client,
+    ):
+        page = browser.new_page(base_url=cluster["console"])
+        page.set_viewport_size({"width": WIDTH, "height": SLOW_HEIGHT})
+        page.goto("/")
+        for number in range(CHART_MS // SLOW_FSYNC_MS):
+            for _ in range(10):
+                client.incr(f"views:{number}")
+                client.get(f"session:{number}")
+            client.mset({"a": number, "b": number, "c": number})
+        expect(page.locator("#summary")).to_contain_text("Requests are slow")
+        page.screenshot(path=IMAGES / "slow.png")
+
+
 def main(review: str = "") -> None:
     """Take the pictures."""
     expect.set_options(timeout=30_000)
+    chromium = shutil.which("chromium") or sys.exit("Install chromium.")
+    if not review:
+        with running_browser(chromium) as browser:
+            show_slow_disks(browser)
     with (
         tempfile.TemporaryDirectory() as folder,
         running_up(Path(folder), "--cluster-slot-stats-enabled", "yes") as cluster,
-        running_browser(shutil.which("chromium") or sys.exit("Install chromium.")) as browser,
+        running_browser(chromium) as browser,
     ):
         page = browser.new_page(base_url=cluster["console"])
         play(page)
