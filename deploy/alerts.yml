@@ -116,7 +116,7 @@ groups:
           summary: "One wait in 10 for {{ $labels.cause }} on {{ $labels.instance }} takes over {{ $value | humanizeDuration }}"
 
       - alert: RouterOverloaded
-        expr: avg_over_time(redis_router_recent_busy_percent[5m]) > 85
+        expr: avg_over_time(redis_router_recent_busy_percent[5m]) > 75
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -17,7 +17,8 @@ from sentrio.node.engine.durations import SLOW_NS
 SLOW_MS: Final = SLOW_NS / 1e6
 MIN_SLOW_PERCENT: Final = 10  # of the time, so that a brief hiccup is not reported
 MIN_SAMPLES: Final = 3  # for a median to count
-OVERLOADED_PERCENT: Final = 85
+OVERLOADED_PERCENT: Final = 75
+LOADED_PERCENT: Final = 50
 # A server that is always busy is not to blame while the clients' 99th percentile is below this.
 MIN_OVERLOADED_MS: Final = 20
 # The names of a node's waits in INFO, and for the operator.
@@ -81,7 +82,18 @@ def explain_slowdowns(survey: Survey) -> list[str]:
         # A router's script explains its load, but not that other requests need the script's keys.
         overloads = [] if scripts else list(_find_overloads(survey))
         kinds.append(overloads or list(_find_locks(masters, routers)))
-    return [_describe(found) for found in kinds if found]
+    return [_describe(found) for found in kinds if found] or _describe_shared_load(survey)
+
+
+def _describe_shared_load(survey: Survey) -> list[str]:
+    """Explain a slow median that no single server causes, as when they wait for each other."""
+    if survey.latency is None or survey.latency.p50_ms < SLOW_MS:
+        return []
+    servers = [each for each in (*survey.routers, *survey.masters) if each.is_reachable]
+    busiest = max(servers, key=lambda each: each.busy_percent)
+    if busiest.busy_percent < LOADED_PERCENT:
+        return []
+    return [f"the load is high, and {_name(busiest)} is the busiest at {busiest.busy_percent}%"]
 
 
 def _describe(found: Sequence[_Slowdown]) -> str:

@@ -93,6 +93,14 @@ def test_a_busy_router_is_blamed_only_while_its_clients_wait() -> None:
     ]
 
 
+def test_a_high_load_explains_slow_requests_if_nothing_else_does() -> None:
+    assert explain_slowdowns(make_survey({}, {}, {"latency": SLOW}, 10)) == []
+    assert explain_slowdowns(make_survey({}, {}, {"latency": HICCUP}, 60)) == []
+    assert explain_slowdowns(make_survey({}, {}, {"latency": SLOW}, 60)) == [
+        "the load is high, and the router db:3 is the busiest at 60%"
+    ]
+
+
 def test_the_cause_appears_below_the_verdict_and_does_not_change_it() -> None:
     quiet = make_survey({"fsync": SLOW, "disk_wait": SLOW}, {}, {"latency": SLOW})
     survey = replace(quiet, slowdowns=tuple(explain_slowdowns(quiet)), notes=("This is a cache.",))
