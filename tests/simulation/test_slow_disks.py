@@ -131,6 +131,27 @@ def test_a_read_does_not_wait_for_a_lock_that_another_in_its_batch_needs() -> No
     play(scenario, 0.15, 2)
 
 
+def test_a_script_for_which_its_batch_has_no_time_goes_first_in_the_next() -> None:
+    """Each script needs so many round trips that a batch takes only two or three."""
+    step = "redis.call('SET', KEYS[2], redis.call('INCR', KEYS[1])+redis.call('INCR', KEYS[2])%7)"
+    script = f"for _ = 1, 12 do {step} end"
+
+    async def scenario(scene: Scene, _shop: Checkouts) -> None:
+        async def run(number: int) -> None:
+            with scene.connect() as client:
+                while sum(counts) < 3 * len(counts):
+                    await client.call("EVAL", script, 2, "a", "b")
+                    counts[number] += 1
+
+        counts = [0] * 8
+        async with trio.open_nursery() as nursery:
+            for number in range(len(counts)):
+                nursery.start_soon(run, number)
+        assert max(counts) - min(counts) <= 3
+
+    play(scenario, 0.001)
+
+
 def test_readers_without_a_pause_do_not_starve_the_buyers() -> None:
     async def scenario(_scene: Scene, shop: Checkouts) -> None:
         async with shop.running(), trio.open_nursery() as nursery:

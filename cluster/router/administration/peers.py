@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
@@ -85,6 +86,9 @@ class Peers:
         self.id_base = find_id_base(server.run_id)
         self._siblings = siblings
         self._describe_times = describe_times
+        # The nodes that take those figures. One of an earlier version would refuse the whole
+        # request.
+        self._takers: set[UpstreamNode] = set()
         self._times = ""  # as of the last periodic announcement
         self._worker = siblings if isinstance(siblings, WorkerProcess) else None
         self._config = server.config
@@ -197,11 +201,16 @@ class Peers:
         async def announce(node: UpstreamNode) -> None:
             sent_at = clock.wall()
             with contextlib.suppress(Unreachable):
-                reply = await self._discovery.call_verified(node, self._make_announcement)
+                reply = await self._discovery.call_verified(
+                    node, partial(self._make_announcement, node)
+                )
                 if isinstance(reply, ErrorReply):
                     self._warn_refused(reply)
+                    self._takers.discard(node)  # it may have been downgraded
                     return
                 routers = list(map(parse_pairs, reply))
+                if routers and "times" in routers[0]:
+                    self._takers.add(node)
                 if routers and (node_ms := routers[0].get("node-time-ms")):
                     skews_ms.append(_measure_skew_ms(sent_at, clock.wall(), node_ms))
                 self.has_others = sum(each["state"] == "ok" for each in routers) > 1
@@ -214,17 +223,19 @@ class Peers:
         async with trio.open_nursery() as nursery:
             for node in found:
                 nursery.start_soon(announce, node)
+        self._takers.intersection_update(found)
         self._skew_ms = max(skews_ms, key=abs)
         # Use the longest list. Merging the lists could count a router twice, because two nodes may
         # see it at different addresses.
         addresses = max(found.values(), key=len, default=[])
         return [address for address in addresses if address not in self._own_addresses]
 
-    def _make_announcement(self) -> list[str]:
-        is_available = self._is_announcing and not self._isolation.is_cut_off
-        return self._describe_address() if is_available else ["CLUSTER", "ROUTERS"]
+    def _make_announcement(self, node: UpstreamNode) -> list[str]:
+        if not self._is_announcing or self._isolation.is_cut_off:
+            return ["CLUSTER", "ROUTERS"]
+        return self._describe_address(*[self._times] * (node in self._takers))
 
-    def _describe_address(self) -> list[str]:
+    def _describe_address(self, *times: str) -> list[str]:
         config = self._config
         # Prefer the TLS port if `tls-cluster` is set, and the plain port otherwise.
         names = ("tls-port", "port") if config.boolean("tls-cluster") else ("port", "tls-port")
@@ -233,7 +244,7 @@ class Peers:
         host = hosts[0] if hosts and WILDCARD_ADDRESSES.isdisjoint(hosts) else ""
         if not port:
             return ["CLUSTER", "ROUTERS"]
-        return ["CLUSTER", "ROUTER_ANNOUNCE", host, str(port), str(self._skew_ms), self._times]
+        return ["CLUSTER", "ROUTER_ANNOUNCE", host, str(port), str(self._skew_ms), *times]
 
     def _warn_refused(self, error: ErrorReply) -> None:
         if error.code == "NOPERM" and not self._has_warned:

@@ -127,8 +127,11 @@ class Coordination(BatchDriver):
         for at in range(executed):
             self.executed += 1 + len(batch.jobs[at].followers)
         self.committed += executed > 0
+        queued = self._scheduler.count_queued()
         for job in unexecuted:
             self._restart(job, may_share=executed > 0)
+        # At the end of the queue, these jobs would be left out of the next batch too.
+        self._scheduler.prefer_newest(self._scheduler.count_queued() - queued)
 
     def _distribute(self, request: Request) -> None:
         self._enqueue(self._factory.make(request))

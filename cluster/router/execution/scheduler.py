@@ -14,7 +14,8 @@ or else the set of shards that it needs. The rules:
    of its kind are running. Under load, each kind thus has one batch at a time.
 5. **No entry starves.** Entries that have waited for a batch return to the front of the queue, the
    held ones first. An entry that has been held is never throttled. If it is held again, it reserves
-   its locks, so that later entries wait behind it.
+   its locks, so that later entries wait behind it. Before all these come the entries for which a
+   batch had no time left.
 6. **The wait for a stuck batch is bounded.** A batch throttles for MAX_THROTTLE_ROUND_TRIPS, and
    holds for MAX_HOLD_NS. After that, the shards' lock queues decide.
 
@@ -149,6 +150,17 @@ class Scheduler:
     def add(self, entry: QueueEntry) -> None:
         """Queue a new entry."""
         self._queue.append(entry)
+
+    def count_queued(self) -> int:
+        """Return how many entries are QUEUED."""
+        return len(self._queue)
+
+    def prefer_newest(self, count: int) -> None:
+        """Let the last ``count`` entries go first, as if they had been held."""
+        for _ in range(count):
+            entry = self._queue.pop()
+            entry.holds += 1
+            self._queue.appendleft(entry)
 
     def try_to_hold(self, entry: QueueEntry, now_ns: int) -> bool:
         """Hold an entry if it needs a running batch's locks. Return whether it is now HELD."""

@@ -100,12 +100,12 @@ class _Turn:
     ``locks`` has each lock that the request has met, and all of them are reserved.
     """
 
-    __slots__ = ("reason", "serial", "heard_ns", "locks", "is_called")
+    __slots__ = ("reason", "serial", "began_ns", "heard_ns", "locks", "is_called")
 
-    def __init__(self, reason: _Reason, serial: int) -> None:
+    def __init__(self, reason: _Reason, serial: int, now_ns: int) -> None:
         self.reason = reason
         self.serial = serial  # the participant's, when the turn began
-        self.heard_ns = 0
+        self.began_ns = self.heard_ns = now_ns
         self.locks: list[int] = []
         self.is_called = False  # the router has been told to resend the request
 
@@ -411,9 +411,12 @@ class LockGuard:
             self._listings.pop(session, None)
             if isinstance(reservation.reason, _HeldLock):
                 self._locks.unreserve(reservation.reason.lock)
-                now_ns, slot = self._engine.ended_ns, find_lock_slot(reservation.reason.lock)
-                self._engine.times.note_lock_wait(now_ns - reservation.began_ns, now_ns, slot)
+                self._note_wait(reservation.reason.lock, reservation.began_ns)
             self.is_due = True
+
+    def _note_wait(self, lock: int, began_ns: int) -> None:
+        now_ns = self._engine.ended_ns
+        self._engine.times.note_lock_wait(now_ns - began_ns, now_ns, find_lock_slot(lock))
 
     def resume(self) -> None:
         """Retry the requests whose locks have been released.
@@ -463,7 +466,7 @@ class LockGuard:
             return
         turn = self.turns.get(name)
         if turn is None:
-            turn = self.turns[name] = _Turn(reason, self._participant.serial)
+            turn = self.turns[name] = _Turn(reason, self._participant.serial, now_ns)
             for each, _ in list_requests(session, command, argv):
                 if each.traits & traits.SNAPSHOT:
                     self._listings[turn] = turn.serial
@@ -488,6 +491,8 @@ class LockGuard:
             self._listings.pop(turn, None)
             for lock in turn.locks:
                 self._locks.unreserve(lock)
+            if turn.locks:
+                self._note_wait(turn.locks[-1], turn.began_ns)
             self.is_due = True
 
     def disconnect(self, session: Session) -> None:
