@@ -22,7 +22,7 @@ from sentrio.testing import (
     wait_until,
 )
 from sentrio.testing.access import Access
-from tests.support.checkout.users import PASSWORD, RIGHTS, define
+from tests.support.checkout.users import ON_SENTINELS, PASSWORD, RIGHTS, define
 from tests.support.clients.wire import OK, Client, info, log_in
 from tests.support.deployments.clusters import make_managed_cluster
 from tests.support.deployments.sentinels import NAME, QUICK, start_monitored
@@ -91,6 +91,26 @@ def test_documented_node_user_suffices_at_sentinels() -> None:
         with ServerProcess(NODE, "--appendonly", "yes", *words) as master:
             wait_until(lambda: master.info()["sync_state"] == "serving", "the first record")
         assert sentinel.call("ACL", "LOG") == []
+
+
+def test_the_viewer_suffices_at_a_sentinel_with_users_of_its_own() -> None:
+    def grant(rights: list[str]) -> tuple[str, ...]:
+        return "--requirepass", PASSWORD, "--user", "viewer", *rights
+
+    with ExitStack() as stack:
+        guarded = start_monitored(
+            stack,
+            ["ours"],
+            ["ours"],
+            statements=(f"auth-pass {NAME} {PASSWORD}",),
+            directives=grant(RIGHTS["viewer"]),
+            password=PASSWORD,
+            sentinel_directives=grant(ON_SENTINELS["viewer"]),
+        )
+        (sentinel,) = guarded.sentinels
+        assert '"monitored": 1' in run("top", sentinel.endpoint, "--json", "--user", "viewer")
+        with log_in(sentinel) as client:
+            assert read_denials(client) == []
 
 
 def run(*words: str) -> str:
