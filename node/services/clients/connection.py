@@ -185,11 +185,8 @@ class Connections(Component):
         # Logging in with the cluster secret makes a client the operator user. But without
         # `protected-control`, a secret that equals `requirepass` logs in as the default user.
         # It stays an ordinary password after `requirepass` has changed, and so is revoked.
-        self._ordinary = [
-            each
-            for each in secrets
-            if each in (*self._ordinary, config.raw_bytes("requirepass")) and not is_protected
-        ]
+        passwords = [] if is_protected else [*self._ordinary, config.raw_bytes("requirepass")]
+        self._ordinary = [each for each in secrets if each in passwords]
         self._users.set_secrets([each for each in secrets if each and each not in self._ordinary])
         level = self._level if find_secret(config) else NOTHING_RESERVED
         self._users.reserved_from = CONTROL if is_protected else level
