@@ -52,6 +52,7 @@ MODULES: Final = PUBLISHED | {
     "scripts": "bench.scripts",
     "search": "bench.search",
     "search-text": "bench.search_text",
+    "search-growth": "bench.search_growth",
     "shop-baseline": "bench.shop.baseline",
     "sick-replica": "bench.sick_replica",
     "stalls": "bench.stalls",

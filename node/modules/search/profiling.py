@@ -21,9 +21,9 @@ from sentrio.node.modules.search.profiles import (
     make_budget,
     make_profile,
 )
-from sentrio.node.modules.search.searching.command import search_cluster
+from sentrio.node.modules.search.searching.command import add_statistics, resolve
 from sentrio.node.modules.search.searching.hits import Page
-from sentrio.node.modules.search.searching.page import find_page
+from sentrio.node.modules.search.searching.page import find_page, merge_pages
 from sentrio.node.modules.search.searching.reply import format_page
 from sentrio.node.modules.search.searching.request import SearchRequest, parse_request
 
@@ -78,7 +78,7 @@ async def _search(ctx: Context, name: bytes, args: Arguments) -> tuple[Any, Prof
     profiles = Profiles([])
     budget = make_budget(ctx, request.options, is_profiled=True)
 
-    async def gather_pages(ctx: Context, request: SearchRequest) -> list[Page]:
+    async def gather_pages() -> list[Page]:
         replies = await ctx.gather(shard_functions.PROFILE_SEARCH_SHARD, msgpack.encode(request))
         parts = [msgpack.decode(reply, type=tuple[Page, Profile]) for reply in replies]
         profiles.shards = [each for _, each in parts]
@@ -86,11 +86,15 @@ async def _search(ctx: Context, name: bytes, args: Arguments) -> tuple[Any, Prof
         return [page for page, _ in parts]
 
     if ctx.is_sharded:
-        page = await search_cluster(ctx, request, gather_pages)
+        query, is_scored = resolve(ctx, request)
+        if is_scored:
+            await add_statistics(ctx, request)
+        # Even a late page takes a single round, because a shard's profile describes one round.
+        page = merge_pages(await gather_pages(), query, request)
         budget.end_stage(b"Sorter", len(page.hits))
         profiles.coordinator = make_profile(budget)
     else:
-        (page,) = await gather_pages(ctx, request)
+        (page,) = await gather_pages()
     return format_page(page, request, ctx.protocol), profiles
 
 

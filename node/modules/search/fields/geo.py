@@ -38,7 +38,7 @@ class GeoIndex(FieldIndex):
     def put(self, doc: int, values: list[Any]) -> None:
         points = [_parse_point(require_string(value)) for value in values]
         self._longitudes.put(doc, points[0][0] if points else 0)
-        self._latitudes.put(doc, [points[0][1]] if points else [])
+        self._latitudes.put(doc, [latitude for _, latitude in points])
         extras = points[1:]
         self._extra_count += len(extras) - len(self._extras.pop(doc, ()))
         if extras:
@@ -50,15 +50,24 @@ class GeoIndex(FieldIndex):
         """Return the documents in ``within`` that have a point inside a circle."""
         reach = degrees(meters / EARTH_RADIUS_METERS)
         ids = to_ids(self._latitudes.find(center[1] - reach, center[1] + reach, within, budget))
-        budget.charge(DISTANCE_NS * len(ids) + LIST_NS * self._extra_count)
+        budget.charge(DISTANCE_NS * len(ids))
         distances = _measure(center, self._longitudes.take(ids), self._latitudes.column.take(ids))
         found = to_bitmap(ids[distances <= meters])
         if self._extras:
-            rows = [(doc, *point) for doc, points in self._extras.items() for point in points]
-            docs, longitudes, latitudes = np.array(rows).T
-            is_near = _measure(center, longitudes, latitudes) <= meters
-            found |= to_bitmap(docs[is_near].astype(np.uint32)) & within
+            found |= self._find_extras(center, meters, ids.tolist(), budget)
         return found
+
+    def _find_extras(
+        self, center: tuple[float, float], meters: float, candidates: list[int], budget: Budget
+    ) -> BitMap:
+        """Return the candidates that have a point inside a circle after their first point."""
+        rows: list[tuple[int, float, float]] = []
+        for doc in candidates:
+            points = self._extras.get(doc, [])
+            budget.charge(LIST_NS * (1 + len(points)))
+            rows += [(doc, longitude, latitude) for longitude, latitude in points]
+        docs, longitudes, latitudes = np.array(rows).reshape(-1, 3).T
+        return to_bitmap(docs[_measure(center, longitudes, latitudes) <= meters].astype(np.uint32))
 
     def list_containers(self) -> list[Container]:
         return [self._extras]

@@ -23,6 +23,7 @@ import numpy as np
 from librt.vecs import extend, vec
 from mypy_extensions import i32
 from pyroaring import BitMap
+from sortedcontainers import SortedList
 
 from sentrio.node.module_api import parse_float
 from sentrio.node.modules.search.budget import Budget
@@ -41,9 +42,11 @@ FEW_DOCS = 2048
 COMPARED_FRACTION: Final = 1 / 256
 SPARSE_FRACTION: Final = 1 / 16  # below this density, a Roaring bitmap consists of arrays
 COMPARE_NS: Final = 20
-LIST_NS: Final = 1000
+LIST_NS: Final = 300
+MAX_DOC_ID: Final = 2**32 - 1
 BINNED_DOC_BYTES: Final = 4
 EXTRA_VALUE_BYTES: Final = 100
+PAIR_BYTES: Final = 70
 
 
 class NumericIndex(FieldIndex):
@@ -64,19 +67,27 @@ class NumericIndex(FieldIndex):
         self._count = 0  # the number of documents in all bins
         # The values after the first, for each document whose field is a JSON array.
         self._extras: dict[int, list[float]] = {}
-        self._extra_count = 0
+        self._extra_pairs: SortedList[tuple[float, int]] = SortedList()  # the same as (value, doc)
 
     def put(self, doc: int, values: list[Any]) -> None:
         numbers = [_to_number(value) for value in values]
-        self._extra_count -= len(self._extras.pop(doc, ()))
-        if len(numbers) > 1:
-            self._extras[doc] = numbers[1:]
-            self._extra_count += len(numbers) - 1
+        if len(numbers) > 1 or doc in self._extras:
+            self._put_extras(doc, numbers[1:])
         value = numbers[0] if numbers else nan
         before, after = self._find_bin(self.column.get(doc)), self._find_bin(value)
         self.column.put(doc, value)
         if before != after:
             self._move(doc, before, after)
+
+    def _put_extras(self, doc: int, numbers: list[float]) -> None:
+        old = self._extras.pop(doc, [])
+        if numbers:
+            self._extras[doc] = numbers
+        if numbers != old:
+            for number in old:
+                self._extra_pairs.remove((number, doc))
+            for number in numbers:
+                self._extra_pairs.add((number, doc))
 
     def _find_bin(self, value: float) -> int:
         """Return the position of a value's bin, or the position after the last bin for NaN."""
@@ -161,9 +172,29 @@ class NumericIndex(FieldIndex):
             first, stop = self._find_inner_bins(low, high)
             found = self._unite_bins(first, stop) & within
             found |= to_bitmap(self._compare_ends(low, high, first, stop, within, budget))
-        budget.charge(LIST_NS * self._extra_count)
-        for doc, extras in self._extras.items():
-            if doc in within and any(low <= value <= high for value in extras):
+        if self._extras:
+            found |= self._find_extras(low, high, within, budget)
+        return found
+
+    def _find_extras(self, low: float, high: float, within: BitMap, budget: Budget) -> BitMap:
+        """Return the documents that have a value in an interval after their first value."""
+        found = BitMap()
+        steps = len(within)
+        for _, doc in self._extra_pairs.irange((low, -1), (high, MAX_DOC_ID)):
+            if not steps:
+                # The interval has more values than there are candidates.
+                return self._compare_extras(low, high, within, budget)
+            budget.charge(LIST_NS)
+            found.add(doc)
+            steps -= 1
+        return found & within
+
+    def _compare_extras(self, low: float, high: float, docs: BitMap, budget: Budget) -> BitMap:
+        found = BitMap()
+        for doc in docs:
+            numbers = self._extras.get(doc, [])
+            budget.charge(LIST_NS + COMPARE_NS * len(numbers))
+            if any(low <= number <= high for number in numbers):
                 found.add(doc)
         return found
 
@@ -264,12 +295,13 @@ class NumericIndex(FieldIndex):
         return docs
 
     def list_containers(self) -> list[Container]:
-        return [self._extras]
+        return [self._extras, self._extra_pairs]
 
     @property
     def memory(self) -> int:
         bitmaps = self._count * BINNED_DOC_BYTES + self._count * len(self._marks) // 8
-        return self.column.memory + bitmaps + EXTRA_VALUE_BYTES * self._extra_count
+        extras = (EXTRA_VALUE_BYTES + PAIR_BYTES) * len(self._extra_pairs)
+        return self.column.memory + bitmaps + extras
 
 
 def _to_number(value: Any) -> float:

@@ -10,14 +10,18 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 from pyroaring import BitMap
+from sortedcontainers import SortedList
 
+from sentrio.node.modules.search.budget import Budget
 from sentrio.node.modules.search.fields.base import Container
 from sentrio.node.modules.search.fields.columns import Floats, Ids, to_ids
 
 TERM_BYTES: Final = 80  # the overhead of a term: a dict entry and the key's object header
 BITMAP_BYTES: Final = 200
 RECORD_BYTES: Final = 3
+ORDER_BYTES: Final = 10  # a term's place in a SortedList
 TERMS_PER_STEP: Final = 256
+LIST_NS: Final = 150
 
 
 class Postings:
@@ -26,11 +30,15 @@ class Postings:
     terms     the bitmap of each term. A term that occurs in only one document, as most do, has that
               document's ID instead of a bitmap
     records   the number of (term, document) pairs
+
+    Only an index that ``is_ordered`` supports :meth:`list_prefixed`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, is_ordered: bool = True) -> None:
         self.terms: dict[bytes, int | BitMap] = {}
         self.records = 0
+        self._is_ordered = is_ordered
+        self._order: SortedList[bytes] = SortedList()
         self._term_bytes = 0
 
     def add(self, term: bytes, doc: int) -> None:
@@ -40,6 +48,8 @@ class Postings:
         if docs is None:
             self.terms[term] = doc
             self._term_bytes += TERM_BYTES + len(term)
+            if self._is_ordered:
+                self._order.add(term)
         elif isinstance(docs, int):
             self.terms[term] = BitMap((docs, doc))
             self._term_bytes += BITMAP_BYTES
@@ -76,6 +86,8 @@ class Postings:
         if isinstance(docs, int):
             del self.terms[term]
             self._term_bytes -= TERM_BYTES + len(term)
+            if self._is_ordered:
+                self._order.remove(term)
             return
         docs.remove(doc)
         if len(docs) == 1:
@@ -96,12 +108,23 @@ class Postings:
             return BitMap()
         return BitMap((docs,)) if isinstance(docs, int) else docs
 
+    def list_prefixed(self, prefix: bytes, budget: Budget) -> list[bytes]:
+        """Return the terms that start with a prefix. Raises ReplyError after the timeout."""
+        assert self._is_ordered
+        found: list[bytes] = []
+        for term in self._order.irange(prefix):
+            if not term.startswith(prefix):
+                break
+            budget.charge(LIST_NS)
+            found.append(term)
+        return found
+
     def list_containers(self) -> list[Container]:
-        return [self.terms]
+        return [self._order, self.terms]
 
     @property
     def memory(self) -> int:
-        return self._term_bytes + RECORD_BYTES * self.records
+        return self._term_bytes + RECORD_BYTES * self.records + ORDER_BYTES * len(self._order)
 
 
 class CountingPostings(Postings):
@@ -128,7 +151,7 @@ class CountingPostings(Postings):
                 continue
             for bit in range((count - 1).bit_length()):
                 if bit == len(self._slices):
-                    self._slices.append(Postings())
+                    self._slices.append(Postings(is_ordered=False))
                 if (count - 1) >> bit & 1:
                     self._slices[bit].change(term, doc, is_added)
 
@@ -139,7 +162,7 @@ class CountingPostings(Postings):
         yield from self.add_pairs(terms, term_ids, docs)
         for bit in range((int(counts.max(initial=1)) - 1).bit_length()):
             if bit == len(self._slices):
-                self._slices.append(Postings())
+                self._slices.append(Postings(is_ordered=False))
             chosen = np.flatnonzero((counts - 1) >> bit & 1)
             yield from self._slices[bit].add_pairs(terms, term_ids[chosen], docs[chosen])
 
@@ -157,7 +180,7 @@ class CountingPostings(Postings):
         return counts
 
     def list_containers(self) -> list[Container]:
-        return [self.terms, *[each.terms for each in self._slices]]
+        return super().list_containers() + [each.terms for each in self._slices]
 
     @property
     def memory(self) -> int:

@@ -12,6 +12,7 @@ from rapidfuzz.process import extract
 
 from sentrio.node.module_api import ReplyError
 from sentrio.node.modules.search.budget import Budget
+from sentrio.node.modules.search.fields.postings import Postings
 from sentrio.node.modules.search.query.nodes import Pattern
 from sentrio.node.modules.search.words import decode
 
@@ -23,19 +24,22 @@ DISTANCE_NS: Final = 60
 MATCH_NS: Final = 3000
 COMPILE_NS: Final = 200_000
 _LITERAL: Final = re.compile(r"\\([*?\[])|(\[)|\\(.)", re.DOTALL)
+# Wildcards are matched against decoded text, and only ASCII is sure to be decoded byte for byte.
+_PLAIN_START: Final = re.compile(rb"[^*?\\\x80-\xff]*")
 
 
-def expand(pattern: Pattern, terms: Collection[bytes], budget: Budget) -> list[bytes]:
-    """Return all matching terms."""
+def expand(pattern: Pattern, postings: Postings, budget: Budget) -> list[bytes]:
+    """Return all matching terms. Raises ReplyError if the pattern is too long, or on a timeout."""
     if pattern.kind not in ("WILDCARD", "FUZZY"):
-        budget.charge(AFFIX_NS * len(terms))
-        return _expand_affix(pattern, terms)
+        return _expand_affix(pattern, postings, budget)
     if len(pattern.text) > MAX_PATTERN_BYTES:
         raise ReplyError(
             f"{pattern.kind} query string is too long: the limit is {MAX_PATTERN_BYTES} bytes"
         )
     if pattern.kind == "FUZZY":
-        return SimilarWords(terms, budget).find_similar(pattern.text, pattern.max_edits)
+        return SimilarWords(postings.terms, budget).find_similar(pattern.text, pattern.max_edits)
+    prefix = _PLAIN_START.findall(pattern.text)[0]
+    terms = postings.list_prefixed(prefix, budget) if prefix else postings.terms
     budget.charge(COMPILE_NS + MATCH_NS * len(terms))
     matches = _compile(pattern)
     found = []
@@ -46,12 +50,13 @@ def expand(pattern: Pattern, terms: Collection[bytes], budget: Budget) -> list[b
     return found
 
 
-def _expand_affix(pattern: Pattern, terms: Collection[bytes]) -> list[bytes]:
-    text = pattern.text
+def _expand_affix(pattern: Pattern, postings: Postings, budget: Budget) -> list[bytes]:
+    text, terms = pattern.text, postings.terms
     if len(text) < MIN_AFFIX_BYTES:
         return []
     if pattern.kind == "PREFIX":
-        return [term for term in terms if term.startswith(text)]
+        return postings.list_prefixed(text, budget)
+    budget.charge(AFFIX_NS * len(terms))
     if pattern.kind == "SUFFIX":
         return [term for term in terms if term.endswith(text)]
     return [term for term in terms if term.find(text) >= 0]

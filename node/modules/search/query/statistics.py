@@ -63,12 +63,7 @@ async def gather_statistics(
     if not ctx.is_sharded:
         return None
     replies = await ctx.gather(shard_functions.MEASURE_SHARD, msgpack.encode((name, text, options)))
-    parts = [msgpack.decode(reply, type=Statistics) for reply in replies]
-    frequencies: Counter[bytes] = Counter()
-    for part in parts:
-        frequencies.update(part.frequencies)
-    doc_count = sum(part.doc_count for part in parts)
-    totals = Statistics(doc_count, sum(part.length for part in parts), dict(frequencies))
+    totals = add_up([msgpack.decode(reply, type=Statistics) for reply in replies])
     if options.scorer == b"BM25STD.NORM":
         request = msgpack.encode((name, text, options, totals))
         replies = await ctx.gather(shard_functions.FIND_TOP_SCORE, request)
@@ -76,16 +71,27 @@ async def gather_statistics(
     return totals
 
 
+def add_up(parts: list[Statistics]) -> Statistics:
+    """Return the sums of the shards' statistics, without a ``top_score``."""
+    frequencies: Counter[bytes] = Counter()
+    for part in parts:
+        frequencies.update(part.frequencies)
+    doc_count = sum(part.doc_count for part in parts)
+    return Statistics(doc_count, sum(part.length for part in parts), dict(frequencies))
+
+
 async def measure_shard(ctx: Context, request: bytes) -> bytes:
     """Return one shard's part of :func:`gather_statistics`."""
     name, text, options = msgpack.decode(request, type=tuple[bytes, bytes, QueryOptions])
     index = await open_index(ctx, name, lambda index: index.parse(text, options).fields)
     budget = Budget(ctx, options.timeout_ms)
-    terms: dict[Node, dict[bytes, BitMap]] = {
-        node: find_terms(index, node, budget)
-        for node in _iter_scored(index.parse(text, options).root)
-    }
+    terms = find_scored_terms(index, index.parse(text, options).root, budget)
     return msgpack.encode(measure(index, find_visible(ctx, index, budget), terms))
+
+
+def find_scored_terms(index: Index, root: Node, budget: Budget) -> dict[Node, dict[bytes, BitMap]]:
+    """Return the documents of each term, for each condition that contributes to a score."""
+    return {node: find_terms(index, node, budget) for node in _iter_scored(root)}
 
 
 def _iter_scored(node: Node) -> Iterator[TextMatch | Tags]:

@@ -28,7 +28,7 @@ def find_terms(index: Index, node: TextMatch | Tags, budget: Budget) -> dict[byt
         postings = index.tags[node.field].postings
         tags: list[bytes] = []
         for tag in node.tags:
-            tags += [tag] if isinstance(tag, bytes) else sorted(expand(tag, postings.terms, budget))
+            tags += [tag] if isinstance(tag, bytes) else sorted(expand(tag, postings, budget))
         budget.charge(LOOKUP_NS * len(tags))
         return {tag: postings.find(tag) for tag in tags}
     terms = list_terms(index, node, budget)
@@ -84,7 +84,7 @@ def list_terms(index: Index, node: TextMatch, budget: Budget) -> list[bytes]:
     word = node.word
     if isinstance(word, Pattern):
         texts = index.texts.values()
-        terms = {term for text in texts for term in expand(word, text.postings.terms, budget)}
+        terms = {term for text in texts for term in expand(word, text.postings, budget)}
         return sorted(term for term in terms if term and not term.startswith(STEM_MARK))
     expanded = [word, *[GROUP_MARK + group for group in node.groups]]
     if node.sound:

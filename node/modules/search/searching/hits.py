@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from sentrio.node.modules.search.query.statistics import Statistics
+
 
 class Hit(Struct, array_like=True, gc=False):
     """One matching document.
@@ -25,3 +27,4 @@ class Page(Struct, array_like=True):
 
     total: int
     hits: list[Hit]
+    statistics: Statistics | None = None  # the shard's own, if the request ``is_lookup``

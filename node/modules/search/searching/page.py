@@ -23,6 +23,7 @@ from sentrio.node.modules.search.searching.request import SearchRequest
 from sentrio.node.modules.search.source import ALL_MATCHES, ROOT
 
 FIELD_NS: Final = 2000
+HIT_NS: Final = 1000  # for a hit without content
 HITS_PER_CHECK: Final = 64
 
 
@@ -36,6 +37,11 @@ def needs_scores(index: Index, query: Query, request: SearchRequest) -> bool:
     return request.sort_by is None and not are_scores_equal(index, query.root, request.options)
 
 
+def count_shard_hits(query: Query, request: SearchRequest) -> int:
+    """Return how many hits each shard contributes to the merge, at most."""
+    return request.offset + request.count if query.knn is None else query.knn.count
+
+
 def find_page(ctx: Context, index: Index, request: SearchRequest, budget: Budget) -> Page:
     """Return the requested page of hits.
 
@@ -46,7 +52,7 @@ def find_page(ctx: Context, index: Index, request: SearchRequest, budget: Budget
     start, stop = request.offset, request.offset + request.count
     is_sharded = ctx.is_sharded
     if is_sharded:
-        start, stop = 0, stop if query.knn is None else query.knn.count
+        start, stop = 0, count_shard_hits(query, request)
     is_scored = needs_scores(index, query, request)
     limit = stop if request.sort_by is None and not is_scored else None
     matches = Matches(ctx, index, query, request.options, budget, limit)
@@ -84,7 +90,8 @@ def _add_sort_keys(matches: Matches, request: SearchRequest, hits: list[Hit]) ->
 
 def _load_hits(matches: Matches, request: SearchRequest, docs: list[int]) -> list[Hit]:
     index, budget = matches.index, matches.budget
-    budget.charge((READ_NS + FIELD_NS * len(request.returned or ())) * len(docs))
+    read_ns = READ_NS + FIELD_NS * len(request.returned or ())
+    budget.charge((read_ns if request.reads_documents else HIT_NS) * len(docs))
     hits = [Hit(doc, index.keys[doc], {}) for doc in docs]
     if not request.omits_content:
         _add_distances(matches, request, hits)

@@ -42,12 +42,23 @@ class SearchRequest(Struct):
     with_payloads: bool = False
     with_sort_keys: bool = False
     statistics: Statistics | None = None
+    is_lookup: bool = False  # see :mod:`.lookup`
     with_count: bool | None = None  # WITHCOUNT, WITHOUTCOUNT, or None to let the dialect decide
 
     @property
     def reports_total(self) -> bool:
         """Whether the reply counts all matches, and not only those that it lists."""
         return self.options.dialect < 4 if self.with_count is None else self.with_count
+
+    @property
+    def has_summaries(self) -> bool:
+        """Whether the request has SUMMARIZE."""
+        return self.markup is not None and self.markup.has_summaries
+
+    @property
+    def reads_documents(self) -> bool:
+        """Whether the reply has any of the documents' content."""
+        return not self.omits_content or self.with_payloads
 
     def list_fields(self, index: Index) -> set[bytes]:
         """Return the names of the indexed fields that the search reads. Raises ReplyError."""
