@@ -36,9 +36,6 @@ QUERIES: Final[dict[str, tuple[str | bytes | int, ...]]] = {
     "phrase": ('"common rare"',),
     "prefix": ("needle*",),
     "wildcard after a prefix": ("w'needle?x'",),
-    "suffix": ("*5x",),
-    "infix": ("*eedl*",),
-    "fuzzy": ("%needlex%",),
     "tag": ("@kind:{special}",),
     "prefix of a tag": ("@name:{needle*}",),
     "negation": ("-@kind:{plain}",),
@@ -60,9 +57,12 @@ AGGREGATIONS: Final[dict[str, tuple[str | bytes | int, ...]]] = {
     "groups": ("rare", "GROUPBY", 1, "@name", "REDUCE", "SUM", 1, "@n"),
     "rows, sorted by a tag": ("rare", "SORTBY", 1, "@name", "LOAD", 1, "@text"),
 }
+PATTERNS: Final = {"suffix": "*5x", "infix": "*eedl*", "fuzzy": "%needlex%"}
 REQUESTS: Final = {
     **{name: ("FT.SEARCH", "docs", *words, "NOCONTENT") for name, words in QUERIES.items()},
     **{name: ("FT.AGGREGATE", "docs", *words) for name, words in AGGREGATIONS.items()},
+    # These come last, because their forked children would add to the time of the next query.
+    **{name: ("FT.SEARCH", "docs", text, "NOCONTENT") for name, text in PATTERNS.items()},
 }
 
 
