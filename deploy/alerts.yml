@@ -93,27 +93,28 @@ groups:
         annotations:
           summary: "Writes on {{ $labels.instance }} have waited for a stalled disk"
 
+      # These thresholds are bounds of buckets, because a quantile within a bucket is only an estimate.
       - alert: RequestsSlow
-        expr: histogram_quantile(0.99, rate(redis_router_request_duration_seconds_bucket[5m])) > 0.25
+        expr: histogram_quantile(0.99, rate(redis_router_request_duration_seconds_bucket[5m])) > 0.262144
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "One {{ $labels.kind }} in 100 at {{ $labels.instance }} takes over {{ $value | humanizeDuration }}"
+          summary: "One {{ $labels.kind }} in 100 at {{ $labels.instance }} takes about {{ $value | humanizeDuration }}"
           description: "`sentrio status` names the cause."
 
       - alert: DiskSlow
-        expr: histogram_quantile(0.9, rate(redis_fsync_duration_seconds_bucket[5m])) > 0.1
+        expr: histogram_quantile(0.9, rate(redis_fsync_duration_seconds_bucket[5m])) > 0.131072
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "One fsync in 10 on {{ $labels.instance }} takes over {{ $value | humanizeDuration }}"
+          summary: "One fsync in 10 on {{ $labels.instance }} takes about {{ $value | humanizeDuration }}"
 
       - alert: WaitsLong
-        expr: histogram_quantile(0.9, rate(redis_wait_duration_seconds_bucket[5m])) > 0.1
+        expr: histogram_quantile(0.9, rate(redis_wait_duration_seconds_bucket[5m])) > 0.131072
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "One wait in 10 for {{ $labels.cause }} on {{ $labels.instance }} takes over {{ $value | humanizeDuration }}"
+          summary: "One wait in 10 for {{ $labels.cause }} on {{ $labels.instance }} takes about {{ $value | humanizeDuration }}"
 
       - alert: RouterOverloaded
         expr: avg_over_time(redis_router_recent_busy_percent[5m]) > 75

@@ -45,7 +45,7 @@ from sentrio.node.system.collector import (
     tune_collector,
 )
 from sentrio.node.system.compilation import BUILD
-from sentrio.node.system.files import Files, choose_files
+from sentrio.node.system.files import Files, choose_files, watch_fsyncs
 from sentrio.node.system.heap import install_allocator
 from sentrio.node.system.log import ROLE_MASTER, ROLE_REPLICA, ROLE_SENTINEL, Log
 from sentrio.node.system.network import Network, SystemNetwork
@@ -321,6 +321,7 @@ def serve(
     config.adopt("maxclients", process.adjust_open_files_limit(config.integer("maxclients"), log))
     network = SystemNetwork() if succession is None else succession.network
     server = program.compose(config, log, clock, network, choose_files(os.environ))
+    watch_fsyncs(server.engine.times.note_blocking_fsync)
     pid_file = process.PidFile(config.text("pidfile"), log)
     tasks: list[Callable[[], Awaitable[None]]] = [collect_garbage]
     if succession is not None:

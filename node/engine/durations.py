@@ -126,7 +126,7 @@ class DurationHistogram:
 class RequestTimes:
     """The histograms of one server. Times are monotonic nanoseconds, and ``now_ns`` ends a wait.
 
-    fsyncs    each fsync of the append-only file, whether or not a request waits for it
+    fsyncs    each fsync of the append-only file, and of other files if it blocks the event loop
     disk      waits for this node's disk
     replicas  waits for the in-sync replicas, including their disks
     locks     waits for keys that a transaction has locked
@@ -138,7 +138,7 @@ class RequestTimes:
 
     __slots__ = (
         *("fsyncs", "disk", "replicas", "locks", "commands", "batches", "reads", "writes"),
-        *("spike_ns", "_observers"),
+        *("spike_ns", "_observers", "_blocked_ns", "_blocked_until_ns"),
     )
 
     def __init__(self, observers: EngineObservers) -> None:
@@ -152,6 +152,8 @@ class RequestTimes:
         self.writes = DurationHistogram()
         self.spike_ns = NEVER_NS  # the duration from which the latency monitor wants to know
         self._observers = observers
+        # The sum of the latest series of blocking fsyncs, and when it ended.
+        self._blocked_ns = self._blocked_until_ns = 0
 
     def list_histograms(self) -> list[DurationHistogram]:
         """Return all histograms but ``batches``, whose sum means nothing over several processes."""
@@ -159,8 +161,17 @@ class RequestTimes:
         return [*waits, self.commands, self.reads, self.writes]
 
     def note_fsync(self, duration_ns: int, now_ns: int) -> None:
-        """Record an fsync of the append-only file."""
+        """Record an fsync of the append-only file in the background."""
         self._add(self.fsyncs, b"aof-fsync", duration_ns, now_ns)
+
+    def note_blocking_fsync(self, duration_ns: int, now_ns: int) -> None:
+        """Record an fsync that has blocked the event loop, so that all requests have waited."""
+        self.fsyncs.add(duration_ns, now_ns)
+        self.note_disk_wait(duration_ns, now_ns)
+        if now_ns - duration_ns - self._blocked_until_ns >= SLOW_NS:
+            self._blocked_ns = 0
+        self._blocked_ns += duration_ns
+        self._blocked_until_ns = now_ns
 
     def note_disk_wait(self, duration_ns: int, now_ns: int) -> None:
         """Record that replies have waited for this node's disk."""
@@ -179,7 +190,14 @@ class RequestTimes:
         self._add(self.locks, b"lock-wait", duration_ns, now_ns)
 
     def note_slow_command(self, duration_ns: int, now_ns: int, name: bytes) -> None:
-        """Record a command whose execution in this process has reached SLOW_NS."""
+        """Record a command whose execution in this process has reached SLOW_NS.
+
+        A command is not to blame for the fsyncs that it has waited for.
+        """
+        if self._blocked_until_ns > now_ns - duration_ns:
+            duration_ns -= self._blocked_ns
+        if duration_ns < SLOW_NS:
+            return
         self.commands.add(duration_ns, now_ns)
         self.commands.source = name.decode("latin-1")
 

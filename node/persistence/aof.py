@@ -513,7 +513,9 @@ class AppendOnlyFile(Component):
         """
         if self.state == OFF:
             self.directory.set_parent(self._config.text("dir"))
-        if not self.directory.create():
+        # Creating the folder costs an fsync, even if it exists.
+        is_in_place = self.state == ON and self._files.is_folder(self.directory.path)
+        if not is_in_place and not self.directory.create():
             self._fail()
             return False
         if self.state != OFF:
@@ -593,10 +595,6 @@ class AppendOnlyFile(Component):
         self.writer.open(descriptor, 0)
         self.writer.flush(force=True)
         self._open_path = self.directory.path_of(name)
-        if manifest is not None and self._config.boolean("sync-replication"):
-            # The new base file will not record the replication offset, but the new incremental file
-            # does. After a crash, that offset shows which of the shard's nodes has the most data.
-            self.writer.make_durable()
         return True
 
     def _remove_history(self) -> None:
@@ -685,6 +683,12 @@ class AppendOnlyFile(Component):
         is_first = self.state == WAIT_REWRITE and manifest.is_empty
         if is_first and not self.directory.persist(self.directory.manifest):
             return False
+        writer = self.writer
+        if self.state == ON and writer.is_synchronous:
+            # The new base file does not record the replication offset, but the new incremental file
+            # does. After a crash, that offset shows which of the shard's nodes has the most data.
+            if writer.durable < self._fork_position.written:
+                writer.make_durable()
         base = manifest.add_base(snapshot=self._snapshot_base)
         try:
             files.rename(
@@ -732,7 +736,12 @@ class AppendOnlyFile(Component):
             self.state = ON
             self.writer.annotations.is_due = True  # the temporary file had no index
             self.writer.annotate()
-        self._remove_history()
+        if writer.is_synchronous and self.stream.list_history():
+            # A later tick removes the files. With a slow disk, two changes of the manifest in a row
+            # would block this thread until the node counts as failed.
+            self._retention_ns = self._clock.monotonic_ns() + SECOND_NS
+        else:
+            self._remove_history()
         self.writer.confirm_rewrite(self._fork_position)
         return True
 

@@ -637,8 +637,7 @@ class AofWriter:
 
     def _report_blocking_sync(self, began: int, ended: int) -> None:
         self._report_stall(b"aof-fsync-always", ended - began)
-        self._times.note_fsync(ended - began, ended)
-        self._times.note_disk_wait(ended - began, ended)
+        self._times.note_blocking_fsync(ended - began, ended)
 
     def _report_background_sync(self, began: int) -> None:
         now = self._clock.monotonic_ns()
@@ -661,6 +660,7 @@ class AofWriter:
 
     def sync_now(self) -> None:
         """Sync the open file now, regardless of ``appendfsync``. A failure sets ``sync_error``."""
+        began = self._clock.monotonic_ns()
         try:
             self._files.fdatasync(self.descriptor)
         except OSError as error:
@@ -668,6 +668,7 @@ class AofWriter:
             return
         self.synced = self.offset
         self._last_sync_ns = self._clock.monotonic_ns()
+        self._report_blocking_sync(began, self._last_sync_ns)
         self._confirm(self.mark())
 
     def make_durable(self) -> bool:
@@ -681,9 +682,7 @@ class AofWriter:
             return True
         self.flush(force=True)
         if not self.buffer and self.durable != self._written:
-            began = self._clock.monotonic_ns()
             self.sync_now()
-            self._report_blocking_sync(began, self._clock.monotonic_ns())
         return not self.buffer and self.durable == self._written
 
     def finish(self) -> None:

@@ -14,6 +14,8 @@ import os
 import resource
 import stat
 import sys
+import threading
+import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -36,6 +38,15 @@ PIPE_SIZE: Final = 1 << 18
 # The standard library has only posix_fallocate, which changes the length of the file.
 _LIBC: Final = ctypes.CDLL(None, use_errno=True) if sys.platform == "linux" else None
 _FALLOC_FL_KEEP_SIZE: Final = 1
+_fsync_watchers: Final[dict[int, Callable[[int, int], None]]] = {}  # by thread
+
+
+def watch_fsyncs(note: Callable[[int, int], None]) -> None:
+    """Report each later :meth:`Files.fsync` in the calling thread.
+
+    ``note`` gets its duration and the monotonic time of its end, both in nanoseconds.
+    """
+    _fsync_watchers[threading.get_ident()] = note
 
 
 def _flush(descriptor: int) -> None:
@@ -155,7 +166,11 @@ class Files:
 
     def fsync(self, descriptor: int) -> None:
         """Flush the file's data and metadata to disk."""
+        began_ns = time.monotonic_ns()
         _flush(descriptor)
+        if (note := _fsync_watchers.get(threading.get_ident())) is not None:
+            ended_ns = time.monotonic_ns()
+            note(ended_ns - began_ns, ended_ns)
 
     def fdatasync(self, descriptor: int) -> None:
         """Flush the file's data to disk, with only the metadata needed to read it back."""

@@ -231,6 +231,7 @@ def test_the_role_is_written_to_the_config_file(
         )
         assert replica("CONFIG", "REWRITE") == OK
         assert f"replicaof 127.0.0.1 {master.port}\n" in path.read_text()
+        wait_for_link(replica)  # REPLICAOF is refused while the data are loading
         assert replica("REPLICAOF", "NO", "ONE") == OK
         assert replica("CONFIG", "REWRITE") == OK
         assert "replicaof" not in path.read_text()

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from threading import Event
 from typing import Any, Final
@@ -171,6 +172,24 @@ def test_a_slow_disk(tmp_path: Path) -> None:
         found = scrape(metrics_port)
         assert find(found, "redis_fsync_duration_seconds_sum") > 0.1
         cluster.wait_for_cause("")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="preloads a library")
+def test_a_rewrite_on_a_slow_disk_blocks_for_few_fsyncs_and_blames_the_disk(tmp_path: Path) -> None:
+    with delay_fsyncs(100), start(tmp_path, "--console", "no") as cluster:
+        port, _ = cluster.find_shard(b"a")
+        with Client((HOST, port)) as master, Client((HOST, port)) as probe:
+
+            def count_blocking() -> int:
+                return int(parse_subfields(info(probe, "waits")["disk_wait_usec"])["count"])
+
+            counts = [count_blocking()]
+            writing = cluster.clients(1, lambda client: client("INCR", "a"))
+            with writing, repeating(lambda: counts.append(count_blocking())):
+                master("BGREWRITEAOF")
+                cluster.wait_for_cause(rf"fsync on {HOST}:\d+ takes 1\d\d ms( \(likewise.*)?")
+                wait_until(lambda: counts[-1] >= counts[0] + 13, "three new manifests")
+        assert max(after - before for before, after in pairwise(counts)) <= 5
 
 
 def test_a_stalling_replica(cluster: SlowCluster) -> None:

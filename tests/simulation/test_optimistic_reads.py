@@ -14,6 +14,7 @@ from sentrio.node.client.codec import Reply, Request
 from sentrio.node.client.connection import AsyncConnection
 from tests.simulation.everything import Node
 from tests.simulation.routed import Pipeline, Scene, play
+from tests.simulation.two_shards import get_participant
 from tests.workload.platform import Process
 
 MGET: Final = ("MGET", "a", "b")
@@ -60,12 +61,14 @@ def test_reads_take_one_round_and_two_after_a_write(monkeypatch: pytest.MonkeyPa
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.call(*MGET)
+        assert count_rounds(scene) == (2, 0)
         await client.call("MSET", "a", 1, "b", 2)
-        await trio.sleep(
-            0.05
-        )  # a read that overtakes the COMMIT, on its own connection, needs locks
+        # A read that overtakes the COMMIT, on its own connection, needs locks.
+        participants = [get_participant(node) for node in scene.cluster.nodes]
+        await scene.cluster.wait_until(lambda: not any(each.parts for each in participants))
+        count_rounds(scene)
         assert await client.call(*MGET) == [b"1", b"2"]
-        assert count_rounds(scene) == (4, 0)
+        assert count_rounds(scene) == (2, 0)
         await trio.sleep(3)
         for pipeline, reply in reads:
             await client.call("MSET", "d", 1, "f", 1)

@@ -32,6 +32,7 @@ COLD_READ: Final = "MGET {c}k {d}k"
 NEEDING_COLD_KEYS: Final = (
     *("GET {c}k", "SET {f}k 1", COLD_READ, "GET {c}k; GET {d}k; HGETALL {c}h"),
     *("MULTI; GET {c}k; GET {d}k; EXEC", "SUNION {c}s {d}s"),
+    "MULTI; SELECT 0; GET {c}k; PING; GET {d}k; TIME; EXEC",
     "EVAL_RO return(redis.call('MGET',KEYS[1],KEYS[2])) 2 {c}k {d}k",
 )
 LATENCY_SECONDS: Final = 0.0001

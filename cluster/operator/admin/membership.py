@@ -40,6 +40,7 @@ from sentrio.cluster.operator.model.node_pool import (
     pause_polling,
 )
 from sentrio.cluster.operator.model.ranges import format_ranges
+from sentrio.cluster.operator.model.retries import Backoff
 from sentrio.cluster.operator.model.topology import Member, Topology
 from sentrio.cluster.operator.resharding.data_types import check_replica
 from sentrio.cluster.operator.resharding.memory import keep_within_memory
@@ -56,6 +57,7 @@ from sentrio.node.protocol.ports import BUS_PORT_OFFSET
 from sentrio.node.protocol.slots import SLOTS
 
 JOIN_TIMEOUT_SECONDS: Final = 60.0
+FORGET_TIMEOUT_SECONDS: Final = 20.0
 """Seconds that nodes may take to discover each other."""
 MEET_INTERVAL_SECONDS: Final = 3.0
 """Seconds after which CLUSTER MEET is sent again."""
@@ -602,8 +604,8 @@ async def _forget(pool: NodePool, node_id: str, members: Sequence[Member]) -> No
 
     async def forget(member: Member) -> None:
         try:
-            await pool.call_when_loaded(member.address, "CLUSTER", "FORGET", node_id)
-        except (ErrorReply, Unreachable) as error:
+            await _order_forget(pool, member, node_id)
+        except (ErrorReply, Unreachable, Failed) as error:
             if "Unknown node" not in str(error):
                 failed.append(f"{member.name}: {error}")
 
@@ -612,6 +614,20 @@ async def _forget(pool: NodePool, node_id: str, members: Sequence[Member]) -> No
             nursery.start_soon(forget, member)
     if failed:
         raise Failed("Some nodes did not forget the removed node: " + "; ".join(failed))
+
+
+async def _order_forget(pool: NodePool, member: Member, node_id: str) -> None:
+    """Repeat CLUSTER FORGET after TRYAGAIN. Raises ErrorReply, Unreachable and Failed."""
+    backoff = Backoff(FORGET_TIMEOUT_SECONDS)
+    while True:
+        try:
+            await pool.call_when_loaded(member.address, "CLUSTER", "FORGET", node_id)
+            return
+        except ErrorReply as error:
+            if error.code != "TRYAGAIN":
+                raise
+            backoff.reason = error.text
+        await backoff.wait()
 
 
 async def fail_over(

@@ -75,7 +75,9 @@ def explain_slowdowns(survey: Survey) -> list[str]:
     commands = list(_find_commands(masters))
     rest = [each for each in masters if not _is_often_slow(each, "slow_command")]
     disks = {each.server: each for master in rest for each in _find_disks(survey, master)}
-    replicas = [each for master in rest for each in _find_replicas(survey, master)]
+    # A master that is blocked in an fsync also notices acknowledgements late.
+    unblocked = [each for each in rest if not _waits_long(each, "disk_wait")]
+    replicas = [each for master in unblocked for each in _find_replicas(survey, master)]
     scripts = list(_find_commands(routers))
     kinds = [commands + scripts, list(disks.values()), replicas]
     if not (commands or disks or replicas):

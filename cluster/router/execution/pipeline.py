@@ -38,7 +38,7 @@ class JobFactory:
         if group is not None and group.make_plan is not None:
             job = Job(client, request, group.make_plan)
             job.is_read_only = all(
-                _is_read_only(table.find(argv)) for argv in group.requests[1:-1] if argv
+                _changes_nothing(table.find(argv)) for argv in group.requests[1:-1] if argv
             )
             return job
         command = table.find(request.argv)
@@ -56,6 +56,13 @@ class JobFactory:
 
 def _is_read_only(command: object) -> bool:
     return type(command) is Command and command.flags & (READONLY | MAY_REPLICATE) == READONLY
+
+
+def _changes_nothing(command: object) -> bool:
+    """Return whether a transaction's command is a read, or uses no data, as PING and SELECT."""
+    if type(command) is Command and command.flags & (FAST | WRITE | MAY_REPLICATE) == FAST:
+        return True
+    return _is_read_only(command)
 
 
 class JobPipeline(QueueEntry):

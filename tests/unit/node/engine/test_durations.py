@@ -10,8 +10,10 @@ from sentrio.node.engine.durations import (
     SLOW_COUNT,
     SLOW_SPAN_NS,
     DurationHistogram,
+    RequestTimes,
     estimate_percentile,
 )
+from sentrio.node.engine.observers import EngineObservers
 
 MS = 1_000_000
 
@@ -46,3 +48,13 @@ def test_overlapping_slow_durations_take_up_their_time_once() -> None:
     for duration_ms, end_ms in ((100, 1_000), (100, 1_020), (39, 2_000), (50, 3_000)):
         histogram.add(duration_ms * MS, end_ms * MS)
     assert (histogram.tally[SLOW_COUNT], histogram.tally[SLOW_SPAN_NS]) == (3, 170 * MS)
+
+
+def test_a_command_is_not_blamed_for_the_fsyncs_that_block_it() -> None:
+    times = RequestTimes(EngineObservers())
+    for end_ms in (1_300, 1_601):
+        times.note_blocking_fsync(300 * MS, end_ms * MS)
+    times.note_slow_command(605 * MS, 1_602 * MS, b"ping")
+    assert (times.commands.tally[SLOW_COUNT], times.disk.tally[SLOW_COUNT]) == (0, 2)
+    times.note_slow_command(100 * MS, 1_800 * MS, b"eval")
+    assert times.commands.source == "eval"

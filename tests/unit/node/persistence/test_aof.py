@@ -491,7 +491,7 @@ def test_killed_rewrite_loses_no_data(fixture: LoggedNode, folder: Path) -> None
 
 @pytest.mark.parametrize(
     ("operation", "at"),
-    [("create", 1), ("fsync", 2), ("rename", 1), ("create_folder", 1), ("sync_folder", 2)],
+    [("create", 1), ("fsync", 1), ("rename", 1), ("sync_folder", 1)],
 )
 def test_early_rewrite_failure_loses_no_data(
     fixture: LoggedNode, folder: Path, operation: str, at: int

@@ -32,6 +32,7 @@ class Network(SystemNetwork):
         self.loaded_at = -math.inf  # until then B answers with the refusal
         self.refusal = b"-LOADING the dataset\r\n"
         self.disconnections = 0  # how many of the next requests end their connection
+        self.unconfirmed = 0  # how many of the next CLUSTER FORGETs get TRYAGAIN
         self._nursery = nursery
 
     async def connect(
@@ -52,6 +53,10 @@ class Network(SystemNetwork):
                     return
                 if node == B and trio.current_time() < self.loaded_at:
                     await stream.send_all(self.refusal)
+                    continue
+                if self.unconfirmed and b"FORGET" in argv:
+                    self.unconfirmed -= 1
+                    await stream.send_all(b"-TRYAGAIN No majority has confirmed the change\r\n")
                     continue
                 reply = self._answer(node, argv).encode()
                 await stream.send_all(b"$%d\r\n%b\r\n" % (len(reply), reply))
@@ -117,6 +122,15 @@ async def test_del_node_waits_for_a_node_that_is_loading(
         (other, [b"CLUSTER", b"FORGET", removed.encode()]),
         (removed, [b"CLUSTER", b"RESET", b"SOFT"]),
     ]
+
+
+async def test_del_node_waits_for_slow_sentinels(
+    network: Network, autojump_clock: trio.testing.MockClock
+) -> None:
+    network.unconfirmed = 3
+    pool = NodePool(network, Address("h", 1), Credentials(), 5)
+    await del_node(pool, B, False, MoveOptions(), Display(as_json=True, yes=True))
+    assert (A, [b"CLUSTER", b"FORGET", B.encode()]) in network.writes
 
 
 async def test_a_node_that_runs_a_script_is_unreachable_and_not_refused(network: Network) -> None:

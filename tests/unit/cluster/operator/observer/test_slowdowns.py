@@ -60,6 +60,12 @@ def make_survey(master: Times, replica: Times, router: Times, busy_percent: int 
             ["fsync on db:1 takes 300 ms (likewise on 1 more)"],
         ),
         (
+            {"fsync": SLOW, "disk_wait": SLOW, "replica_wait": STALLS},
+            {"fsync": FAST},
+            {},
+            ["fsync on db:1 takes 300 ms"],
+        ),
+        (
             {"replica_wait": STALLS},
             {"fsync": STALLS},
             {},
