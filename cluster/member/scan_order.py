@@ -8,16 +8,19 @@ JavaScript number.
 # Compiled by mypyc.
 from __future__ import annotations
 
+from array import array
+from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
 from sentrio.node.engine.options import scan_cursor
 from sentrio.node.keyspace.key_index import KeyIndex
+from sentrio.node.keyspace.key_table import HASH_MASK
 from sentrio.node.protocol.resp import ReplyError
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.protocol.slots import SLOTS, key_slot
 
 if TYPE_CHECKING:
-    from sentrio.node.native.key_table import Entry
+    from sentrio.node.native.key_table import KeyTable
 
 CHECKSUM_BITS: Final = 32
 CHECKSUMS: Final = 1 << CHECKSUM_BITS
@@ -25,9 +28,9 @@ BUCKET_KEYS: Final = 32  # the highest average at the start
 MAX_BUCKET_KEYS: Final = 8 * BUCKET_KEYS  # the average at which the buckets become too few
 BUILD_STEP_KEYS: Final = 8192  # how many keys one request puts into buckets
 
-# The memory in bytes of a list of entries, and of each reference in it.
-LIST_BYTES: Final = 88
-ENTRY_BYTES: Final = 9
+# The memory in bytes of a bucket, and of each key in it.
+BUCKET_BYTES: Final = 88
+KEY_BYTES: Final = 9
 
 
 def make_cursor(slot: int, checksum: int) -> int:
@@ -53,53 +56,67 @@ def find_cursor_slot(argument: bytes) -> int:
         return 0
 
 
+def _make_number(key: bytes) -> int:
+    """Return a key's checksum, followed by the 32 bits of its hash with which a table finds it."""
+    return crc32(key) << 32 | hash(key) & HASH_MASK
+
+
 class ScanOrder(KeyIndex):
-    """One slot's entries, in buckets by the leading bits of their checksums.
+    """One slot's keys as 64-bit numbers, in sorted buckets by the leading bits of their checksums.
 
     It exists only for a slot that takes several pages, until a scan reaches the slot's end.
-    ``entries`` is the slot's list in :class:`.slot_keys.SlotIndex`, which calls :meth:`add` and
-    :meth:`discard` before it changes the list.
+    :class:`.slot_keys.SlotIndex` calls :meth:`add` and :meth:`discard` after each change of the
+    slot. Keys with the same number share one item.
     """
 
-    __slots__ = ("_entries", "_pending", "_shift", "_buckets")
+    __slots__ = ("_table", "_slot", "_pending", "_shift", "_buckets")
 
-    def __init__(self, entries: list[Entry]) -> None:
+    def __init__(self, table: KeyTable, slot: int) -> None:
         super().__init__()
-        bits = (len(entries) // BUCKET_KEYS).bit_length()
-        self._entries = entries
-        self._pending = len(entries)  # the buckets hold exactly `entries[_pending:]`
-        self._shift = CHECKSUM_BITS - bits
-        self._buckets: list[list[Entry] | None] = [None] * (1 << bits)
-        self.memory = len(entries) * ENTRY_BYTES + (LIST_BYTES << bits)
+        count = table.count_in_cluster_slot(slot)
+        bits = (count // BUCKET_KEYS).bit_length()
+        self._table = table
+        self._slot = slot
+        # The keys from this position on in the slot's list are in the buckets. That remains true
+        # when keys are removed, since the others only ever move to lower positions.
+        self._pending = count
+        self._shift = 64 - bits
+        self._buckets: list[array[int] | None] = [None] * (1 << bits)
+        self.memory = count * KEY_BYTES + (BUCKET_BYTES << bits)
 
     @property
     def is_full(self) -> bool:
         """Whether the slot has outgrown the buckets."""
-        return len(self._entries) > MAX_BUCKET_KEYS * len(self._buckets)
+        return self._table.count_in_cluster_slot(self._slot) > MAX_BUCKET_KEYS * len(self._buckets)
 
-    def add(self, entry: Entry) -> int:
-        self._find_bucket(entry).append(entry)
-        self.memory += ENTRY_BYTES
-        return ENTRY_BYTES
+    def add(self, key: bytes) -> int:
+        self._insert(_make_number(key))
+        self.memory += KEY_BYTES
+        return KEY_BYTES
 
-    def discard(self, entry: Entry) -> int:
-        if entry.index_position >= self._pending:
-            self._find_bucket(entry).remove(entry)
-        elif self._pending < len(self._entries):
-            last = self._entries[-1]  # it takes the entry's place, and so is pending again
-            self._find_bucket(last).remove(last)
-        else:
-            self._pending -= 1
-        self.memory -= ENTRY_BYTES
-        return -ENTRY_BYTES
+    def discard(self, key: bytes) -> int:
+        number = _make_number(key)
+        bucket = self._buckets[number >> self._shift]
+        if bucket is not None and number in bucket and not self._find_keys(number):
+            bucket.remove(number)
+        self.memory -= KEY_BYTES
+        return -KEY_BYTES
 
-    def _find_bucket(self, entry: Entry) -> list[Entry]:
-        number = crc32(entry.key) >> self._shift
-        bucket = self._buckets[number]
+    def _insert(self, number: int) -> None:
+        bucket = self._buckets[number >> self._shift]
         if bucket is None:
-            bucket = []
-            self._buckets[number] = bucket
-        return bucket
+            bucket = array("Q")
+            self._buckets[number >> self._shift] = bucket
+        at = bisect_left(bucket, number)
+        if at == len(bucket) or bucket[at] != number:
+            bucket.insert(at, number)
+
+    def _find_keys(self, number: int) -> list[bytes]:
+        return [
+            key
+            for key in self._table.keys_with_hash(number)
+            if crc32(key) == number >> 32 and key_slot(key) == self._slot
+        ]
 
     def read(self, start: int, count: int) -> tuple[list[bytes], int]:
         """Return about ``count`` keys from the checksum ``start`` on, and the next checksum.
@@ -107,28 +124,29 @@ class ScanOrder(KeyIndex):
         That is CHECKSUMS after the last key. The first calls for a large slot only fill the
         buckets, and return no keys.
         """
-        for _ in range(min(self._pending, BUILD_STEP_KEYS)):
-            self._pending -= 1
-            entry = self._entries[self._pending]
-            self._find_bucket(entry).append(entry)
+        if self._pending:
+            stop = self._pending
+            self._pending = max(0, stop - BUILD_STEP_KEYS)
+            for key in self._table.keys_in_cluster_slot(self._slot, self._pending, stop, 1):
+                self._insert(_make_number(key))
         keys: list[bytes] = []
         if self._pending:
             return keys, start
         previous = -1
-        for number in range(start >> self._shift, len(self._buckets)):
-            bucket = self._buckets[number]
+        first = start << 32
+        for at in range(first >> self._shift, len(self._buckets)):
+            bucket = self._buckets[at]
             if not bucket:
                 continue
-            for key in sorted([each.key for each in bucket], key=crc32):
-                checksum = crc32(key)
+            for number in bucket[bisect_left(bucket, first) :]:
+                checksum = number >> 32
                 # A cursor cannot point between two keys with the same checksum.
                 if len(keys) >= count and checksum != previous:
                     return keys, checksum
-                if checksum >= start:
-                    keys.append(key)
-                    previous = checksum
+                keys += self._find_keys(number)
+                previous = checksum
         return keys, CHECKSUMS
 
     def drain(self, budget: int) -> bool:
-        del self._buckets[-1 - budget // BUCKET_KEYS :]
+        del self._buckets[-1 - budget :]
         return not self._buckets

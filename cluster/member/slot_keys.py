@@ -8,36 +8,19 @@ their number.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import cache
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from sentrio.cluster.member.scan_order import (
-    BUILD_STEP_KEYS,
-    CHECKSUMS,
-    ENTRY_BYTES,
-    LIST_BYTES,
-    ScanOrder,
-    make_cursor,
-)
+from sentrio.cluster.member.scan_order import BUILD_STEP_KEYS, CHECKSUMS, ScanOrder, make_cursor
 from sentrio.cluster.protocol.state import State, slot_bits
 from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.key_index import KeyIndex
-from sentrio.node.keyspace.key_table import append_by_slot, entry_memory, make_entry_list
+from sentrio.node.keyspace.key_table import entry_memory, make_table
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.keyspace.trash import Trash
 from sentrio.node.protocol.slots import SLOTS, find_ranges, iterate_slots, key_slot
 
 if TYPE_CHECKING:
-    from sentrio.node.native.key_table import Entry
-
-ZERO: Final = ord("0")
-ONE: Final = ord("1")
-
-
-@cache
-def unused_slots() -> list[list[Entry] | None]:
-    """Return the table of empty slots that all empty indexes share. It must not be changed."""
-    return [None] * SLOTS
+    from sentrio.node.native.key_table import KeyTable
 
 
 class HiddenSlots:
@@ -133,11 +116,10 @@ class DepartingKeys:
 
 
 class SlotIndex(KeyIndex):
-    """The entries of a database, in one list per slot.
+    """The keys of a database by slot. The key table itself keeps a list for each slot.
 
-    Each entry stores its position in its list, so removal is O(1). The order within a slot is
-    arbitrary, and stable until a key is added or removed. ``scan_id``, set by the first
-    CLUSTERSCAN, identifies the cursors issued by this index.
+    The order within a slot is arbitrary, and stable until a key is added or removed. ``scan_id``,
+    set by the first CLUSTERSCAN, identifies the cursors issued by this index.
     """
 
     __slots__ = (
@@ -145,11 +127,10 @@ class SlotIndex(KeyIndex):
         "_hidden_slots",
         "_select_foreign",
         "_departing",
-        "_slots",
+        "_table",
         "_orders",
-        "_digits",
+        "_bitmap",
         "_used",
-        "_drained",
         "_staged",
     )
 
@@ -166,69 +147,47 @@ class SlotIndex(KeyIndex):
         self._hidden_slots = HiddenSlots() if hidden_slots is None else hidden_slots
         self._select_foreign = select_foreign
         self._departing = departing
-        # None for a slot that has no keys. Indexes without any keys share one list.
-        self._slots: list[list[Entry] | None] = unused_slots()
+        self._table = make_table()
         self._orders: dict[int, ScanOrder] = {}  # of the slots in which a scan has stopped
-        # ASCII digits of a binary number whose bit n is set if slot n has keys. used() parses these
-        # digits, because that is faster than checking 16,384 lists. The speed matters because
-        # used() runs while clients wait for a slot handover.
-        self._digits = bytearray()
-        self._used = 0  # `_digits` as an integer, or -1 if it must be parsed again
-        self._drained = 0  # slots below this one have been freed by drain()
+        # The table's last bitmap of nonempty slots, and the same as an integer. Every SCAN needs
+        # the integer, which takes longer to compute than the bitmaps take to compare.
+        self._bitmap = b""
+        self._used = 0
         self._staged: dict[bytes, None] = {}  # the keys that begin with STAGED_PREFIX
 
-    def add(self, entry: Entry) -> int:
-        key = entry.key
+    def attach(self, table: KeyTable) -> None:
+        table.index_cluster_slots()
+        self._table = table
+
+    def add(self, key: bytes) -> int:
         if key.startswith(STAGED_PREFIX):
             self._staged[key] = None
+        if not self._orders:
+            return 0
         slot = key_slot(key)
-        entries = self._slots[slot]
-        grown = ENTRY_BYTES
-        if entries is None:
-            entries = make_entry_list()
-            if not self._digits:
-                self._slots = [None] * SLOTS
-                self._digits = bytearray(b"0" * SLOTS)
-            self._slots[slot] = entries
-            self._digits[~slot] = ONE
-            self._used = -1
-            grown += LIST_BYTES
-        if self._orders and (order := self._orders.get(slot)) is not None:
-            grown += -self._orders.pop(slot).memory if order.is_full else order.add(entry)
-        entry.index_position = len(entries)
-        entries.append(entry)
+        order = self._orders.get(slot)
+        if order is None:
+            return 0
+        grown = -self._orders.pop(slot).memory if order.is_full else order.add(key)
         self.memory += grown
         return grown
 
-    def add_all(self, entries: list[Entry]) -> int:
-        rest = append_by_slot(entries, self._slots, STAGED_PREFIX)
-        grown = ENTRY_BYTES * (len(entries) - len(rest))
-        self.memory += grown
-        for entry in rest:
-            grown += self.add(entry)
-        return grown
-
-    def discard(self, entry: Entry) -> int:
-        key = entry.key
+    def discard(self, key: bytes) -> int:
         if self._staged:
             self._staged.pop(key, None)
+        if not self._orders:
+            return 0
         slot = key_slot(key)
-        entries = self._slots[slot]
-        assert entries is not None
-        grown = -ENTRY_BYTES
-        if self._orders and (order := self._orders.get(slot)) is not None:
-            grown += -self._orders.pop(slot).memory if len(entries) == 1 else order.discard(entry)
-        last = entries.pop()
-        if last is not entry:
-            entries[entry.index_position] = last
-            last.index_position = entry.index_position
-        if not entries:
-            self._slots[slot] = None
-            self._digits[~slot] = ZERO
-            self._used = -1
-            grown -= LIST_BYTES
+        order = self._orders.get(slot)
+        if order is None:
+            return 0
+        grown = order.discard(key) if self.count(slot) else -self._orders.pop(slot).memory
         self.memory += grown
         return grown
+
+    @property
+    def needs_each_key(self) -> bool:
+        return bool(self._orders)
 
     def is_hidden(self, key: bytes) -> bool:
         return self._hidden_slots.bits != 0 and key_slot(key) in self._hidden_slots
@@ -257,9 +216,9 @@ class SlotIndex(KeyIndex):
         keys: list[bytes] = []
         start = 0
         for slot in slots:
-            entries = self.entries(slot)
-            keys += [entry.key for entry in entries[start::step]]
-            start = (start - len(entries)) % step
+            count = self.count(slot)
+            keys += self._table.keys_in_cluster_slot(slot, start, count, step)
+            start = (start - count) % step
         return keys
 
     def list_staged(self) -> list[bytes]:
@@ -282,41 +241,22 @@ class SlotIndex(KeyIndex):
         foreign = 0 if self._select_foreign is None else self._select_foreign(used)
         return used & self._hidden_slots.bits | foreign
 
-    def entry_lists(self) -> list[list[Entry] | None]:
-        return self._slots
-
     def new_empty(self) -> SlotIndex:
         return SlotIndex(self._hidden_slots, self._select_foreign, self._departing)
 
     def drain(self, budget: int) -> bool:
-        """Free the index slot by slot, and a large slot in batches."""
+        """Free the orders of unfinished scans. The table frees its own lists."""
         if self._orders:
             slot = next(iter(self._orders))
             if self._orders[slot].drain(budget):
                 self.memory -= self._orders.pop(slot).memory
-            return False
-        while budget > 0 and self._drained < SLOTS:
-            entries = self._slots[self._drained]
-            if entries is not None:
-                size = len(entries)
-                del entries[-budget:]
-                self.memory -= (size - len(entries)) * ENTRY_BYTES
-                budget -= size - len(entries)
-                if entries:
-                    return False
-                self._slots[self._drained] = None
-                self._digits[~self._drained] = ZERO
-                self._used = -1
-                self.memory -= LIST_BYTES
-            self._drained += 1
-        return self._drained == SLOTS
+        return not self._orders
 
     # Queries.
 
     def count(self, slot: int) -> int:
         """Return the number of keys in a slot, expired ones included."""
-        entries = self._slots[slot]
-        return 0 if entries is None else len(entries)
+        return self._table.count_in_cluster_slot(slot)
 
     def count_all(self, slots: Iterable[int]) -> int:
         """Return the number of keys in several slots, expired ones included."""
@@ -327,12 +267,7 @@ class SlotIndex(KeyIndex):
 
     def keys(self, slot: int, limit: int) -> list[bytes]:
         """Return up to ``limit`` keys of a slot, expired ones included."""
-        entries = self._slots[slot]
-        return [] if entries is None else [entry.key for entry in entries[:limit]]
-
-    def entries(self, slot: int) -> list[Entry]:
-        """Return the entries of a slot. The list must not be changed."""
-        return self._slots[slot] or []
+        return self._table.keys_in_cluster_slot(slot, 0, min(limit, self.count(slot)), 1)
 
     def scan(self, slot: int, position: int, limit: int) -> tuple[list[bytes], int]:
         """Return up to ``limit`` keys of a slot below ``position``, and the next position.
@@ -340,28 +275,25 @@ class SlotIndex(KeyIndex):
         A scan begins at the slot's :meth:`count` or above, and ends at 0. Keys only ever move to
         lower positions, so every key that exists throughout the scan is returned, possibly twice.
         """
-        entries = self._slots[slot]
-        if entries is None:
-            return [], 0
-        end = min(position, len(entries))
+        end = max(0, min(position, self.count(slot)))
         begin = max(0, end - limit)
-        return [entry.key for entry in entries[begin:end]], begin
+        return self._table.keys_in_cluster_slot(slot, begin, end, 1), begin
 
     def read_ordered(
         self, slot: int, start: int, count: int, trash: Trash
     ) -> tuple[list[bytes], int]:
         """Like :meth:`ScanOrder.read`, for a slot. This may change ``memory``."""
-        entries = self.entries(slot)
-        if not entries or (not start and len(entries) <= count):
-            return [entry.key for entry in entries], CHECKSUMS
+        size = self.count(slot)
+        if not size or (not start and size <= count):
+            return self.keys(slot, size), CHECKSUMS
         order = self._orders.get(slot)
         if order is None:
-            order = self._orders[slot] = ScanOrder(entries)
+            order = self._orders[slot] = ScanOrder(self._table, slot)
             self.memory += order.memory
         keys, following = order.read(start, count)
         if following == CHECKSUMS:
             self.memory -= self._orders.pop(slot).memory
-            if len(entries) > BUILD_STEP_KEYS:
+            if size > BUILD_STEP_KEYS:
                 trash.defer(order, order.memory)
                 trash.notify_added()
         return keys, following
@@ -371,24 +303,26 @@ class SlotIndex(KeyIndex):
 
         The result is an estimate if the slot has more than ``max_samples`` keys.
         """
-        entries = self._slots[slot]
-        if entries is None:
+        table, count = self._table, self.count(slot)
+        if not count:
             return 0
-        samples = entries[:: 1 + (len(entries) - 1) // max_samples]
-        size = sum([entry_memory(entry) for entry in samples])
-        return size * len(entries) // len(samples)
+        samples = table.keys_in_cluster_slot(slot, 0, count, 1 + (count - 1) // max_samples)
+        entries = [table.get_entry(key) for key in samples]
+        size = sum([entry_memory(entry) for entry in entries if entry is not None])
+        return size * count // len(samples)
 
     def next_used(self, slot: int, end: int) -> int:
         """Return the first nonempty slot in ``range(slot, end)``, or ``end`` if there is none."""
-        slots = self._slots
-        while slot < end and slots[slot] is None:
-            slot += 1
-        return slot
+        if slot >= end or self.count(slot):
+            return slot
+        ahead = self.used() >> slot
+        return min(end, slot + (ahead & -ahead).bit_length() - 1) if ahead else end
 
     def used(self) -> int:
         """Return the bit mask of the nonempty slots."""
-        if self._used < 0:
-            self._used = int(bytes(self._digits), 2)
+        bitmap = self._table.used_cluster_slots()
+        if bitmap != self._bitmap:
+            self._bitmap, self._used = bitmap, int.from_bytes(bitmap, "little")
         return self._used
 
 

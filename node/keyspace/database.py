@@ -493,9 +493,7 @@ class Database:
         if type(value) is not bytes:
             self._account_value(key, value)
         if self.key_index is not None:
-            entry = self.table.get_entry(key)
-            assert entry is not None
-            self.value_memory += self.key_index.add(entry)
+            self.value_memory += self.key_index.add(key)
         if self.blocking_keys:
             self.signal_ready(key)
         keyspace = self.keyspace
@@ -521,7 +519,6 @@ class Database:
         :meth:`Trash.discard`.
         """
         self.keep(key)
-        entry = None if self.key_index is None else self.table.get_entry(key)
         value = self.table.take(key, keep)
         if value is None:
             return None
@@ -533,9 +530,8 @@ class Database:
             self.value_memory -= object_memory(value)
         elif type(value) is not bytes and isinstance(value, Collection):
             self.value_memory -= value.accounted
-        if entry is not None:
-            assert self.key_index is not None
-            self.value_memory += self.key_index.discard(entry)
+        if self.key_index is not None:
+            self.value_memory += self.key_index.discard(key)
         return value
 
     def changed(

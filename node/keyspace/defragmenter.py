@@ -93,16 +93,14 @@ class Defragmenter:
 
     def _visit_table(self) -> None:
         db = self._keyspace.databases[self._db]
-        lists = [] if db.key_index is None else db.key_index.entry_lists()
         values: list[object] = []
-        self._slot, visited, moved = db.table.defragment(self._slot, lists, values)
+        self._slot, visited, moved = db.table.defragment(self._slot, values)
         statistics = self._keyspace.statistics
         statistics.defrag_key_hits += moved
         statistics.defrag_key_misses += visited - moved
         self._budget -= max(visited, METHOD_COST)
         if not self._slot:
             self._db += 1
-            values.append(lists)
             values.extend(db.value_indexes.values())
         for value in values:
             self._push(value, 0)
@@ -138,7 +136,7 @@ class Defragmenter:
     def _visit_list(self, items: list[object], start: int) -> None:
         stop = min(len(items), start + ITEMS_PER_VISIT)
         if start < stop and not _is_movable(type(items[start])):
-            return  # e.g. the entries of a key index, which the key table moves itself
+            return
         if stop < len(items):
             self._push(items, stop)
         for at in range(start, stop):

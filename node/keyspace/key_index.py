@@ -9,17 +9,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from sentrio.node.native.key_table import Entry
+    from sentrio.node.native.key_table import KeyTable
 
 
 class KeyIndex:
     """An index that contains all keys of a database.
 
     It belongs to the data: SWAPDB moves it, and FLUSHDB replaces it (:attr:`Database.key_index`).
-    Like a large value, it is freed incrementally. ``Entry.index_position`` is for the index's own
-    use.
+    Like a large value, it is freed incrementally.
 
-    memory   the index's size in bytes, without the entries; part of ``Database.value_memory``
+    memory   the index's size in bytes, without the table's share; part of ``Database.value_memory``
     """
 
     __slots__ = ("memory",)
@@ -27,16 +26,21 @@ class KeyIndex:
     def __init__(self) -> None:
         self.memory = 0
 
-    def add(self, entry: Entry) -> int:
-        """Add a new key. Return the change of ``memory``."""
+    def attach(self, table: KeyTable) -> None:
+        """Index the keys of ``table`` from now on. The index must be empty."""
         raise NotImplementedError
 
-    def add_all(self, entries: list[Entry]) -> int:
-        """Add many new keys, in any order. Return the change of ``memory``."""
+    def add(self, key: bytes) -> int:
+        """Note that a key was added to the table. Return the change of ``memory``."""
         raise NotImplementedError
 
-    def discard(self, entry: Entry) -> int:
-        """Remove an existing key. Return the change of ``memory``, which is usually negative."""
+    def discard(self, key: bytes) -> int:
+        """Note that a key was removed from the table. Return the change of ``memory``."""
+        raise NotImplementedError
+
+    @property
+    def needs_each_key(self) -> bool:
+        """Whether :meth:`add` is needed for every key. Otherwise only staged keys need it."""
         raise NotImplementedError
 
     def is_hidden(self, key: bytes) -> bool:
@@ -87,16 +91,8 @@ class KeyIndex:
         """Filter ``keys`` down to the keys that SCAN, KEYS and RANDOMKEY may return."""
         return keys
 
-    def entry_lists(self) -> list[list[Entry] | None]:
-        """Return the index's entries by hash slot, each at its ``index_position``.
-
-        Defragmentation updates these lists when it moves an entry. It does not move an entry that
-        the index also refers to from elsewhere.
-        """
-        return []
-
     def new_empty(self) -> KeyIndex:
-        """Return an empty index of the same kind."""
+        """Return an empty index of the same kind, which is not attached to a table."""
         raise NotImplementedError
 
     def drain(self, budget: int) -> bool:

@@ -1,6 +1,6 @@
 """The hash table of a database's keys: selects the C extension or the Python fallback.
 
-In C, a 12-byte key with a 12-byte value takes 90 bytes, less than half of what Python objects take,
+In C, a 12-byte key with a 12-byte value takes 56 bytes, a fifth of what Python objects take,
 and a forked child can read it without copy-on-write. Small collections that have not been used
 recently are *packed*: stored as one string of bytes. The fallback, :class:`PlainTable`, wraps a
 :class:`Table`.
@@ -14,6 +14,7 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Final, cast
 
+from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.node.structures.collection import Collection, Packable, Value, measure_string
 from sentrio.node.structures.packer import Packer
 from sentrio.node.structures.table import Table, scan_buckets
@@ -23,11 +24,17 @@ if TYPE_CHECKING:
     from sentrio.node.native.key_table import Entry, KeyInfo, KeyTable, Row
 
 
-ENTRY_MEMORY: Final = 57
+ENTRY_MEMORY: Final = 32
 """The bytes that a key takes in the compiled table, besides its name and its value."""
 
-DEADLINE_MEMORY: Final = 18
+DEADLINE_MEMORY: Final = 22
 """The bytes that a deadline takes in the compiled table."""
+
+INDEX_MEMORY: Final = 5
+"""The bytes that a key takes in the compiled table's index of cluster slots."""
+
+HASH_MASK: Final = 0xFFFFFFFF
+"""The bits of a key's hash that `KeyTable.keys_with_hash` compares."""
 
 PREFETCH_BATCH: Final = 32
 """The number of requests whose keys are prefetched together, so that CPU cache misses overlap."""
@@ -50,9 +57,13 @@ def entry_memory(entry: Entry) -> int:
 
 
 class PlainEntry:
-    """A key with its value and metadata. ``position`` is its index among the expiring keys."""
+    """A key with its value and metadata.
 
-    __slots__ = ("key", "value", "deadline", "clock", "position", "index_position")
+    ``position`` is its index among the expiring keys, and ``list_position`` is its index among the
+    keys of its cluster slot.
+    """
+
+    __slots__ = ("key", "value", "deadline", "clock", "position", "list_position")
 
     def __init__(self, key: bytes, value: Value, clock: int) -> None:
         self.key = key
@@ -60,7 +71,7 @@ class PlainEntry:
         self.deadline: int | None = None
         self.clock = clock
         self.position = -1
-        self.index_position = 0
+        self.list_position = 0
 
     @property
     def memory(self) -> int:
@@ -70,12 +81,15 @@ class PlainEntry:
 class PlainTable:
     """The pure-Python fallback for ``KeyTable``. It never packs values."""
 
-    __slots__ = ("memory", "_entries", "_expiring")
+    __slots__ = ("memory", "_entries", "_expiring", "_is_indexed", "_lists", "_used")
 
     def __init__(self, packer: Packer | None = None) -> None:
         self.memory = 0
         self._entries: Table[PlainEntry] = Table()
         self._expiring: list[PlainEntry] = []
+        self._is_indexed = False
+        self._lists: dict[int, list[PlainEntry]] = {}  # of the cluster slots that have keys
+        self._used = bytearray(SLOTS // 8)  # a bit for each of these
 
     @property
     def size(self) -> int:
@@ -129,6 +143,8 @@ class PlainTable:
             entry = PlainEntry(key, value, clock)
             self._entries[key] = entry
             self.memory += entry.memory
+            if self._is_indexed:
+                self._index(entry)
             return True
         if entry.deadline is not None:
             if entry.deadline <= now:
@@ -166,6 +182,8 @@ class PlainTable:
         self.drop_deadline(key)
         del self._entries[key]
         self.memory -= entry.memory
+        if self._is_indexed:
+            self._unindex(entry)
         return entry.value
 
     def drain(self, budget: int) -> list[Value]:
@@ -177,19 +195,11 @@ class PlainTable:
                 values.append(value)
         return values
 
-    def defragment(
-        self, slot: int, lists: list[list[Entry] | None], values: list[object]
-    ) -> tuple[int, int, int]:
+    def defragment(self, slot: int, values: list[object]) -> tuple[int, int, int]:
         return 0, 0, 0  # Python's allocator does not reveal which objects are worth moving
 
     def load(
-        self,
-        data: bytes,
-        at: int,
-        now: int,
-        min_deadline: int,
-        clock: int,
-        entries: list[Entry] | None,
+        self, data: bytes, at: int, now: int, min_deadline: int, clock: int
     ) -> tuple[int, int]:
         return at, 0  # no fast path here: the caller parses all keys itself
 
@@ -255,6 +265,11 @@ class PlainTable:
         slot, rows = self.rows(slot, max_count)
         return slot, [row[0] for row in rows]
 
+    def keys_with_hash(self, hash_bits: int) -> list[bytes]:
+        slot = hash_bits & self._entries.mask
+        bucket = self._entries.buckets[slot if slot < self.size else slot & self._entries.mask >> 1]
+        return [key for key in bucket if not (hash(key) ^ hash_bits) & HASH_MASK]
+
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
         buckets = self._entries.buckets
         return scan_buckets(buckets.__getitem__, self._entries.mask, self.size, cursor, count)
@@ -275,6 +290,46 @@ class PlainTable:
     def random_key(self, random: Random) -> bytes:
         return self._entries.random_key(random)
 
+    # The keys of each cluster slot.
+
+    def index_cluster_slots(self) -> None:
+        if not self._is_indexed:
+            self._is_indexed = True
+            for bucket in self._entries.buckets:
+                for entry in bucket.values():
+                    self._index(entry)
+
+    def _index(self, entry: PlainEntry) -> None:
+        cluster_slot = key_slot(entry.key)
+        entries = self._lists.setdefault(cluster_slot, [])
+        entry.list_position = len(entries)
+        entries.append(entry)
+        self._used[cluster_slot >> 3] |= 1 << (cluster_slot & 7)
+        self.memory += INDEX_MEMORY
+
+    def _unindex(self, entry: PlainEntry) -> None:
+        cluster_slot = key_slot(entry.key)
+        entries = self._lists[cluster_slot]
+        last = entries.pop()
+        if last is not entry:
+            entries[entry.list_position] = last
+            last.list_position = entry.list_position
+        if not entries:
+            del self._lists[cluster_slot]
+            self._used[cluster_slot >> 3] ^= 1 << (cluster_slot & 7)
+        self.memory -= INDEX_MEMORY
+
+    def count_in_cluster_slot(self, cluster_slot: int) -> int:
+        return len(self._lists.get(cluster_slot, []))
+
+    def keys_in_cluster_slot(
+        self, cluster_slot: int, start: int, stop: int, step: int
+    ) -> list[bytes]:
+        return [entry.key for entry in self._lists.get(cluster_slot, [])[start:stop:step]]
+
+    def used_cluster_slots(self) -> bytes:
+        return bytes(self._used)
+
 
 def _string_memory(value: Value) -> int:
     """Return the memory of a bytes value, or 0 for other values, which the table does not count."""
@@ -289,14 +344,6 @@ def _sum_memory(tables: list[KeyTable]) -> int:
     return sum([table.memory for table in tables])
 
 
-def _append_none(
-    entries: list[Entry], lists: list[list[Entry] | None], skipped_prefix: bytes
-) -> list[Entry]:
-    return entries
-
-
-make_entry_list: Callable[[], list[Entry]] = list
-append_by_slot: Callable[[list[Entry], list[list[Entry] | None], bytes], list[Entry]] = _append_none
 set_tables_shared: Callable[[bool], None] = _ignore_shared
 sum_memory: Callable[[list[KeyTable]], int] = _sum_memory
 _table_type: Callable[..., KeyTable] = cast("Callable[..., KeyTable]", PlainTable)
@@ -307,8 +354,6 @@ if USE_C:
     _table_type = key_table.KeyTable
     set_tables_shared = key_table.set_shared
     sum_memory = key_table.sum_memory
-    make_entry_list = key_table.make_entry_list
-    append_by_slot = key_table.append_by_slot
 
 
 def make_table(packer: Packer | None = None) -> KeyTable:

@@ -371,6 +371,7 @@ class Keyspace:
         for db, fresh in zip(self.databases, other.databases, strict=True):
             if is_indexed and db.key_index is not None:
                 fresh.key_index = db.key_index.new_empty()
+                fresh.key_index.attach(fresh.table)
         return other
 
     def swap(self, first: int, second: int) -> None:

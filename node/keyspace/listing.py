@@ -21,10 +21,9 @@ have a TTL.
 def index_keys(db: Database, index: KeyIndex) -> None:
     """Add all keys to an empty ``index``. The database keeps it up to date from now on."""
     db.key_index = index
+    index.attach(db.table)
     for key in db.keys():  # noqa: SIM118 (not a dict)
-        entry = db.table.get_entry(key)
-        assert entry is not None
-        db.value_memory += index.add(entry)
+        db.value_memory += index.add(key)
 
 
 def list_staged(db: Database) -> list[bytes]:

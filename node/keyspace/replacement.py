@@ -92,6 +92,8 @@ def clear(db: Database) -> int:
         if db.key_index is not None:
             db.key_index = db.key_index.new_empty()
     db.use_table(make_table(keyspace.packer))
+    if db.key_index is not None:
+        db.key_index.attach(db.table)
     db.value_memory = 0
     db.value_indexes = {}
     db.expire_cursor = 0

@@ -71,7 +71,7 @@ class Trash:
         rest = memory if index is None else memory - index.memory
         self._items.append(DiscardedTable(self, table, rest))
         if index is not None:
-            self._items.append(index)  # freed first, because it may hold entries of the table
+            self._items.append(index)
 
     def defer(self, item: Collection | KeyIndex | ValueIndex, memory: int) -> None:
         """Add a large part of a database that is no longer needed. It occupies ``memory`` bytes."""

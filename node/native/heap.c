@@ -223,7 +223,13 @@ heap_copy_item(PyObject *Py_UNUSED(module), PyObject *args)
 
 /* The module. */
 
-static HeapApi heap_functions = {heap_move_block, heap_move_at, heap_copy, 0};
+static HeapApi heap_functions = {
+    .alloc_words = slabs_alloc_words,
+    .is_sparse = heap_is_sparse,
+    .move_block = heap_move_block,
+    .move_object = heap_move_at,
+    .copy = heap_copy,
+};
 
 static PyObject *
 heap_install(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(ignored))

@@ -111,9 +111,7 @@ key_table_find_many(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
         for (int i = 0; i < batch; i++) {
             Entry *entry = entries[i];
             PyObject *key = PyList_GET_ITEM(argv, at + i);
-            const char *text = PyBytes_AS_STRING(key);
-            while (entry != NULL
-                   && !table_entry_matches(entry, hashes[i], text, PyBytes_GET_SIZE(key)))
+            while (entry != NULL && !table_entry_matches(entry, hashes[i], slice_of(key)))
                 entry = entry->next;
             PyObject *value = Py_None;
             if (entry == NULL || table_has_expired(self, entry, now))
@@ -212,8 +210,8 @@ key_table_prefetch_requests(KeyTable *self, PyObject *const *args, Py_ssize_t na
                 key_table_prefetch_entry(entries[i] = entry->next);
                 continue;
             }
-            if (entry->deadline_index >= 0)
-                PREFETCH(&self->deadlines[entry->deadline_index]);
+            if (entry->has_deadline)
+                PREFETCH(&self->expiring[entry->position].deadline);
             if (entry_is_external(entry))
                 PREFETCH(entry_object(entry), 1);
             entries[i] = NULL;
@@ -221,13 +219,31 @@ key_table_prefetch_requests(KeyTable *self, PyObject *const *args, Py_ssize_t na
     Py_RETURN_NONE;
 }
 
+static PyStructSequence_Field key_table_entry_fields[] = {
+    {"key", NULL},
+    {"value", NULL},
+    {"memory", NULL},
+    {0},
+};
+
+static PyStructSequence_Desc key_table_entry_description = {
+    .name = "sentrio.node.native.key_table.Entry",
+    .fields = key_table_entry_fields,
+    .n_in_sequence = 3,
+};
+
+static PyObject *key_table_entry_type;
+
 static PyObject *
 key_table_get_entry(KeyTable *self, PyObject *key)
 {
     if (!table_check_key(key))
         return NULL;
     Entry *entry = *table_find(self, key);
-    return Py_NewRef(entry == NULL ? Py_None : (PyObject *)entry);
+    if (entry == NULL)
+        Py_RETURN_NONE;
+    PyObject *value = entry_is_packed(entry) ? Py_NewRef(Py_None) : entry_load_value(entry);
+    return PyObject_CallFunction(key_table_entry_type, "((ONn))", key, value, entry_memory(entry));
 }
 
 static PyObject *
@@ -260,18 +276,6 @@ key_table_length(KeyTable *self)
 
 /* Writing. */
 
-/* Add a new key. On failure, return 0 with an exception set. */
-static int
-key_table_insert(KeyTable *self, PyObject *key, PyObject *value, int64_t now)
-{
-    Entry *entry = entry_new(slice_of(key), value, &self->memory);
-    if (entry == NULL)
-        return 0;
-    entry->clock = entry_clock_at(now);
-    table_add(self, entry, PyObject_Hash(key));
-    return 1;
-}
-
 static PyObject *
 key_table_put(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
 {
@@ -285,15 +289,16 @@ key_table_put(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
     if (!key_table_read_now(args[2], &now))
         return NULL;
     Entry **link = table_find(self, args[0]);
+    EntryValue value = entry_value_of(PyBytes_GET_SIZE(args[0]), args[1]);
     if (*link == NULL) {
-        if (!key_table_insert(self, args[0], args[1], now))
+        if (!table_insert(self, args[0], value, now))
             return NULL;
         packing_record_use(self, PyObject_Hash(args[0]), args[1]);
         Py_RETURN_TRUE;
     }
     if (table_has_expired(self, *link, now))
         Py_RETURN_FALSE;
-    PyObject *old = table_replace_value(self, link, args[1]);
+    PyObject *old = table_replace_value(self, link, value);
     if (old != NULL) {
         if (args[3] != Py_True)
             table_clear_deadline(self, *link);
@@ -308,7 +313,8 @@ key_table_replace(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
 {
     if (!py_check_nargs(nargs, 2) || !key_table_require(self, args[0]))
         return NULL;
-    PyObject *old = table_replace_value(self, table_find(self, args[0]), args[1]);
+    EntryValue value = entry_value_of(PyBytes_GET_SIZE(args[0]), args[1]);
+    PyObject *old = table_replace_value(self, table_find(self, args[0]), value);
     if (old != NULL)
         packing_record_use(self, PyObject_Hash(args[0]), args[1]);
     return old;
@@ -324,7 +330,7 @@ key_table_take(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
     if (entry == NULL)
         Py_RETURN_NONE;
     PyObject *value;
-    if (args[1] != Py_True && !entry_is_external(entry) && !entry_is_packed(entry))
+    if (args[1] != Py_True && entry->form == ENTRY_STRING)
         value = PyBytes_FromStringAndSize(NULL, 0);
     else if (args[1] == Py_True && entry_is_packed(entry))
         value = packing_unpack(self, entry);
@@ -416,7 +422,7 @@ key_table_drop_deadline(KeyTable *self, PyObject *key)
     if (!table_check_key(key))
         return NULL;
     Entry *entry = *table_find(self, key);
-    int had = entry != NULL && entry->deadline_index >= 0;
+    int had = entry != NULL && entry->has_deadline;
     if (had)
         table_clear_deadline(self, entry);
     return PyBool_FromLong(had);
@@ -474,6 +480,11 @@ static PyMethodDef key_table_methods[] = {
     PY_METHOD("random_key", scan_random_key, METH_O),
     PY_METHOD("rows", scan_rows, METH_VARARGS),
     PY_METHOD("keys", scan_keys, METH_VARARGS),
+    PY_METHOD("keys_with_hash", scan_keys_with_hash, METH_O),
+    PY_METHOD("index_cluster_slots", slot_lists_enable, METH_NOARGS),
+    PY_METHOD("count_in_cluster_slot", slot_lists_count, METH_O),
+    PY_METHOD("keys_in_cluster_slot", slot_lists_keys, METH_VARARGS),
+    PY_METHOD("used_cluster_slots", slot_lists_used, METH_NOARGS),
     PY_METHOD("records", dump_records, METH_VARARGS),
     PY_METHOD("requests", dump_commands, METH_VARARGS),
     PY_METHOD("load", load_records, METH_VARARGS),
@@ -541,8 +552,6 @@ module_sum_memory(PyObject *Py_UNUSED(module), PyObject *tables)
 static PyMethodDef module_functions[] = {
     PY_METHOD("sum_memory", module_sum_memory, METH_O),
     PY_METHOD("set_shared", module_set_shared, METH_O),
-    PY_METHOD("make_entry_list", slot_lists_new, METH_NOARGS),
-    PY_METHOD("append_by_slot", slot_lists_append, METH_VARARGS),
     {0},
 };
 
@@ -556,7 +565,12 @@ static PyModuleDef module_definition = {
 PyMODINIT_FUNC
 PyInit_key_table(void)
 {
-    static PyTypeObject *const types[] = {&entry_type, &key_table_type, NULL};
     key_slot_init();
-    return (heap_api = HEAP_IMPORT_API()) ? py_module_new(&module_definition, types) : NULL;
+    if ((heap_api = HEAP_IMPORT_API()) == NULL)
+        return NULL;
+    PyTypeObject *entry_type = PyStructSequence_NewType(&key_table_entry_description);
+    if (entry_type == NULL)
+        return NULL;
+    key_table_entry_type = (PyObject *)entry_type;
+    return py_module_new(&module_definition, (PyTypeObject *[]){entry_type, &key_table_type, NULL});
 }

@@ -13,18 +13,6 @@ from sentrio.node.structures.packer import Packer
 KeyInfo = tuple[bytes, int | None, int]
 Row = tuple[bytes, Value, int | None, int]
 
-def make_entry_list() -> list[Entry]:
-    """Return an empty list that the cyclic collector ignores, so that no pass visits every key."""
-
-def append_by_slot(
-    entries: list[Entry], lists: list[list[Entry] | None], skipped_prefix: bytes, /
-) -> list[Entry]:
-    """Append each entry to the list of its cluster slot, and set its ``index_position``.
-
-    Return the entries that are left to the caller: those whose slot has no list, and those whose
-    key begins with ``skipped_prefix``. The Python fallback leaves all of them.
-    """
-
 def set_shared(is_shared: bool, /) -> None:
     """Tell all tables whether a forked snapshot child shares their memory.
 
@@ -35,14 +23,12 @@ def sum_memory(tables: list[KeyTable], /) -> int:
     """Return the total ``memory`` of tables. With `maxmemory`, this runs for every command."""
 
 class Entry:
-    """A key in a table.
+    """A description of a key, which later changes do not affect.
 
-    value            None while the value is packed; use ``KeyTable.view`` to read it
-    memory           the entry's size in bytes, excluding a collection or bytearray object
-    index_position   reserved for the database's `KeyIndex`, which may keep references to entries
+    value    None while the value is packed; use ``KeyTable.view`` to read it
+    memory   the entry's size in bytes, excluding a collection or bytearray object
     """
 
-    index_position: int
     @property
     def key(self) -> bytes: ...
     @property
@@ -98,7 +84,7 @@ class KeyTable:
         """Return the value of an existing key for reading only. A packed value stays packed."""
 
     def get_entry(self, key: bytes, /) -> Entry | None:
-        """Return the entry of a key, even if it has expired."""
+        """Describe a key, even if it has expired."""
 
     # Writing.
 
@@ -158,34 +144,27 @@ class KeyTable:
         """
 
     def drain(self, budget: int, /) -> list[Value]:
-        """Free about ``budget`` keys. Return their collection and bytearray objects."""
+        """Free about ``budget`` keys. Return their collection and bytearray objects.
 
-    def defragment(
-        self, slot: int, lists: list[list[Entry] | None], values: list[object], /
-    ) -> tuple[int, int, int]:
+        The index of cluster slots must not be used afterwards.
+        """
+
+    def defragment(self, slot: int, values: list[object], /) -> tuple[int, int, int]:
         """Move the entries of a few dozen slots, and their values, out of sparse slabs.
 
         Return the next slot, which is 0 at the end, and how many entries were visited and moved.
-        Collections are appended to ``values``, because the caller must move their parts. ``lists``
-        are the entry lists of the key index (`KeyIndex.entry_lists`), whose references are updated.
-        An entry or a value that anything else refers to stays where it is.
+        Collections are appended to ``values``, because the caller must move their parts.
+        A value that anything else refers to stays where it is.
         """
 
     def load(
-        self,
-        data: bytes,
-        at: int,
-        now: int,
-        min_deadline: int,
-        clock: int,
-        entries: list[Entry] | None,
-        /,
+        self, data: bytes, at: int, now: int, min_deadline: int, clock: int, /
     ) -> tuple[int, int]:
         """Insert consecutive RDB records from ``data[at:]``.
 
         Return the offset of the first record that the caller must read itself, and the number of
-        keys inserted. Their entries are appended to ``entries``. Loading stops at a long string, a
-        collection that would not be packed, an existing key, or a deadline before ``min_deadline``.
+        keys inserted. Loading stops at a long string, a collection that would not be packed, an
+        existing key, or a deadline before ``min_deadline``.
 
         ``clock`` is the LRU clock that idle times are subtracted from, or -1 to ignore them.
         """
@@ -226,6 +205,9 @@ class KeyTable:
     def keys(self, slot: int, max_count: int, /) -> tuple[int, list[bytes]]:
         """Like :meth:`rows`, but return only the keys."""
 
+    def keys_with_hash(self, hash_bits: int, /) -> list[bytes]:
+        """Return the keys whose ``hash()`` has the same low 32 bits as ``hash_bits``."""
+
     def scan(self, cursor: int, count: int, /) -> tuple[int, list[bytes]]:
         """Return the next cursor, 0 at the end of the scan, and about ``count`` keys.
 
@@ -249,3 +231,23 @@ class KeyTable:
 
     def random_key(self, random: Random, /) -> bytes:
         """Return a uniformly random key. Raises IndexError if the table is empty."""
+
+    # The keys of each cluster slot, expired ones included. A table that is not indexed reports
+    # none.
+
+    def index_cluster_slots(self) -> None:
+        """List the keys by cluster slot, and keep these lists up to date from now on."""
+
+    def count_in_cluster_slot(self, cluster_slot: int, /) -> int:
+        """Return the length of a cluster slot's list."""
+
+    def keys_in_cluster_slot(
+        self, cluster_slot: int, start: int, stop: int, step: int, /
+    ) -> list[bytes]:
+        """Return a slice of a cluster slot's list. No argument may be negative.
+
+        A new key is appended to the list. When a key is removed, the last one takes its position.
+        """
+
+    def used_cluster_slots(self) -> bytes:
+        """Return a little-endian bitmap of the cluster slots that have keys."""

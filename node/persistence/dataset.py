@@ -4,11 +4,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.node.keyspace.database import EVENT_NEW, ROWS_PER_BATCH
 from sentrio.node.keyspace.key_table import CLOCK_MASK
-from sentrio.node.keyspace.keyspace import Keyspace
+from sentrio.node.keyspace.keyspace import STAGED_DEADLINE_MS, Keyspace
 from sentrio.node.rdb.format import (
     CHECKSUM_FIELD,
     DEFAULT_VERSION,
@@ -17,9 +17,6 @@ from sentrio.node.rdb.format import (
 from sentrio.node.rdb.reader import RdbRecord
 from sentrio.node.rdb.writer import RdbWriter
 from sentrio.node.system.version import REDIS_VERSION
-
-if TYPE_CHECKING:
-    from sentrio.node.native.key_table import Entry
 
 AUTOSYNC_BYTES: Final = 4 << 20
 """Bytes between two incremental syncs of a file (REDIS_AUTOSYNC_BYTES)."""
@@ -193,11 +190,13 @@ class RecordInserter:
             return at  # these features need per-key work that the key table cannot do
         clock = keyspace.clock if self._policy.endswith(("lru", "lrm")) else -1
         index = target.key_index
-        entries: list[Entry] | None = None if index is None else []
-        at, count = target.table.load(data, at, keyspace.now, min_deadline, clock, entries)
+        if index is not None:
+            if index.needs_each_key:
+                return at
+            # The index must see the staged keys, so they take the slow path.
+            min_deadline = max(min_deadline, STAGED_DEADLINE_MS + 1)
+        at, count = target.table.load(data, at, keyspace.now, min_deadline, clock)
         target.note_deadline(0)
-        if index is not None and entries:
-            target.value_memory += index.add_all(entries)
         self.loaded += count
         return at
 

@@ -8,15 +8,12 @@ the key expires (``rewriteAppendOnlyFileRio`` in aof.c of Redis).
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sentrio.node.keyspace.data_type import MAX_ELEMENTS_PER_REQUEST, TypeRegistry
 from sentrio.node.keyspace.database import Database
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.structures.collection import Value
-
-if TYPE_CHECKING:
-    from sentrio.node.native.key_table import Entry
 
 MAX_MSET_VALUE_BYTES: Final = 1024
 """Longer strings get a SET of their own instead of being batched into an MSET."""
@@ -55,7 +52,7 @@ class KeyWriter:
         if deadline is not None:
             self.request(encode_request([b"PEXPIREAT", key, b"%d" % deadline]))
 
-    def slot(self, db: Database, entries: list[Entry]) -> None:
+    def slot(self, db: Database, keys: list[bytes]) -> None:
         """Write the keys of one hash slot of ``db``, to be sent to another cluster node.
 
         Small strings without an expiry are batched into MSETs, because one command per key would
@@ -63,11 +60,8 @@ class KeyWriter:
         """
         mset: list[bytes] = []
         has_deadlines = db.volatile > 0
-        for entry in entries:
-            key = entry.key
-            value = entry.value
-            if value is None:
-                value = db.table.view(key)
+        for key in keys:
+            value = db.table.view(key)
             deadline = db.deadline(key) if has_deadlines else None
             if type(value) is not bytes:
                 self.entry(key, value, deadline)

@@ -43,12 +43,12 @@ class SlotSnapshot(ChildStream):
             index = slot_index(db)
             selected = False
             for slot in iterate_slots(self._slots):
-                entries = index.entries(slot)
-                if entries and not selected:
+                count = index.count(slot)
+                if count and not selected:
                     writer.request(encode_request([b"SELECT", b"%d" % db.index]))
                     selected = True
-                for start in range(0, len(entries), BATCH_KEYS):
-                    batch = entries[start : start + BATCH_KEYS]
+                for start in range(0, count, BATCH_KEYS):
+                    batch = db.table.keys_in_cluster_slot(slot, start, start + BATCH_KEYS, 1)
                     writer.slot(db, batch)
                     written += len(batch)
                     progress.report(written)

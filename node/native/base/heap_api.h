@@ -1,5 +1,5 @@
-/* The functions that the extension `heap` exports to the other extensions. They move data for
-   defragmentation, and copy values in a forked child. */
+/* The functions that the extension `heap` exports to the other extensions. They allocate compact
+   blocks, move data for defragmentation, and copy values in a forked child. */
 
 #ifndef SENTRIO_BASE_HEAP_API_H
 #define SENTRIO_BASE_HEAP_API_H
@@ -12,6 +12,10 @@
 #define HEAP_MAX_VISITS 64 /* about how many blocks one call of a method `defragment` visits */
 
 typedef struct {
+    /* Allocate a block of `count` 8-byte words, as slabs_alloc_words() does (memory/slabs.h). */
+    void *(*alloc_words)(size_t count);
+    /* Return whether a block lies in a sparse slab, and count it as moved if it does. */
+    int (*is_sparse)(const void *block);
     /* Reallocate a block if it lies in a sparse slab (memory/slabs.h), and return its current
        address. The block may be NULL. */
     void *(*move_block)(void *block, size_t size);

@@ -15,7 +15,7 @@ large_array_free(void *array, int is_mapped)
         return;
     }
 #endif
-    PyMem_RawFree(array);
+    PyMem_Free(array);
 }
 
 #ifdef HUGE_PAGES_SUPPORTED
@@ -50,10 +50,12 @@ large_array_resize(void *array, size_t old_size, size_t new_size, char *is_mappe
         munmap(range, LARGE_ARRAY_MAX_BYTES);
         range = NULL;
     }
-    if (*is_mapped || range != NULL) {
-        void *other = range == NULL ? PyMem_RawMalloc(new_size) : range;
+    /* realloc() would keep a block from before slabs_install() in the C library's heap. */
+    if (*is_mapped || range != NULL || new_size < LARGE_ARRAY_MIN_MAPPED_BYTES) {
+        void *other = range == NULL ? PyMem_Malloc(new_size) : range;
         if (other != NULL) {
-            memcpy(other, array, Py_MIN(old_size, new_size));
+            if (old_size)
+                memcpy(other, array, Py_MIN(old_size, new_size));
             large_array_free(array, *is_mapped);
             *is_mapped = range != NULL;
         }
@@ -62,5 +64,5 @@ large_array_resize(void *array, size_t old_size, size_t new_size, char *is_mappe
 #else
     (void)old_size, (void)is_mapped;
 #endif
-    return PyMem_RawRealloc(array, new_size);
+    return PyMem_Realloc(array, new_size);
 }

@@ -1,6 +1,5 @@
 #include "formats/key_slot.h"
 
-#define KEY_SLOT_COUNT 16384
 #define KEY_SLOT_POLYNOMIAL 0x1021
 
 /* Slicing-by-4: key_slot_tables[n][byte] is the CRC of a byte that is followed by n zeros. */

@@ -7,6 +7,8 @@
 
 #include "base/slice.h"
 
+#define KEY_SLOT_COUNT 16384
+
 /* Compute the lookup tables. Call this before key_slot_of(). */
 void key_slot_init(void);
 

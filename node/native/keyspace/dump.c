@@ -20,20 +20,19 @@ static unsigned char *
 dump_write_record(const KeyTable *self, Entry *entry, int64_t clock, int may_compress,
                   unsigned char *to)
 {
-    if (entry->deadline_index >= 0) {
+    if (entry->has_deadline) {
         *to++ = RDB_OPCODE_EXPIRETIME_MS;
-        to = number_write_le(to, self->deadlines[entry->deadline_index], 8);
+        to = number_write_le(to, table_expiring(self, entry)->deadline, 8);
     }
     if (clock >= 0) {
         *to++ = RDB_OPCODE_IDLE;
         to = rdb_write_length(to, (clock - entry->clock) & ENTRY_CLOCK_MASK);
     }
-    Slice value = entry_inline_value(entry);
-    *to++ =
-        entry_is_packed(entry) ? rdb_packed_type(entry_packed_kind(entry), value) : RDB_TYPE_STRING;
-    to = rdb_write_string(to, entry->data, entry->key_size, may_compress);
+    Slice key = entry_key(entry), value = entry_inline_value(entry);
+    *to++ = entry_is_packed(entry) ? rdb_packed_type(entry->form, value) : RDB_TYPE_STRING;
+    to = rdb_write_string(to, key.data, key.size, may_compress);
     if (entry_is_packed(entry))
-        return rdb_packed_write(to, entry_packed_kind(entry), value, may_compress);
+        return rdb_packed_write(to, entry->form, value, may_compress);
     return rdb_write_string(to, value.data, value.size, may_compress);
 }
 
@@ -41,9 +40,10 @@ dump_write_record(const KeyTable *self, Entry *entry, int64_t clock, int may_com
 static FORCE_INLINE unsigned char *
 dump_begin_command(unsigned char *to, const char *name, const Entry *entry, size_t nargs)
 {
+    Slice key = entry_key(entry);
     to = resp_write_header(to, '*', 2 + nargs);
     to = resp_write_bulk(to, name, strlen(name));
-    return resp_write_bulk(to, entry->data, entry->key_size);
+    return resp_write_bulk(to, key.data, key.size);
 }
 
 /* Write the commands that recreate a packed value. */
@@ -54,7 +54,7 @@ dump_write_collection(unsigned char *to, Entry *entry)
                                         [PACKED_SET] = "SADD",
                                         [PACKED_ZSET] = "ZADD",
                                         [PACKED_LIST] = "RPUSH"};
-    int kind = entry_packed_kind(entry);
+    int kind = entry->form;
     Slice packed = entry_inline_value(entry);
     size_t remaining = packed_count(kind, packed), i = 0;
     for (PackedIterator each = packed_iterate(kind, packed); packed_next(&each); i++, remaining--) {
@@ -84,11 +84,11 @@ dump_write_commands(const KeyTable *self, Entry *entry, int64_t Py_UNUSED(clock)
         Slice value = entry_inline_value(entry);
         to = resp_write_bulk(dump_begin_command(to, "SET", entry, 1), value.data, value.size);
     }
-    if (entry->deadline_index >= 0) {
+    if (entry->has_deadline) {
         unsigned char time[NUMBER_MAX_INT_BYTES];
         to = dump_begin_command(to, "PEXPIREAT", entry, 1);
         to = resp_write_bulk(to, time,
-                             number_write_int(time, self->deadlines[entry->deadline_index]) - time);
+                             number_write_int(time, table_expiring(self, entry)->deadline) - time);
     }
     return to;
 }
@@ -98,7 +98,7 @@ dump_write_commands(const KeyTable *self, Entry *entry, int64_t Py_UNUSED(clock)
 static int
 dump_is_simple(const Entry *entry)
 {
-    return !entry_is_external(entry) && entry->key_size <= RDB_MAX_STRING_BYTES;
+    return !entry_is_external(entry) && entry_key(entry).size <= RDB_MAX_STRING_BYTES;
 }
 
 /* Prefetch the keys, inline values and deadlines of a chain. */
@@ -109,8 +109,8 @@ dump_prefetch_contents(const KeyTable *self, const Entry *entry)
         Py_ssize_t last = Py_MIN(entry_block_size(entry), ALLOC_MAX_SMALL_BYTES) - 1;
         for (; last > 0; last -= 64)
             PREFETCH((const char *)entry + last);
-        if (entry->deadline_index >= 0)
-            PREFETCH(&self->deadlines[entry->deadline_index]);
+        if (entry->has_deadline)
+            PREFETCH(&self->expiring[entry->position].deadline);
     }
 }
 

@@ -1,177 +1,157 @@
 #include "keyspace/entry.h"
 
+static const EntryValue entry_no_value = {.form = ENTRY_STRING, .bytes = {(unsigned char *)"", 0}};
+
 /* Return whether a string of `size` bytes should be stored in the entry itself, after a key of
    `key_size` bytes. */
 static int
 entry_fits_inline(size_t key_size, size_t size)
 {
     return size <= ENTRY_ALWAYS_INLINE_BYTES
-           || offsetof(Entry, data) + key_size + size <= ALLOC_MAX_SMALL_BYTES;
+           || entry_value_offset(key_size) + size <= ALLOC_MAX_SMALL_BYTES;
 }
 
-int
-entry_should_inline(size_t key_size, PyObject *value)
+FORCE_INLINE EntryValue
+entry_value_of(size_t key_size, PyObject *object)
 {
-    return PyBytes_CheckExact(value) && entry_fits_inline(key_size, PyBytes_GET_SIZE(value));
+    if (!PyBytes_CheckExact(object))
+        return (EntryValue){.form = ENTRY_OBJECT, .object = object};
+    if (!entry_fits_inline(key_size, PyBytes_GET_SIZE(object)))
+        return (EntryValue){.form = ENTRY_BYTES, .object = object};
+    return (EntryValue){.form = ENTRY_STRING, .bytes = slice_of(object)};
+}
+
+/* Return the capacity that a value needs. */
+static size_t
+entry_min_capacity(EntryValue value)
+{
+    if (value.form == ENTRY_STRING)
+        return value.bytes.size;
+    return Py_MAX(value.bytes.size, sizeof(PyObject *));
+}
+
+FORCE_INLINE int
+entry_suits(const Entry *entry, EntryValue value)
+{
+    size_t needed = entry_min_capacity(value), capacity = entry_capacity(entry);
+    /* The margin saves reallocations for a value whose size varies a little. */
+    return needed <= capacity && capacity - needed < 2 * ENTRY_WORD_BYTES + needed / 4;
+}
+
+/* Return the bytes that the allocator uses for an entry's block. */
+static Py_ssize_t
+entry_block_memory(const Entry *entry)
+{
+    size_t size = entry_block_size(entry);
+    return size <= ALLOC_MAX_SMALL_BYTES ? (Py_ssize_t)size : alloc_size(size);
+}
+
+/* Return the bytes of a value that is ENTRY_BYTES, or else 0. */
+static Py_ssize_t
+entry_bytes_memory(const Entry *entry)
+{
+    return entry->form == ENTRY_BYTES ? alloc_bytes_size(entry_object(entry)) : 0;
+}
+
+Py_ssize_t
+entry_memory(const Entry *entry)
+{
+    return entry_block_memory(entry) + entry_bytes_memory(entry);
 }
 
 PyObject *
-entry_load_key(Entry *entry)
+entry_load_key(const Entry *entry)
 {
-    return PyBytes_FromStringAndSize((char *)entry->data, entry->key_size);
+    return slice_to_bytes(entry_key(entry));
 }
 
 FORCE_INLINE PyObject *
-entry_load_value(Entry *entry)
+entry_load_value(const Entry *entry)
 {
-    if (entry->value_size == ENTRY_OBJECT)
+    if (entry->form == ENTRY_OBJECT)
         return Py_NewRef(entry_object(entry));
-    if (entry_is_external(entry))
+    if (entry->form == ENTRY_BYTES)
         return cow_bytes_ref(entry_object(entry));
     return slice_to_bytes(entry_inline_value(entry));
 }
 
-void
-entry_store_value(Entry *entry, PyObject *value, Py_ssize_t *memory)
+/* Store a value that fits, without releasing the previous one. */
+static FORCE_INLINE void
+entry_store_value(Entry *entry, EntryValue value, Py_ssize_t *memory)
 {
-    assert(entry->value_size == 0);
-    if (PyBytes_CheckExact(value) && PyBytes_GET_SIZE(value) <= entry->capacity) {
-        entry->value_size = PyBytes_GET_SIZE(value);
-        memcpy(entry_value_address(entry), PyBytes_AS_STRING(value), entry->value_size);
-        return;
+    assert(entry_min_capacity(value) <= entry_capacity(entry));
+    entry->form = value.form;
+    entry->value_size = value.bytes.size;
+    if (entry_is_external(entry)) {
+        Py_INCREF(value.object);
+        memcpy(entry_value_address(entry), &value.object, sizeof value.object);
+        *memory += entry_bytes_memory(entry);
+    } else {
+        memcpy(entry_value_address(entry), value.bytes.data, value.bytes.size);
     }
-    entry->value_size = ENTRY_OBJECT;
-    if (PyBytes_CheckExact(value)) {
-        entry->value_size = ENTRY_EXTERNAL;
-        *memory += alloc_bytes_size(value);
-    }
-    Py_INCREF(value);
-    memcpy(entry_value_address(entry), &value, sizeof value);
 }
 
-PyObject *
-entry_remove_value(Entry *entry, Py_ssize_t *memory)
+FORCE_INLINE PyObject *
+entry_replace_value(Entry *entry, EntryValue value, Py_ssize_t *memory)
 {
-    PyObject *old = NULL;
-    if (entry->value_size == ENTRY_OBJECT)
-        old = entry_object(entry);
-    else if (entry_is_external(entry)) {
-        *memory -= alloc_bytes_size(entry_object(entry));
-        Py_DECREF(entry_object(entry));
-    }
-    entry->value_size = 0;
-    return old == NULL ? Py_NewRef(Py_None) : old;
-}
-
-/* Create an entry that has no value yet, with space for a value of at least `capacity` bytes. On
-   failure, return NULL with an exception set. */
-static Entry *
-entry_alloc(Slice key, size_t capacity, Py_ssize_t *memory)
-{
-    assert(key.size <= ENTRY_MAX_KEY_BYTES && capacity < 1 << ENTRY_KIND_SHIFT);
-    size_t size =
-        alloc_round_up(offsetof(Entry, data) + key.size + Py_MAX(capacity, sizeof(PyObject *)));
-    Entry *entry = PyObject_Malloc(size);
-    if (entry == NULL)
-        return (Entry *)PyErr_NoMemory();
-    PyObject_Init((PyObject *)entry, &entry_type);
-    entry->next = NULL;
-    entry->deadline_index = -1;
-    entry->index_position = 0;
-    entry->key_size = key.size;
-    entry->capacity = size - offsetof(Entry, data) - key.size;
-    entry->value_size = 0;
-    memcpy(entry->data, key.data, key.size);
-    *memory += alloc_size(size);
-    return entry;
+    PyObject *bytes = entry->form == ENTRY_BYTES ? entry_object(entry) : NULL;
+    PyObject *old = entry->form == ENTRY_OBJECT ? entry_object(entry) : Py_NewRef(Py_None);
+    *memory -= entry_bytes_memory(entry);
+    entry_store_value(entry, value, memory);
+    Py_XDECREF(bytes);
+    return old;
 }
 
 Entry *
-entry_new(Slice key, PyObject *value, Py_ssize_t *memory)
+entry_new(Slice key, EntryValue value, Py_ssize_t *memory)
 {
-    size_t capacity = entry_should_inline(key.size, value) ? PyBytes_GET_SIZE(value) : 0;
-    Entry *entry = entry_alloc(key, capacity, memory);
-    if (entry != NULL)
-        entry_store_value(entry, value, memory);
+    assert(key.size <= ENTRY_MAX_KEY_BYTES && value.bytes.size < ALLOC_MAX_SMALL_BYTES);
+    size_t offset = entry_value_offset(key.size);
+    size_t words = entry_count_words(offset + entry_min_capacity(value));
+    Entry *entry = heap_api->alloc_words(words);
+    if (entry == NULL)
+        return (Entry *)PyErr_NoMemory();
+    *entry = (Entry){
+        .key_size = Py_MIN(key.size, ENTRY_LONG_KEY),
+        .value_words = words - entry_count_words(offset),
+    };
+    if (entry->key_size == ENTRY_LONG_KEY)
+        memcpy(entry->data, &(uint32_t){key.size}, sizeof(uint32_t));
+    memcpy((unsigned char *)entry + offset - key.size, key.data, key.size);
+    *memory += entry_block_memory(entry);
+    entry_store_value(entry, value, memory);
     return entry;
 }
 
 Entry *
 entry_new_string(Slice key, Slice value, Py_ssize_t *memory)
 {
-    if (!entry_fits_inline(key.size, value.size)) {
-        PyObject *bytes = slice_to_bytes(value);
-        Entry *entry = bytes == NULL ? NULL : entry_new(key, bytes, memory);
-        Py_XDECREF(bytes);
-        return entry;
-    }
-    Entry *entry = entry_alloc(key, value.size, memory);
-    if (entry != NULL) {
-        memcpy(entry_value_address(entry), value.data, value.size);
-        entry->value_size = value.size;
-    }
+    if (entry_fits_inline(key.size, value.size))
+        return entry_new(key, (EntryValue){.form = ENTRY_STRING, .bytes = value}, memory);
+    PyObject *bytes = slice_to_bytes(value);
+    Entry *entry = bytes == NULL ? NULL : entry_new(key, entry_value_of(key.size, bytes), memory);
+    Py_XDECREF(bytes);
     return entry;
+}
+
+Entry *
+entry_defragment(Entry *entry)
+{
+    size_t size = entry_block_size(entry);
+    Entry *other =
+        heap_api->is_sparse(entry) ? heap_api->alloc_words(size / ENTRY_WORD_BYTES) : NULL;
+    if (other == NULL)
+        return entry;
+    memcpy(other, entry, size);
+    PyObject_Free(entry);
+    return other;
 }
 
 PyObject *
 entry_discard(Entry *entry, Py_ssize_t *memory)
 {
-    assert(entry->deadline_index < 0);
-    PyObject *old = entry_remove_value(entry, memory);
-    *memory -= alloc_size(entry_block_size(entry));
-    Py_DECREF(entry);
+    PyObject *old = entry_replace_value(entry, entry_no_value, memory);
+    *memory -= entry_block_memory(entry);
+    PyObject_Free(entry);
     return old;
 }
-
-/* The Python type. */
-
-static void
-entry_dealloc(Entry *entry)
-{
-    if (entry_is_external(entry))
-        Py_DECREF(entry_object(entry));
-    PyObject_Free(entry);
-}
-
-static PyObject *
-entry_get_key(Entry *entry, void *Py_UNUSED(closure))
-{
-    return entry_load_key(entry);
-}
-
-static PyObject *
-entry_get_value(Entry *entry, void *Py_UNUSED(closure))
-{
-    return entry_is_packed(entry) ? Py_NewRef(Py_None) : entry_load_value(entry);
-}
-
-static PyObject *
-entry_get_memory(Entry *entry, void *Py_UNUSED(closure))
-{
-    Py_ssize_t size = alloc_size(entry_block_size(entry));
-    if (entry_is_external(entry) && entry->value_size != ENTRY_OBJECT)
-        size += alloc_bytes_size(entry_object(entry));
-    return PyLong_FromSsize_t(size);
-}
-
-static PyGetSetDef entry_getters[] = {
-    PY_GETTER("key", entry_get_key),
-    PY_GETTER("value", entry_get_value),
-    PY_GETTER("memory", entry_get_memory),
-    {0},
-};
-
-static PyMemberDef entry_members[] = {
-    {"index_position", T_INT, offsetof(Entry, index_position), 0, NULL},
-    {0},
-};
-
-PyTypeObject entry_type = {
-    PyVarObject_HEAD_INIT(NULL, 0)
-    .tp_name = "sentrio.node.native.key_table.Entry",
-    .tp_basicsize = offsetof(Entry, data),
-    .tp_dealloc = (destructor)entry_dealloc,
-    .tp_flags = Py_TPFLAGS_DEFAULT | Py_TPFLAGS_DISALLOW_INSTANTIATION,
-    .tp_getset = entry_getters,
-    .tp_members = entry_members,
-};

@@ -1,20 +1,15 @@
 /* Entry: a key of the key table with its value, in one block of memory.
 
-       | object header | next | hash | clock | indexes | sizes | key | value, `capacity` bytes |
+       | next | hash | position | clock | sizes and form | key | value | unused |
+       0      8      12         16      19               23
 
    A lookup therefore costs one or two cache misses, and writes nothing but the clock, so a forked
-   child keeps sharing the page. `value_size` says what the value's bytes are:
+   child keeps sharing the page. A key of ENTRY_LONG_KEY bytes or more is preceded by its size, in
+   four bytes. A block is a whole number of 8-byte words.
 
-       a size below 512   a string, stored inline
-       ENTRY_EXTERNAL     a pointer to a bytes object: a string that is too long for that
-       ENTRY_OBJECT       a pointer to any other object, such as a collection
-
-   In the first two cases, ENTRY_PACKED and a kind may be added: the string is then a packed
-   collection (packed.h).
-
-   Entries are Python objects, so that the key index of a database can refer to them. Functions with
-   a parameter `memory` add the bytes that they allocate to `*memory`, not counting values that are
-   ENTRY_OBJECT. */
+   An entry belongs to its table alone, which reallocates it when its value needs another size.
+   Functions with a parameter `memory` add the bytes that they allocate to `*memory`, not counting
+   values that are ENTRY_OBJECT. */
 
 #ifndef SENTRIO_KEYSPACE_ENTRY_H
 #define SENTRIO_KEYSPACE_ENTRY_H
@@ -27,32 +22,33 @@
 #include "formats/packed.h"
 
 #define ENTRY_MAX_KEY_BYTES UINT32_MAX
+#define ENTRY_LONG_KEY UINT8_MAX
+#define ENTRY_WORD_BYTES 8
 /* A string of up to this size is stored inline, however long its key is. */
 #define ENTRY_ALWAYS_INLINE_BYTES 64
 #define ENTRY_CLOCK_MASK 0xFFFFFF /* Access clocks have 24 bits, as in Redis. */
 
-/* The bits of `value_size`. */
+/* What the bytes of a value are. The forms below PACKED_KINDS are packed collections (packed.h). */
 enum {
-    ENTRY_KIND_SHIFT = 9,
-    ENTRY_PACKED = 0x4000,
-    ENTRY_EXTERNAL = 0x8000,
-    ENTRY_OBJECT = ENTRY_EXTERNAL | 1,
+    ENTRY_STRING = PACKED_KINDS, /* a string, stored inline */
+    ENTRY_BYTES,  /* a pointer to a bytes object: a string that is too long for that */
+    ENTRY_OBJECT, /* a pointer to any other object, such as a collection */
 };
 
 typedef struct Entry {
-    PyObject_HEAD
-    struct Entry *next;     /* the next entry in the slot's chain */
-    uint32_t hash_bits;     /* the low bits of the key's hash */
-    uint32_t clock;         /* the access clock, for eviction */
-    int32_t deadline_index; /* the index in KeyTable.expiring, or -1 */
-    int32_t index_position; /* the position in the database's key index */
-    uint32_t key_size;
-    uint16_t capacity; /* bytes available for the value; always enough for a pointer */
-    uint16_t value_size;
+    struct Entry *next; /* the next entry in the slot's chain */
+    uint32_t hash_bits; /* the low bits of the key's hash */
+    /* With a deadline, the index in KeyTable.expiring. Otherwise the position in the list of the
+       key's cluster slot (slot_lists.h). */
+    uint32_t position;
+    uint32_t clock : 24;     /* the access clock, for eviction */
+    uint32_t key_size : 8;   /* or ENTRY_LONG_KEY */
+    uint16_t value_size : 9; /* of an inline value */
+    uint16_t form : 3;
+    uint16_t has_deadline : 1;
+    uint8_t value_words;  /* the words of the block after the one in which the key ends */
     unsigned char data[]; /* the key, then the value */
 } Entry;
-
-extern PyTypeObject entry_type;
 
 /* Return the access clock for a time in Unix milliseconds. */
 static inline uint32_t
@@ -61,38 +57,73 @@ entry_clock_at(int64_t now)
     return now / 1000 & ENTRY_CLOCK_MASK;
 }
 
+/* Return the bytes of the key. */
+static inline Slice
+entry_key(const Entry *entry)
+{
+    if (UNLIKELY(entry->key_size == ENTRY_LONG_KEY)) {
+        uint32_t size;
+        memcpy(&size, entry->data, sizeof size);
+        return (Slice){entry->data + sizeof size, size};
+    }
+    return (Slice){entry->data, entry->key_size};
+}
+
+/* Return the offset of the value in an entry with a key of this size. */
+static inline size_t
+entry_value_offset(size_t key_size)
+{
+    return offsetof(Entry, data) + (key_size < ENTRY_LONG_KEY ? 0 : sizeof(uint32_t)) + key_size;
+}
+
+/* Return how many words it takes to hold `size` bytes. */
+static inline size_t
+entry_count_words(size_t size)
+{
+    return (size + ENTRY_WORD_BYTES - 1) / ENTRY_WORD_BYTES;
+}
+
 /* Return the size of an entry's block. */
 static inline size_t
 entry_block_size(const Entry *entry)
 {
-    return offsetof(Entry, data) + entry->key_size + entry->capacity;
+    size_t key_words = entry_count_words(entry_value_offset(entry_key(entry).size));
+    return (key_words + entry->value_words) * ENTRY_WORD_BYTES;
+}
+
+/* Return how many bytes are available for the value. */
+static inline size_t
+entry_capacity(const Entry *entry)
+{
+    return entry_block_size(entry) - entry_value_offset(entry_key(entry).size);
 }
 
 /* Return the address of the value's bytes. */
 static inline unsigned char *
-entry_value_address(Entry *entry)
+entry_value_address(const Entry *entry)
 {
-    return entry->data + entry->key_size;
+    Slice key = entry_key(entry);
+    return (unsigned char *)key.data + key.size;
 }
 
-/* Return whether the entry holds a pointer to its value rather than the value's bytes. This
-   includes ENTRY_OBJECT. */
+/* Return whether the entry holds a pointer to its value rather than the value's bytes. */
 static inline int
 entry_is_external(const Entry *entry)
 {
-    return entry->value_size & ENTRY_EXTERNAL;
+    return entry->form >= ENTRY_BYTES;
 }
 
-/* Return whether the value is a packed collection. */
+/* Return whether the value is a packed collection, whose kind is then the entry's `form`. Such an
+   entry has room for a pointer, so that its value can be unpacked in place. */
 static inline int
 entry_is_packed(const Entry *entry)
 {
-    return entry->value_size & ENTRY_PACKED;
+    return entry->form < PACKED_KINDS;
 }
 
 /* Return a borrowed reference to a value that the entry holds as a pointer. */
 static inline PyObject *
-entry_object(Entry *entry)
+entry_object(const Entry *entry)
 {
     assert(entry_is_external(entry));
     return py_load_pointer(entry_value_address(entry));
@@ -100,29 +131,10 @@ entry_object(Entry *entry)
 
 /* Return the bytes of a value that is stored inline. */
 static inline Slice
-entry_inline_value(Entry *entry)
+entry_inline_value(const Entry *entry)
 {
-    assert(!entry_is_external(entry));
-    size_t size = entry->value_size & ((1 << ENTRY_KIND_SHIFT) - 1);
-    assert(size <= entry->capacity);
-    return (Slice){entry_value_address(entry), size};
-}
-
-/* Return the kind of a packed collection, such as PACKED_HASH. */
-static inline int
-entry_packed_kind(const Entry *entry)
-{
-    assert(entry_is_packed(entry));
-    return (entry->value_size & (ENTRY_PACKED - 1)) >> ENTRY_KIND_SHIFT;
-}
-
-/* Mark the string that has just been stored in an entry as a packed collection (packed.h). */
-static inline void
-entry_mark_packed(Entry *entry, int kind)
-{
-    assert(!entry_is_packed(entry) && entry->value_size != ENTRY_OBJECT);
-    assert(kind >= 0 && kind < PACKED_KINDS);
-    entry->value_size |= ENTRY_PACKED | kind << ENTRY_KIND_SHIFT;
+    assert(!entry_is_external(entry) && entry->value_size <= entry_capacity(entry));
+    return (Slice){entry_value_address(entry), entry->value_size};
 }
 
 /* Return the size of the largest packed collection that fits into an entry with a key of this
@@ -130,36 +142,48 @@ entry_mark_packed(Entry *entry, int kind)
 static inline size_t
 entry_max_packed_size(size_t key_size)
 {
-    size_t header_size = offsetof(Entry, data) + key_size;
-    return header_size < ALLOC_MAX_SMALL_BYTES ? ALLOC_MAX_SMALL_BYTES - header_size : 0;
+    size_t offset = entry_value_offset(key_size);
+    return offset < ALLOC_MAX_SMALL_BYTES ? ALLOC_MAX_SMALL_BYTES - offset : 0;
 }
 
-/* Return whether a value is a string that should be stored in the entry itself, after a key of
-   `key_size` bytes. */
-int entry_should_inline(size_t key_size, PyObject *value);
+/* A value as an entry stores it. It owns neither its bytes nor its object. */
+typedef struct {
+    int form;
+    Slice bytes;      /* of an inline value */
+    PyObject *object; /* of an external value */
+} EntryValue;
+
+/* Return how to store an object after a key of `key_size` bytes. */
+EntryValue entry_value_of(size_t key_size, PyObject *object);
+
+/* Return whether a value fits into an entry, and does not leave too much of it unused. */
+int entry_suits(const Entry *entry, EntryValue value);
+
+/* Return the bytes that an entry takes, including an ENTRY_BYTES value. */
+Py_ssize_t entry_memory(const Entry *entry);
 
 /* Return the key as a new bytes object. On failure, return NULL with an exception set. */
-PyObject *entry_load_key(Entry *entry);
+PyObject *entry_load_key(const Entry *entry);
 
 /* Return a new reference to the value, or to the bytes of a packed value. On failure, return NULL
    with an exception set. */
-PyObject *entry_load_value(Entry *entry);
+PyObject *entry_load_value(const Entry *entry);
 
-/* Store a value in an entry that currently has no value. */
-void entry_store_value(Entry *entry, PyObject *value, Py_ssize_t *memory);
+/* Replace the value with one that fits. Return a new reference to the old value if it was
+   ENTRY_OBJECT, or else to None. */
+PyObject *entry_replace_value(Entry *entry, EntryValue value, Py_ssize_t *memory);
 
-/* Remove the value from an entry. Return a new reference to the value if it was ENTRY_OBJECT, or
-   else to None. */
-PyObject *entry_remove_value(Entry *entry, Py_ssize_t *memory);
+/* Create an entry without a deadline. The caller must set its clock and its hash. On failure,
+   return NULL with an exception set. */
+Entry *entry_new(Slice key, EntryValue value, Py_ssize_t *memory);
 
-/* Create an entry. The caller must set its clock and its hash. On failure, return NULL with an
-   exception set. */
-Entry *entry_new(Slice key, PyObject *value, Py_ssize_t *memory);
-
-/* Like entry_new(), but the value is a slice of bytes instead of a Python object. */
+/* Like entry_new(), for a string of any size. */
 Entry *entry_new_string(Slice key, Slice value, Py_ssize_t *memory);
 
-/* Release an entry that is not in the table. Return what entry_remove_value() returns. */
+/* Reallocate an entry if it lies in a sparse slab (memory/slabs.h), and return its address. */
+Entry *entry_defragment(Entry *entry);
+
+/* Free an entry to which nothing points any more. Return what entry_replace_value() returns. */
 PyObject *entry_discard(Entry *entry, Py_ssize_t *memory);
 
 #endif

@@ -25,6 +25,12 @@ typedef struct {
     int may_pack;
 } LoadSource;
 
+static EntryValue
+load_built_value(const PackedBuilder *builder)
+{
+    return (EntryValue){.form = builder->kind, .bytes = {builder->bytes, builder->size}};
+}
+
 /* Read the RDB record at `at` into a new entry. Return 0 without an exception if the record must be
    read in Python instead. On failure, return 0 with an exception set. */
 static int
@@ -51,18 +57,17 @@ load_read_record(KeyTable *self, const LoadSource *source, const unsigned char *
     PackedBuilder builder;
     if ((at = rdb_read_string(at, end, key_buffer, &key)) == NULL)
         return 0;
+    record->entry = NULL;
     if (type == RDB_TYPE_STRING) {
-        at = rdb_read_string(at, end, buffer, &value);
+        if ((at = rdb_read_string(at, end, buffer, &value)) != NULL)
+            record->entry = entry_new_string(key, value, &self->memory);
     } else {
         at = rdb_packed_read(&builder, type, at, end, &source->limits);
-        if (at != NULL)
-            value = (Slice){builder.bytes, builder.size};
+        if (at != NULL && builder.size <= entry_max_packed_size(key.size))
+            record->entry = entry_new(key, load_built_value(&builder), &self->memory);
     }
-    if (at == NULL || (type != RDB_TYPE_STRING && value.size > entry_max_packed_size(key.size))
-        || (record->entry = entry_new_string(key, value, &self->memory)) == NULL)
+    if (record->entry == NULL)
         return 0;
-    if (type != RDB_TYPE_STRING)
-        entry_mark_packed(record->entry, builder.kind);
     record->entry->clock = source->clock < 0 ? entry_clock_at(source->now)
                                              : (source->clock - (int64_t)idle) & ENTRY_CLOCK_MASK;
     record->hash = py_hash_buffer(key.data, key.size);
@@ -70,11 +75,10 @@ load_read_record(KeyTable *self, const LoadSource *source, const unsigned char *
     return 1;
 }
 
-/* Insert a batch of keys, and append their entries to the list `entries` unless it is None. Stop at
-   the first key that already exists, or on failure with an exception set. Return how many keys were
-   inserted. */
+/* Insert a batch of keys. Stop at the first key that already exists, or on failure with an
+ * exception set. Return how many keys were inserted. */
 static int
-load_insert_batch(KeyTable *self, const LoadRecord *batch, int count, PyObject *entries)
+load_insert_batch(KeyTable *self, const LoadRecord *batch, int count)
 {
     assert(count <= TABLE_BATCH_KEYS);
     int done = 0;
@@ -88,11 +92,9 @@ load_insert_batch(KeyTable *self, const LoadRecord *batch, int count, PyObject *
                 PREFETCH(links[at] = &(*links[at])->next);
     for (; done < count; done++) {
         Entry *entry = batch[done].entry;
-        if (*table_find_hashed(self, batch[done].hash, entry->data, entry->key_size) != NULL)
+        if (*table_find_hashed(self, batch[done].hash, entry_key(entry)) != NULL
+            || !table_add(self, entry, batch[done].hash))
             break;
-        if (entries != Py_None && PyList_Append(entries, (PyObject *)entry) < 0)
-            break;
-        table_add(self, entry, batch[done].hash);
         if (batch[done].deadline >= 0 && !table_set_deadline(self, entry, batch[done].deadline)) {
             PyErr_NoMemory();
             return done + 1;
@@ -137,8 +139,7 @@ load_records(KeyTable *self, PyObject *args)
     Py_buffer data;
     Py_ssize_t begin, total = 0;
     long long now, earliest, clock;
-    PyObject *entries;
-    if (!PyArg_ParseTuple(args, "y*nLLLO", &data, &begin, &now, &earliest, &clock, &entries))
+    if (!PyArg_ParseTuple(args, "y*nLLL", &data, &begin, &now, &earliest, &clock))
         return NULL;
     const unsigned char *start = data.buf;
     LoadSource source = {.end = start + data.len, .earliest = earliest, .clock = clock, .now = now};
@@ -154,7 +155,7 @@ load_records(KeyTable *self, PyObject *args)
             at = batch[count].end;
             PREFETCH(&self->slots[table_slot_index(self, batch[count].hash)]);
         }
-        inserted = PyErr_Occurred() ? 0 : load_insert_batch(self, batch, count, entries);
+        inserted = PyErr_Occurred() ? 0 : load_insert_batch(self, batch, count);
         if (inserted)
             done = batch[inserted - 1].end;
         total += inserted;
@@ -189,20 +190,15 @@ load_from_command(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
         if (!table_check_key(PyList_GET_ITEM(argv, at)))
             return NULL;
     PyObject *key = PyList_GET_ITEM(argv, 1);
-    Slice name = slice_of(key);
     Py_ssize_t strings = PyList_GET_SIZE(argv) - 2, elements = has_pairs ? strings / 2 : strings;
     max_size = Py_MAX(0, Py_MIN(max_size, PACKED_BUILDER_MAX_STRING_BYTES));
     PackedBuilder builder;
     if (kind < 0 || elements > Py_MIN(max_count, PACKED_MAX_ELEMENTS)
         || *table_find(self, key) != NULL
         || !packed_builder_from_args(&builder, kind, &PyList_GET_ITEM(argv, 2), strings, max_size)
-        || builder.size > entry_max_packed_size(name.size))
+        || builder.size > entry_max_packed_size(PyBytes_GET_SIZE(key)))
         return PyLong_FromLong(0);
-    Entry *entry = entry_new_string(name, (Slice){builder.bytes, builder.size}, &self->memory);
-    if (entry == NULL)
+    if (!table_insert(self, key, load_built_value(&builder), now))
         return NULL;
-    entry_mark_packed(entry, kind);
-    entry->clock = entry_clock_at(now);
-    table_add(self, entry, PyObject_Hash(key));
     return PyLong_FromSsize_t(elements);
 }

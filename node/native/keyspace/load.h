@@ -12,7 +12,7 @@
 
 #include "keyspace/table.h"
 
-/* KeyTable.load(data, at, now, min_deadline, clock, entries): insert keys from RDB records. */
+/* KeyTable.load(data, at, now, min_deadline, clock): insert keys from RDB records. */
 PyObject *load_records(KeyTable *self, PyObject *args);
 
 /* KeyTable.create(kind, words, max_count, max_size, now): create a packed collection from the

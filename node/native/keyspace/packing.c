@@ -68,13 +68,6 @@ packing_container_of(PyObject *value)
     return PyObject_GetAttr(value, name);
 }
 
-static Slice
-packing_bytes_of(Entry *entry)
-{
-    assert(entry_is_packed(entry));
-    return entry_is_external(entry) ? slice_of(entry_object(entry)) : entry_inline_value(entry);
-}
-
 /* Add a key's hash to the ring of keys whose values are kept unpacked. Return the oldest hash,
    which it replaces. */
 static uint32_t
@@ -94,10 +87,21 @@ packing_find_object(KeyTable *self, int kind, uint32_t hash_bits)
 {
     Entry **link = &self->slots[table_slot_index(self, hash_bits)];
     for (; *link != NULL; link = &(*link)->next)
-        if ((*link)->hash_bits == hash_bits && (*link)->value_size == ENTRY_OBJECT
+        if ((*link)->hash_bits == hash_bits && (*link)->form == ENTRY_OBJECT
             && Py_TYPE(entry_object(*link)) == self->recent[kind].type)
             return link;
     return NULL;
+}
+
+/* Pack the container of an entry's value into `to`, which has room for ALLOC_MAX_SMALL_BYTES. The
+   result has no bytes if the container cannot be packed. */
+static EntryValue
+packing_save(const KeyTable *self, const Entry *entry, int kind, PyObject *container,
+             unsigned char *to)
+{
+    size_t capacity = entry_max_packed_size(entry_key(entry).size);
+    size_t size = container == Py_None ? 0 : self->codecs[kind].save(container, to, capacity);
+    return (EntryValue){.form = kind, .bytes = {to, size}};
 }
 
 /* Pack the value of the key with these hash bits, if the key still exists and the value is small.
@@ -108,26 +112,21 @@ packing_pack(KeyTable *self, int kind, uint32_t hash_bits)
     Entry **link = packing_find_object(self, kind, hash_bits);
     if (link == NULL)
         return 1;
-    PyObject *value = entry_object(*link), *container = NULL, *packed = NULL;
+    PyObject *value = entry_object(*link), *container = NULL, *old = NULL;
     if (Py_REFCNT(value) > 1)
         return 0;
     unsigned char bytes[ALLOC_MAX_SMALL_BYTES];
-    Py_ssize_t size = 0, memory = packing_accounted(value);
+    Py_ssize_t memory = packing_accounted(value);
     if (memory >= 0 && (container = packing_container_of(value)) != NULL) {
-        if (container != Py_None)
-            size =
-                self->codecs[kind].save(container, bytes, entry_max_packed_size((*link)->key_size));
+        EntryValue packed = packing_save(self, *link, kind, container, bytes);
         /* Even if the value cannot be packed, storing it again may shrink its entry. */
-        packed = size ? PyBytes_FromStringAndSize((char *)bytes, size) : Py_NewRef(value);
-    }
-    PyObject *old = packed == NULL ? NULL : table_replace_value(self, link, packed);
-    if (old != NULL && size) {
-        entry_mark_packed(*link, kind);
-        self->memory -= memory;
+        EntryValue unpacked = {.form = ENTRY_OBJECT, .object = value};
+        old = table_replace_value(self, link, packed.bytes.size ? packed : unpacked);
+        if (old != NULL && packed.bytes.size)
+            self->memory -= memory;
     }
     if (PyErr_Occurred())
         PyErr_WriteUnraisable(self->unpack); /* The value stays unpacked. */
-    Py_XDECREF(packed);
     Py_XDECREF(container);
     Py_XDECREF(old);
     return 1;
@@ -159,7 +158,7 @@ packing_view(KeyTable *self, Entry *entry)
     PyObject *value = entry_load_value(entry);
     if (value == NULL || !entry_is_packed(entry))
         return value;
-    PyObject *kind = PyLong_FromLong(entry_packed_kind(entry)), *args[] = {kind, value};
+    PyObject *kind = PyLong_FromLong(entry->form), *args[] = {kind, value};
     PyObject *found = kind == NULL ? NULL : PyObject_Vectorcall(self->unpack, args, 2, NULL);
     Py_XDECREF(kind);
     Py_DECREF(value);
@@ -171,7 +170,7 @@ packing_read(KeyTable *self, Entry *entry)
 {
     if (!entry_is_packed(entry))
         return entry_load_value(entry);
-    int kind = entry_packed_kind(entry);
+    int kind = entry->form;
     PyObject *value = self->recent[kind].scratch;
     if (value != NULL && Py_REFCNT(value) == 1) {
         PyObject *container = packing_container_of(value);
@@ -179,7 +178,7 @@ packing_read(KeyTable *self, Entry *entry)
             return NULL;
         /* The container can be reused only if no iterator refers to it. */
         int is_free = container != Py_None && Py_REFCNT(container) == 2;
-        Slice packed = packing_bytes_of(entry);
+        Slice packed = entry_inline_value(entry);
         int ok = !is_free || self->codecs[kind].load(container, packed.data, packed.size);
         Py_DECREF(container);
         if (is_free)
@@ -190,58 +189,34 @@ packing_read(KeyTable *self, Entry *entry)
     return value;
 }
 
+/* Replace a packed value with its object. The entry keeps its size, which it will need again. */
+static void
+packing_store_object(KeyTable *self, Entry *entry, PyObject *value)
+{
+    assert(entry_is_packed(entry));
+    EntryValue unpacked = {.form = ENTRY_OBJECT, .object = value};
+    Py_DECREF(entry_replace_value(entry, unpacked, &self->memory));
+}
+
 PyObject *
 packing_unpack(KeyTable *self, Entry *entry)
 {
     assert(entry_is_packed(entry));
-    Py_INCREF(entry);
+    uint32_t hash_bits = entry->hash_bits;
+    uintptr_t address = (uintptr_t)entry;
     PyObject *value = packing_view(self, entry);
     Py_ssize_t memory = value == NULL ? -1 : packing_accounted(value);
-    if (memory < 0)
-        Py_CLEAR(value);
-    else if (entry_is_packed(entry)) {
-        Py_DECREF(entry_remove_value(entry, &self->memory));
-        entry_store_value(entry, value, &self->memory);
-        self->memory += memory;
+    if (memory < 0) {
+        Py_XDECREF(value);
+        return NULL;
     }
-    Py_DECREF(entry);
+    /* Look for the entry again, because Python code has run and may have changed the table. */
+    for (entry = self->slots[table_slot_index(self, hash_bits)]; entry != NULL; entry = entry->next)
+        if ((uintptr_t)entry == address && entry_is_packed(entry)) {
+            packing_store_object(self, entry, value);
+            self->memory += memory;
+        }
     return value;
-}
-
-/* Replace the object in an entry with its packed form, reallocating the entry if necessary. The
-   caller inherits the reference to the object. On failure, return 0 with an exception set. */
-static int
-packing_store(KeyTable *self, Entry **link, int kind, const unsigned char *packed, size_t size)
-{
-    assert((*link)->value_size == ENTRY_OBJECT);
-    Entry *entry = *link;
-    if (size <= entry->capacity) {
-        memcpy(entry_value_address(entry), packed, size);
-        entry->value_size = size;
-    } else {
-        PyObject *bytes = PyBytes_FromStringAndSize((const char *)packed, size);
-        PyObject *object = bytes == NULL ? NULL : table_replace_value(self, link, bytes);
-        Py_XDECREF(bytes);
-        if (object == NULL)
-            return 0;
-    }
-    entry_mark_packed(*link, kind);
-    return 1;
-}
-
-/* Unpack an entry's value into `container`, which belongs to the object `value`, and store that
-   object in the entry. On success, this steals the reference to `value`. On failure, return 0 with
-   an exception set. */
-static int
-packing_load_into(KeyTable *self, Entry *entry, PyObject *value, PyObject *container)
-{
-    Slice packed = packing_bytes_of(entry);
-    if (!self->codecs[entry_packed_kind(entry)].load(container, packed.data, packed.size))
-        return 0;
-    Py_DECREF(entry_remove_value(entry, &self->memory));
-    memcpy(entry_value_address(entry), &value, sizeof value);
-    entry->value_size = ENTRY_OBJECT;
-    return 1;
 }
 
 /* Prefetch the entries whose values the next calls of packing_recycle() will pack. They are the
@@ -254,7 +229,7 @@ packing_prefetch(KeyTable *self, const RecentValues *recent)
     uint32_t last = recent->ring[(recent->oldest + 2) % PACKING_RING_SIZE];
     Entry *entry = self->slots[table_slot_index(self, next)];
     if (entry != NULL)
-        PREFETCH(entry->value_size == ENTRY_OBJECT ? (void *)entry_object(entry) : entry->next);
+        PREFETCH(entry->form == ENTRY_OBJECT ? (void *)entry_object(entry) : entry->next);
     PREFETCH(self->slots[table_slot_index(self, later)]);
     PREFETCH(&self->slots[table_slot_index(self, last)]);
 }
@@ -265,7 +240,7 @@ packing_prefetch(KeyTable *self, const RecentValues *recent)
 static PyObject *
 packing_recycle(KeyTable *self, Entry *entry)
 {
-    int kind = entry_packed_kind(entry);
+    int kind = entry->form;
     RecentValues *recent = &self->recent[kind];
     Entry **link = NULL;
     if (recent->ring != NULL)
@@ -275,18 +250,19 @@ packing_recycle(KeyTable *self, Entry *entry)
     PyObject *value = entry_object(*link), *container = packing_container_of(value);
     if (container == NULL)
         return NULL;
-    unsigned char packed[ALLOC_MAX_SMALL_BYTES];
-    size_t size = 0;
+    unsigned char bytes[ALLOC_MAX_SMALL_BYTES];
+    EntryValue packed = {0};
+    Slice wanted = entry_inline_value(entry);
     /* The container can be reused only if no iterator refers to it. */
-    if (container != Py_None && Py_REFCNT(container) == 2)
-        size = self->codecs[kind].save(container, packed, entry_max_packed_size((*link)->key_size));
-    if (!size || !packing_store(self, link, kind, packed, size))
-        value = NULL;
-    else if (packing_load_into(self, entry, value, container)) {
+    if (Py_REFCNT(container) == 2)
+        packed = packing_save(self, *link, kind, container, bytes);
+    /* The oldest entry hands its reference to the object over to this function. */
+    value = packed.bytes.size ? table_replace_value(self, link, packed) : NULL;
+    if (value != NULL && self->codecs[kind].load(container, wanted.data, wanted.size)) {
+        packing_store_object(self, entry, value);
         packing_rotate(recent, entry->hash_bits);
         packing_prefetch(self, recent);
-        Py_INCREF(value);
-    } else {
+    } else if (value != NULL) {
         PyObject *type, *error, *traceback;
         PyErr_Fetch(&type, &error, &traceback);
         self->memory -= packing_accounted(value);

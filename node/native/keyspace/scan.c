@@ -1,8 +1,8 @@
 #include "keyspace/scan.h"
 
 #include "base/number.h"
-#include "formats/key_slot.h"
 #include "keyspace/packing.h"
+#include "keyspace/slot_lists.h"
 
 #define SCAN_MAX_SAMPLED_CHAIN 16 /* Keys further down a chain are never picked at random. */
 #define SCAN_MAX_SLOTS_PER_KEY 10 /* A SCAN visits at most COUNT times this many slots. */
@@ -12,7 +12,7 @@
 PyObject *
 scan_describe_row(KeyTable *self, Entry *entry)
 {
-    PyObject *value = heap_api->is_child && entry->value_size == ENTRY_OBJECT
+    PyObject *value = heap_api->is_child && entry->form == ENTRY_OBJECT
                           ? heap_api->copy(entry_object(entry))
                           : packing_view(self, entry);
     return Py_BuildValue("NNNk", entry_load_key(entry), value, table_load_deadline(self, entry),
@@ -31,7 +31,7 @@ scan_expiring(KeyTable *self, PyObject *number)
         PyErr_SetString(PyExc_IndexError, "not so many keys have a deadline");
         return NULL;
     }
-    Entry *entry = self->expiring[index];
+    Entry *entry = self->expiring[index].entry;
     return Py_BuildValue("NNk", entry_load_key(entry), table_load_deadline(self, entry),
                          (unsigned long)entry->clock);
 }
@@ -82,7 +82,7 @@ scan_prefetch_range(const KeyTable *self, size_t start, size_t count)
         if (entry != NULL && (Py_ssize_t)(at - start) < 0)
             entry = entry->next;
         PREFETCH(entry);
-        PREFETCH(entry == NULL ? NULL : entry->data + 16);
+        PREFETCH(entry == NULL ? NULL : entry->data + 32);
     }
 }
 
@@ -139,6 +139,18 @@ scan_keys(KeyTable *self, PyObject *args)
 }
 
 PyObject *
+scan_keys_with_hash(KeyTable *self, PyObject *number)
+{
+    uint32_t hash_bits = PyLong_AsUnsignedLongMask(number);
+    PyObject *keys = PyErr_Occurred() ? NULL : PyList_New(0);
+    Entry *entry = self->slots[table_slot_index(self, hash_bits)];
+    for (; entry != NULL && keys != NULL; entry = entry->next)
+        if (entry->hash_bits == hash_bits && !py_list_append_new(keys, entry_load_key(entry)))
+            Py_CLEAR(keys);
+    return keys;
+}
+
+PyObject *
 scan_clocks(KeyTable *self, PyObject *args)
 {
     Py_ssize_t index, count;
@@ -157,7 +169,7 @@ scan_clocks(KeyTable *self, PyObject *args)
             scan_prefetch_range(self, index + 2 * SCAN_PREFETCH_SLOTS, SCAN_PREFETCH_SLOTS);
         Entry *entry = self->slots[index];
         for (uint64_t depth = 0; entry && count && depth <= UINT8_MAX; depth++, count--) {
-            uint64_t clock = entry->clock & ENTRY_CLOCK_MASK;
+            uint64_t clock = entry->clock;
             to = number_write_uint(to, (uint64_t)index << 32 | depth << 24 | clock, 8, 0);
             entry = entry->next;
         }
@@ -200,8 +212,7 @@ scan_chain(Entry *chain, int64_t start, int64_t from, Py_ssize_t max_count, PyOb
         return -2;
     }
     for (Entry *entry = chain; entry != NULL; entry = entry->next, index++) {
-        sorted[index].number =
-            scan_reverse_bits(py_hash_buffer(entry->data, entry->key_size) & (SCAN_END - 1));
+        sorted[index].number = scan_reverse_bits(entry->hash_bits);
         sorted[index].item = entry;
     }
     number_sort(sorted, count);
@@ -268,40 +279,23 @@ scan_from_cursor(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
 
 /* Defragmentation. */
 
-/* Return the address at which the database's KeyIndex refers to an entry, or NULL. `lists` has the
-   index's list of entries for each cluster slot. */
-static PyObject **
-scan_find_indexed(Entry *entry, PyObject *lists)
-{
-    int slot = key_slot_of((Slice){entry->data, entry->key_size});
-    PyObject *list = slot < PyList_GET_SIZE(lists) ? PyList_GET_ITEM(lists, slot) : Py_None;
-    if (!PyList_Check(list) || (size_t)entry->index_position >= (size_t)PyList_GET_SIZE(list))
-        return NULL;
-    PyObject **item = &((PyListObject *)list)->ob_item[entry->index_position];
-    return *item == (PyObject *)entry ? item : NULL;
-}
-
 PyObject *
 scan_defragment(KeyTable *self, PyObject *args)
 {
     size_t at, size = self->size, visited = 0, moved = 0;
-    PyObject *lists, *values;
-    if (!PyArg_ParseTuple(args, "nO!O!", &at, &PyList_Type, &lists, &PyList_Type, &values))
+    PyObject *values;
+    if (!PyArg_ParseTuple(args, "nO!", &at, &PyList_Type, &values))
         return NULL;
     for (size_t end = at + HEAP_MAX_VISITS; at < end && at < size; at++) {
         PREFETCH(self->slots[Py_MIN(at + 8, size - 1)]);
         for (Entry **link = &self->slots[at], *old; (old = *link) != NULL; link = &(*link)->next) {
-            PyObject **indexed = Py_REFCNT(old) == 2 ? scan_find_indexed(old, lists) : NULL;
-            if (Py_REFCNT(old) == 1 || indexed != NULL)
-                *link = heap_api->move_block(old, entry_block_size(old));
-            if (*link != old && indexed != NULL)
-                *indexed = (PyObject *)*link;
-            if (*link != old && (*link)->deadline_index >= 0)
-                self->expiring[(*link)->deadline_index] = *link;
+            table_relink(self, link, entry_defragment(old));
+            if (self->is_indexed)
+                slot_lists_defragment(self, *link);
             visited++, moved += *link != old;
             if (entry_is_external(*link))
                 heap_api->move_object(entry_value_address(*link));
-            if ((*link)->value_size == ENTRY_OBJECT && PyList_Append(values, entry_object(*link)))
+            if ((*link)->form == ENTRY_OBJECT && PyList_Append(values, entry_object(*link)))
                 return NULL;
         }
     }

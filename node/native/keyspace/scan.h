@@ -33,6 +33,9 @@ PyObject *scan_rows(KeyTable *self, PyObject *args);
 /* KeyTable.keys(slot, max_count): return the next slot, and about `max_count` keys. */
 PyObject *scan_keys(KeyTable *self, PyObject *args);
 
+/* KeyTable.keys_with_hash(hash_bits): return the keys whose hashes have these low bits. */
+PyObject *scan_keys_with_hash(KeyTable *self, PyObject *number);
+
 /* KeyTable.prefetch_slots(slot, count): prefetch the entries of a range of slots. */
 PyObject *scan_prefetch(KeyTable *self, PyObject *const *args, Py_ssize_t nargs);
 
@@ -42,7 +45,7 @@ PyObject *scan_clocks(KeyTable *self, PyObject *args);
 /* KeyTable.scan(cursor, count): return the next SCAN cursor, and about `count` keys. */
 PyObject *scan_from_cursor(KeyTable *self, PyObject *const *args, Py_ssize_t nargs);
 
-/* KeyTable.defragment(slot, lists, values): move the entries of a few slots out of sparse slabs. */
+/* KeyTable.defragment(slot, values): move the entries of a few slots out of sparse slabs. */
 PyObject *scan_defragment(KeyTable *self, PyObject *args);
 
 #endif

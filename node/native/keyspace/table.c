@@ -1,6 +1,7 @@
 #include "keyspace/table.h"
 
 #include "base/large_array.h"
+#include "keyspace/slot_lists.h"
 
 #define TABLE_MAX_LOAD 1          /* keys per slot, above which a slot is split */
 #define TABLE_MAX_SHARED_LOAD 2   /* the load limit while a forked child shares the memory */
@@ -12,9 +13,9 @@
 
 /* The bytes that a slot and a deadline add to `memory`, including an eighth of spare capacity. */
 #define TABLE_SLOT_BYTES 9
-#define TABLE_DEADLINE_BYTES 18
+#define TABLE_DEADLINE_BYTES 22
 
-/* Limits that follow from the widths of `deadline_index` and `hash_bits`. */
+/* Limits that follow from the widths of `position` and `hash_bits`. */
 #define TABLE_MAX_EXPIRING INT32_MAX
 #define TABLE_MAX_SLOTS ((int64_t)1 << 32)
 
@@ -22,15 +23,12 @@
 _Static_assert(TABLE_MAX_SLOTS *TABLE_SLOT_BYTES < LARGE_ARRAY_MAX_BYTES, "the slots must fit");
 #endif
 
-/* The indexes of the three arrays in `is_mapped`. */
-enum { TABLE_SLOTS_ARRAY, TABLE_EXPIRING_ARRAY, TABLE_DEADLINES_ARRAY };
-
 int table_is_shared;
 
 int
 table_init(KeyTable *self)
 {
-    self->slots = PyMem_RawCalloc(1, sizeof *self->slots);
+    self->slots = PyMem_Calloc(1, sizeof *self->slots);
     if (self->slots == NULL)
         return PyErr_NoMemory() != NULL;
     self->size = self->capacity = self->mask = 1;
@@ -43,19 +41,19 @@ table_free(KeyTable *self)
     for (Py_ssize_t index = 0; index < self->size; index++) {
         for (Entry *entry = self->slots[index], *next; entry != NULL; entry = next) {
             next = entry->next;
-            Py_DECREF(entry);
+            Py_DECREF(entry_discard(entry, &self->memory));
         }
     }
-    large_array_free(self->slots, self->is_mapped[TABLE_SLOTS_ARRAY]);
-    large_array_free(self->expiring, self->is_mapped[TABLE_EXPIRING_ARRAY]);
-    large_array_free(self->deadlines, self->is_mapped[TABLE_DEADLINES_ARRAY]);
+    slot_lists_drain(self, PY_SSIZE_T_MAX);
+    large_array_free(self->slots, self->are_slots_mapped);
+    large_array_free(self->expiring, self->is_expiring_mapped);
 }
 
 FORCE_INLINE Entry **
-table_find_hashed(KeyTable *self, Py_hash_t hash, const void *key, size_t size)
+table_find_hashed(KeyTable *self, Py_hash_t hash, Slice key)
 {
     Entry **link = &self->slots[table_slot_index(self, hash)];
-    while (*link != NULL && !table_entry_matches(*link, hash, key, size))
+    while (*link != NULL && !table_entry_matches(*link, hash, key))
         link = &(*link)->next;
     return link;
 }
@@ -64,8 +62,7 @@ Entry **
 table_find(KeyTable *self, PyObject *key)
 {
     assert(PyBytes_CheckExact(key));
-    return table_find_hashed(self, PyObject_Hash(key), PyBytes_AS_STRING(key),
-                             PyBytes_GET_SIZE(key));
+    return table_find_hashed(self, PyObject_Hash(key), slice_of(key));
 }
 
 FORCE_INLINE void
@@ -87,27 +84,17 @@ table_prefetch_ahead(const KeyTable *self, Py_ssize_t index)
 
 /* Deadlines. */
 
-/* Resize `expiring` and `deadlines` to an eighth more than they hold. Return 0 if out of memory. */
+/* Resize `expiring` to an eighth more than it holds. Return 0 if out of memory. */
 static int
 table_resize_expiring(KeyTable *self)
 {
-    Py_ssize_t before = self->expiring_capacity,
-               capacity = self->expiring_count + self->expiring_count / 8 + 8;
-    if (capacity < before)
-        /* Record the smaller capacity first, in case only one array can be resized. */
-        self->expiring_capacity = capacity;
-    Entry **expiring =
-        large_array_resize(self->expiring, before * sizeof *expiring, capacity * sizeof *expiring,
-                           &self->is_mapped[TABLE_EXPIRING_ARRAY]);
+    Py_ssize_t capacity = self->expiring_count + self->expiring_count / 8 + 8;
+    ExpiringKey *expiring =
+        large_array_resize(self->expiring, self->expiring_capacity * sizeof *expiring,
+                           capacity * sizeof *expiring, &self->is_expiring_mapped);
     if (expiring == NULL)
         return 0;
     self->expiring = expiring;
-    int64_t *deadlines =
-        large_array_resize(self->deadlines, before * sizeof *deadlines,
-                           capacity * sizeof *deadlines, &self->is_mapped[TABLE_DEADLINES_ARRAY]);
-    if (deadlines == NULL)
-        return 0;
-    self->deadlines = deadlines;
     self->expiring_capacity = capacity;
     return 1;
 }
@@ -115,41 +102,41 @@ table_resize_expiring(KeyTable *self)
 PyObject *
 table_load_deadline(const KeyTable *self, const Entry *entry)
 {
-    if (entry->deadline_index < 0)
+    if (!entry->has_deadline)
         Py_RETURN_NONE;
-    return PyLong_FromLongLong(self->deadlines[entry->deadline_index]);
+    return PyLong_FromLongLong(table_expiring(self, entry)->deadline);
 }
 
 int
 table_set_deadline(KeyTable *self, Entry *entry, int64_t deadline)
 {
-    if (entry->deadline_index < 0) {
+    if (!entry->has_deadline) {
         if (self->expiring_count == TABLE_MAX_EXPIRING
             || (self->expiring_count == self->expiring_capacity && !table_resize_expiring(self)))
             return 0;
-        entry->deadline_index = self->expiring_count;
-        self->expiring[self->expiring_count++] = entry;
+        self->expiring[self->expiring_count] =
+            (ExpiringKey){.entry = entry, .list_position = entry->position};
+        entry->position = self->expiring_count++;
+        entry->has_deadline = 1;
         self->memory += TABLE_DEADLINE_BYTES;
     }
-    assert(self->expiring[entry->deadline_index] == entry);
-    self->deadlines[entry->deadline_index] = deadline < 0 ? 0 : deadline;
+    table_expiring(self, entry)->deadline = deadline < 0 ? 0 : deadline;
     return 1;
 }
 
 void
 table_clear_deadline(KeyTable *self, Entry *entry)
 {
-    if (entry->deadline_index < 0)
+    if (!entry->has_deadline)
         return;
-    assert(entry->deadline_index < self->expiring_count
-           && self->expiring[entry->deadline_index] == entry);
-    Py_ssize_t last = --self->expiring_count;
-    self->expiring[entry->deadline_index] = self->expiring[last];
-    self->expiring[entry->deadline_index]->deadline_index = entry->deadline_index;
-    self->deadlines[entry->deadline_index] = self->deadlines[last];
-    entry->deadline_index = -1;
+    ExpiringKey *item = table_expiring(self, entry);
+    uint32_t list_position = item->list_position;
+    *item = self->expiring[--self->expiring_count];
+    item->entry->position = entry->position;
+    entry->position = list_position;
+    entry->has_deadline = 0;
     self->memory -= TABLE_DEADLINE_BYTES;
-    if (last + TABLE_SPARE_CAPACITY < self->expiring_capacity / 4 * 3)
+    if (self->expiring_count + TABLE_SPARE_CAPACITY < self->expiring_capacity / 4 * 3)
         table_resize_expiring(self);
 }
 
@@ -160,9 +147,8 @@ static int
 table_resize_slots(KeyTable *self, Py_ssize_t capacity)
 {
     assert(capacity >= self->size);
-    Entry **slots =
-        large_array_resize(self->slots, self->capacity * sizeof *slots, capacity * sizeof *slots,
-                           &self->is_mapped[TABLE_SLOTS_ARRAY]);
+    Entry **slots = large_array_resize(self->slots, self->capacity * sizeof *slots,
+                                       capacity * sizeof *slots, &self->are_slots_mapped);
     if (slots == NULL)
         return 0;
     self->slots = slots;
@@ -245,11 +231,13 @@ table_reserve(KeyTable *self, Py_ssize_t count)
 
 /* Adding, replacing and removing entries. */
 
-void
+int
 table_add(KeyTable *self, Entry *entry, Py_hash_t hash)
 {
-    assert(*table_find_hashed(self, hash, entry->data, entry->key_size) == NULL);
+    assert(*table_find_hashed(self, hash, entry_key(entry)) == NULL);
     entry->hash_bits = hash;
+    if (self->is_indexed && !slot_lists_add(self, entry))
+        return 0;
     Entry **slot = &self->slots[table_slot_index(self, hash)];
     entry->next = *slot;
     *slot = entry;
@@ -259,36 +247,46 @@ table_add(KeyTable *self, Entry *entry, Py_hash_t hash)
     Py_ssize_t max_load = table_is_shared ? TABLE_MAX_SHARED_LOAD : TABLE_MAX_LOAD;
     for (int splits = TABLE_MAX_SPLITS; splits && self->count > self->size * max_load; splits--)
         table_split(self);
+    return 1;
 }
 
-PyObject *
-table_replace_value(KeyTable *self, Entry **link, PyObject *value)
+int
+table_insert(KeyTable *self, PyObject *key, EntryValue value, int64_t now)
 {
-    assert(*link != NULL);
+    Entry *entry = entry_new(slice_of(key), value, &self->memory);
+    if (entry == NULL)
+        return 0;
+    entry->clock = entry_clock_at(now);
+    if (table_add(self, entry, PyObject_Hash(key)))
+        return 1;
+    Py_DECREF(entry_discard(entry, &self->memory));
+    return 0;
+}
+
+void
+table_relink(KeyTable *self, Entry **link, Entry *copy)
+{
+    *link = copy;
+    if (copy->has_deadline)
+        self->expiring[copy->position].entry = copy;
+}
+
+FORCE_INLINE PyObject *
+table_replace_value(KeyTable *self, Entry **link, EntryValue value)
+{
     Entry *entry = *link;
-    size_t size = PyBytes_CheckExact(value) ? (size_t)PyBytes_GET_SIZE(value) : sizeof value;
-    int needs_resize =
-        entry_should_inline(entry->key_size, value)
-            ? size > entry->capacity || size + ENTRY_ALWAYS_INLINE_BYTES < entry->capacity / 2
-            : entry->capacity > ENTRY_ALWAYS_INLINE_BYTES;
-    /* The entry cannot be reallocated while anything else, such as a KeyIndex, refers to it. */
-    if (needs_resize && Py_REFCNT(entry) == 1) {
-        Entry *other = entry_new((Slice){entry->data, entry->key_size}, value, &self->memory);
-        if (other == NULL)
-            return NULL;
-        other->next = entry->next;
-        other->hash_bits = entry->hash_bits;
-        other->clock = entry->clock;
-        other->deadline_index = entry->deadline_index;
-        if (other->deadline_index >= 0)
-            self->expiring[other->deadline_index] = other;
-        entry->deadline_index = -1;
-        *link = other;
-        return entry_discard(entry, &self->memory);
-    }
-    PyObject *old = entry_remove_value(entry, &self->memory);
-    entry_store_value(entry, value, &self->memory);
-    return old;
+    if (entry_suits(entry, value))
+        return entry_replace_value(entry, value, &self->memory);
+    Entry *other = entry_new(entry_key(entry), value, &self->memory);
+    if (other == NULL)
+        return NULL;
+    other->next = entry->next;
+    other->hash_bits = entry->hash_bits;
+    other->position = entry->position;
+    other->clock = entry->clock;
+    other->has_deadline = entry->has_deadline;
+    table_relink(self, link, other);
+    return entry_discard(entry, &self->memory);
 }
 
 /* Remove an entry and release its value, without shrinking the table. */
@@ -297,11 +295,12 @@ table_unlink(KeyTable *self, Entry **link)
 {
     Entry *entry = *link;
     assert(entry != NULL && self->count > 0);
-    *link = entry->next;
-    entry->next = NULL;
     table_clear_deadline(self, entry);
-    Py_DECREF(entry_discard(entry, &self->memory));
+    if (self->is_indexed)
+        slot_lists_remove(self, entry);
+    *link = entry->next;
     self->count--;
+    Py_DECREF(entry_discard(entry, &self->memory));
 }
 
 void
@@ -323,13 +322,15 @@ table_remove(KeyTable *self, Entry **link)
 int
 table_drain(KeyTable *self, Py_ssize_t budget, PyObject *objects)
 {
+    if (!slot_lists_drain(self, budget))
+        return 1;
     for (; self->count && budget > 0; budget--) {
         Entry **link = &self->slots[self->size - 1];
         if (*link == NULL) {
             table_pop_slot(self);
             continue;
         }
-        if ((*link)->value_size == ENTRY_OBJECT && PyList_Append(objects, entry_object(*link)) < 0)
+        if ((*link)->form == ENTRY_OBJECT && PyList_Append(objects, entry_object(*link)) < 0)
             return 0;
         table_unlink(self, link);
     }

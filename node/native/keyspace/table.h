@@ -1,15 +1,17 @@
 /* The hash table of a database: chains of entries (entry.h), and the deadlines of expiring keys.
 
        slots      [0] --> entry --> entry        expiring    | entry    | entry    | ...
-                  [1] NULL                       deadlines   | deadline | deadline | ...
-                  [2] --> entry
+                  [1] NULL                                   | deadline | deadline |
+                  [2] --> entry                              | position | position |
 
    A *slot* is a bucket of this table, not a cluster slot. The table uses Python's keyed hash, and
    grows and shrinks by linear hashing (structures/table.py explains it). One slot is split or
    merged at a time, so no insertion waits for a rehash.
 
-   An entry with a deadline is also in `expiring`, at its `deadline_index`. That array is dense and
-   unordered, so active expiry and eviction can scan or sample it without visiting other keys.
+   An entry with a deadline is also in `expiring`. That array is dense and unordered, so active
+   expiry and eviction can scan or sample it without visiting other keys. On a cluster node, every
+   entry is also in the list of its cluster slot (slot_lists.h). An entry has room for only one
+   position, so one that is in `expiring` keeps its position in the list there.
 
    A *link* is the address of the pointer to an entry: a slot, or the `next` of another entry. Links
    and entries may be invalid after any change to the table, and after any call to Python code. */
@@ -34,6 +36,15 @@ typedef struct {
     PyObject *scratch;  /* the object that packing_read() reuses, or NULL */
 } RecentValues;
 
+/* A key with a deadline. */
+typedef struct __attribute__((packed, aligned(4))) {
+    Entry *entry;
+    int64_t deadline; /* in Unix milliseconds */
+    uint32_t list_position;
+} ExpiringKey;
+
+typedef struct SlotLists SlotLists;
+
 typedef struct {
     PyObject_HEAD
     Entry **slots;
@@ -41,11 +52,12 @@ typedef struct {
     Py_ssize_t capacity; /* the allocated length of `slots` */
     Py_ssize_t mask;     /* the smallest 2**k - 1 that is not below `size` */
     Py_ssize_t count;    /* the number of entries */
-    Entry **expiring;
-    int64_t *deadlines; /* in Unix milliseconds, parallel to `expiring` */
+    ExpiringKey *expiring;
     Py_ssize_t expiring_count;
     Py_ssize_t expiring_capacity;
-    char is_mapped[3]; /* whether each of the three arrays is mapped (large_array.h) */
+    char are_slots_mapped, is_expiring_mapped; /* the flags of the two arrays (large_array.h) */
+    char is_indexed;                           /* whether `slot_lists` is kept up to date */
+    SlotLists *slot_lists;                     /* NULL until the first key is indexed */
     Py_ssize_t memory; /* bytes used, not counting values that are ENTRY_OBJECT */
     /* Packing (packing.h). The pointers are NULL in a table that packs nothing. */
     RecentValues recent[PACKED_KINDS];
@@ -89,15 +101,14 @@ table_slot_index(const KeyTable *self, Py_hash_t hash)
 
 /* Return whether an entry has this key and hash. */
 static inline int
-table_entry_matches(const Entry *entry, Py_hash_t hash, const void *key, size_t size)
+table_entry_matches(const Entry *entry, Py_hash_t hash, Slice key)
 {
-    return entry->hash_bits == (uint32_t)hash && entry->key_size == size
-           && !memcmp(entry->data, key, size);
+    return entry->hash_bits == (uint32_t)hash && slice_equal(entry_key(entry), key);
 }
 
 /* Return the link to the entry of a key: the address of the pointer to that entry. The pointer is
    NULL if the key does not exist. */
-Entry **table_find_hashed(KeyTable *self, Py_hash_t hash, const void *key, size_t size);
+Entry **table_find_hashed(KeyTable *self, Py_hash_t hash, Slice key);
 
 /* Like table_find_hashed(), for a key that is a bytes object. */
 Entry **table_find(KeyTable *self, PyObject *key);
@@ -116,12 +127,27 @@ table_touch(Entry *entry, int64_t now)
 
 /* Deadlines. */
 
+/* Return the item of `expiring` for an entry that has a deadline. */
+static inline ExpiringKey *
+table_expiring(const KeyTable *self, const Entry *entry)
+{
+    assert(entry->has_deadline && entry->position < self->expiring_count
+           && self->expiring[entry->position].entry == entry);
+    return &self->expiring[entry->position];
+}
+
 /* Return whether an entry's deadline has passed. */
 static inline int
 table_has_expired(const KeyTable *self, const Entry *entry, int64_t now)
 {
-    assert(entry->deadline_index < 0 || self->expiring[entry->deadline_index] == entry);
-    return entry->deadline_index >= 0 && self->deadlines[entry->deadline_index] <= now;
+    return entry->has_deadline && table_expiring(self, entry)->deadline <= now;
+}
+
+/* Return the address of an entry's position in the list of its cluster slot. */
+static inline uint32_t *
+table_list_position(const KeyTable *self, Entry *entry)
+{
+    return entry->has_deadline ? &table_expiring(self, entry)->list_position : &entry->position;
 }
 
 /* Return the deadline as a new int, or None. On failure, return NULL with an exception set. */
@@ -135,19 +161,26 @@ void table_clear_deadline(KeyTable *self, Entry *entry);
 
 /* Adding, replacing and removing entries. */
 
-/* Add an entry whose key is not in the table, stealing the reference. */
-void table_add(KeyTable *self, Entry *entry, Py_hash_t hash);
+/* Add an entry whose key is not in the table. On failure, return 0 with an exception set, and leave
+   the entry to the caller. */
+int table_add(KeyTable *self, Entry *entry, Py_hash_t hash);
+
+/* Like table_add(), but create the entry, with the access clock for `now`. */
+int table_insert(KeyTable *self, PyObject *key, EntryValue value, int64_t now);
+
+/* Put a copy of an entry, which has the same header, in the place of the entry at a link. */
+void table_relink(KeyTable *self, Entry **link, Entry *copy);
 
 /* Replace the value of an entry. This may reallocate the entry and update the link. Return a new
    reference to the old value if it was ENTRY_OBJECT, or else to None. On failure, return NULL with
    an exception set. */
-PyObject *table_replace_value(KeyTable *self, Entry **link, PyObject *value);
+PyObject *table_replace_value(KeyTable *self, Entry **link, EntryValue value);
 
 /* Remove an entry and release its value. The table may shrink. */
 void table_remove(KeyTable *self, Entry **link);
 
 /* Free about `budget` entries, starting at the last slot, and append the values that are objects to
-   a list. Lookups are unreliable until all entries are freed. On failure, return 0 with an
+   a list. The lists of cluster slots are freed first. On failure, return 0 with an
    exception set. */
 int table_drain(KeyTable *self, Py_ssize_t budget, PyObject *objects);
 

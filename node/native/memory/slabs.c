@@ -2,7 +2,9 @@
 
 #include "memory/pages.h"
 
-#define SLABS_CLASS_COUNT 128
+#define SLABS_CLASS_COUNT 160
+#define SLABS_WORD_BYTES 8
+#define SLABS_ALIGNMENT 16 /* of the blocks that Python asks for */
 #define SLABS_MAX_CLASS_BYTES 32768
 #define SLABS_MAX_BLOCK_BYTES ((size_t)4 << 20)
 #define SLABS_MIN_PAGES 4
@@ -35,7 +37,7 @@ typedef struct {
 
 size_t slabs_unused_bytes;
 static SlabsClass slabs_classes[SLABS_CLASS_COUNT];
-static uint8_t slabs_class_indexes[SLABS_MAX_CLASS_BYTES / 16];
+static uint8_t slabs_class_indexes[SLABS_MAX_CLASS_BYTES / SLABS_WORD_BYTES];
 /* For each page in which a block starts, the index of that page within its slab. */
 static uint8_t *slabs_page_offsets;
 static PyMemAllocatorEx slabs_previous[2];
@@ -43,7 +45,7 @@ static PyMemAllocatorEx slabs_previous[2];
 static inline SlabsClass *
 slabs_class_of(size_t size)
 {
-    return &slabs_classes[slabs_class_indexes[(size - 1) / 16]];
+    return &slabs_classes[slabs_class_indexes[(size - 1) / SLABS_WORD_BYTES]];
 }
 
 /* Return the slab of a block, or NULL if another allocator owns the block. */
@@ -117,14 +119,14 @@ slabs_refill(Slab *ring)
     return 1;
 }
 
-static void *slabs_malloc(void *context, size_t size);
+static void *slabs_take(void *context, size_t size);
 
 static __attribute__((noinline)) void *
 slabs_malloc_slowly(PyMemAllocatorEx *previous, size_t size)
 {
     if (size <= SLABS_MAX_CLASS_BYTES) {
         if (!size || slabs_refill(&slabs_class_of(size)->ring))
-            return slabs_malloc(previous, Py_MAX(size, 1));
+            return slabs_take(previous, size ? size : SLABS_ALIGNMENT);
     } else if (size <= SLABS_MAX_BLOCK_BYTES) {
         size_t pages = (sizeof(Slab) + size - 1) / PAGES_UNIT_BYTES + 1;
         Slab *slab = slabs_create((Slab){.block_size = pages * PAGES_UNIT_BYTES - sizeof(Slab),
@@ -137,8 +139,9 @@ slabs_malloc_slowly(PyMemAllocatorEx *previous, size_t size)
     return previous->malloc(previous->ctx, size);
 }
 
+/* Allocate a block of the smallest size class that fits, whatever its alignment. */
 static SLABS_UNCHECKED void *
-slabs_malloc(void *context, size_t size)
+slabs_take(void *context, size_t size)
 {
     Slab *slab;
     if (UNLIKELY(size - 1 >= SLABS_MAX_CLASS_BYTES
@@ -149,6 +152,12 @@ slabs_malloc(void *context, size_t size)
     slab->used++;
     slabs_unused_bytes -= slab->block_size;
     return block;
+}
+
+static void *
+slabs_malloc(void *context, size_t size)
+{
+    return slabs_take(context, (size + SLABS_ALIGNMENT - 1) & -(size_t)SLABS_ALIGNMENT);
 }
 
 /* Make `slab`, which may be NULL, the spare of a size class: the one empty slab that is kept for
@@ -235,12 +244,17 @@ slabs_realloc(void *context, void *block, size_t size)
    asked for. */
 
 static void *
-slabs_checked_malloc(void *context, size_t size)
+slabs_unpoison(void *block, size_t size)
 {
-    void *block = slabs_malloc(context, size + SLABS_REDZONE_BYTES);
     if (slabs_find(block) != NULL)
         ASAN_UNPOISON_MEMORY_REGION(block, Py_MAX(size, 1));
     return block;
+}
+
+static void *
+slabs_checked_malloc(void *context, size_t size)
+{
+    return slabs_unpoison(slabs_malloc(context, size + SLABS_REDZONE_BYTES), size);
 }
 
 /* Quarantine a freed block in a queue. If the block were reused immediately, a stale pointer to it
@@ -302,8 +316,9 @@ slabs_install(void)
         || !(slabs_page_offsets = pages_map_table(pages_range_bytes / PAGES_UNIT_BYTES)))
         return 0;
     for (size_t index = 0, size = 0; index < SLABS_CLASS_COUNT; index++) {
-        size_t step = (size_t)16 << (index < 32 ? 0 : index / 16 - 1), pages = SLABS_MIN_PAGES;
-        memset(slabs_class_indexes + size / 16, index, step / 16);
+        size_t step = (size_t)SLABS_WORD_BYTES << (index < 64 ? 0 : index / 16 - 2);
+        size_t pages = SLABS_MIN_PAGES;
+        memset(slabs_class_indexes + size / SLABS_WORD_BYTES, index, step / SLABS_WORD_BYTES);
         size += step;
         /* Choose the number of pages so that at most 2% of the slab is wasted after its last
            block. */
@@ -323,6 +338,21 @@ slabs_install(void)
         PyMem_SetAllocator(domain, &(PyMemAllocatorEx){&slabs_previous[at], SLABS_FUNCTIONS});
     }
     return 1;
+}
+
+void *
+slabs_alloc_words(size_t count)
+{
+    assert(count >= 2);
+    size_t size = count * SLABS_WORD_BYTES;
+    if (slabs_page_offsets == NULL)
+        return PyObject_Malloc(size);
+    void *context = &slabs_previous[1]; /* that of PYMEM_DOMAIN_OBJ */
+#ifdef WITH_ADDRESS_SANITIZER
+    return slabs_unpoison(slabs_take(context, size + SLABS_REDZONE_BYTES), size);
+#else
+    return slabs_take(context, size);
+#endif
 }
 
 int

@@ -76,5 +76,5 @@ class PageRelease(Component):
                     self._due_bytes -= release_pages() or self._due_bytes
                 await trio.lowlevel.checkpoint()
             if is_large:
-                release_memory()  # Also trim malloc's heap, which holds the arrays of key tables.
+                release_memory()  # Also trim malloc's heap, which holds the largest blocks.
             self._due = trio.Event()

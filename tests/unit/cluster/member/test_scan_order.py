@@ -37,3 +37,21 @@ def test_a_scan_returns_each_key_once_although_keys_are_recreated(size: int) -> 
     for key in list(db.keys()):
         db.delete(key)
     assert db.value_memory == slot_index(db).memory == 0
+
+
+def test_keys_with_the_same_checksum_are_on_one_page() -> None:
+    db = Keyspace(1, TYPES, Limits()).databases[0]
+    index_keys(db, SlotIndex())
+    # All strings that end with their own checksum have the same checksum.
+    names = [b"{a}%d" % number for number in range(30)]
+    twins = [name + crc32(name).to_bytes(4, "little") for name in names]
+    for key in [*names, *twins]:
+        db.put(key, b"")
+    cursor, page = scan_slots(db, 0, 0, SLOTS, 1)
+    assert page[0] in names
+    db.delete(twins.pop())
+    pages = []
+    while cursor:
+        cursor, page = scan_slots(db, *split_cursor(cursor), SLOTS, 1)
+        pages.append(sorted(page))
+    assert sorted(twins) in pages

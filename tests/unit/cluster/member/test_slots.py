@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import gc
 import random
 import re
 import tracemalloc
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from itertools import pairwise
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -16,19 +15,16 @@ from hypothesis import strategies as st
 from sentrio.cluster.member.slot_keys import SlotIndex, slot_index
 from sentrio.cluster.protocol.slots import pattern_slot, slot_tag
 from sentrio.node.keyspace.database import Database
-from sentrio.node.keyspace.key_table import make_table, set_tables_shared
-from sentrio.node.keyspace.keyspace import STAGED_PREFIX, Keyspace
+from sentrio.node.keyspace.key_table import INDEX_MEMORY, set_tables_shared
+from sentrio.node.keyspace.keyspace import STAGED_DEADLINE_MS, STAGED_PREFIX, Keyspace
 from sentrio.node.keyspace.listing import index_keys
+from sentrio.node.persistence.dataset import RecordInserter
 from sentrio.node.protocol.slots import compute_slot, crc16, key_slot
 from sentrio.node.structures.collection import Limits
-from sentrio.node.system.compilation import USE_C
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import PROLOGUE, steps
 from tests.support.engine.inprocess import LocalServer
 from tests.support.engine.keyspaces import TYPES
-
-if TYPE_CHECKING:
-    from sentrio.node.native.key_table import Entry
 
 # --- the slot of a key ---------------------------------------------------------------------------
 
@@ -158,31 +154,28 @@ def test_index_covers_existing_keys() -> None:
         before = db.memory
         index_keys(db, SlotIndex())
         check(db)
-        assert db.memory - before == slot_index(db).memory > 0
+        assert db.memory - before == INDEX_MEMORY * db.count
 
 
+@pytest.mark.needs_c
 def test_keys_are_indexed_in_bulk() -> None:
     with LocalServer() as local:
-        db = local.keyspace.databases[0]
+        keyspace = local.keyspace
+        db = keyspace.databases[0]
+        index_keys(db, SlotIndex())
         keys = [b"{%d}:%d" % (n // 200 * 3 + n % 7, n) for n in range(500)]
-        keys.append(STAGED_PREFIX + b"{0}")
-        for key in keys:
+        staged = STAGED_PREFIX + b"{0}"
+        for key in [*keys, staged]:
             db.add(key, b"value")
-        entries = [entry for entry in map(db.table.get_entry, keys) if entry is not None]
-        index = db.key_index = SlotIndex()
-        for part in (entries[:100], entries[100:]):
-            db.value_memory += index.add_all(part)
+        db.set_deadline(staged, STAGED_DEADLINE_MS)
+        records = db.table.records(0, 1000, -1, False)[2]
+        keyspace.flush([db])
+        inserter = RecordInserter(keyspace, keyspace.now, "noeviction", keep_expired=True)
+        at = inserter.bulk_load(0, records, 0)
+        # The loader has stopped at the staged key, which the index would have missed.
+        assert staged not in db.table
+        assert staged in records[at : at + 50]
         check(db)
-        assert index.list_staged() == keys[-1:]
-        for key in keys:
-            db.delete(key)
-        check(db)
-
-
-@pytest.mark.skipif(not USE_C, reason="needs the C extensions")
-def test_garbage_collection_does_not_visit_the_keys(server: LocalServer) -> None:
-    server.connect()("SET", "key", 1)
-    assert not any(map(gc.is_tracked, slot_index(server.keyspace.databases[0]).entry_lists()))
 
 
 def test_new_server_does_not_inherit_the_shared_tables_flag() -> None:
@@ -243,49 +236,28 @@ def test_memory_of_a_flushed_database_is_counted_until_it_is_free() -> None:
         tracemalloc.stop()
 
 
-def make_entry(key: bytes) -> Entry:
-    table = make_table()
-    table.put(key, b"", 0, False)
-    entry = table.get_entry(key)
-    assert entry is not None
-    return entry
-
-
 def test_index_tracks_additions_and_removals_in_any_order() -> None:
+    db = Keyspace(1, TYPES, Limits()).databases[0]
     index = SlotIndex()
-    rng = random.Random(1)
-    entries = [make_entry(b"{t}%d" % n) for n in range(2000)]
-    others = [make_entry(b"other:%d" % n) for n in range(100)]
+    index_keys(db, index)
+    keys = [b"{t}%d" % n for n in range(2000)]
+    others = [b"other:%d" % n for n in range(100)]
     slot = key_slot(b"t")
-    total = sum(map(index.add, others))
-    for entry in entries:
-        total += index.add(entry)
-    assert total == index.memory
-    assert index.count(slot) == len(entries)
+    for key in [*others, *keys]:
+        db.put(key, b"")
     assert len(set(index.keys(slot, 10))) == 10
     assert index.used() >> slot & 1
-    rng.shuffle(entries)
-    while entries:
-        assert set(index.keys(slot, 1 << 40)) == {entry.key for entry in entries}
+    random.Random(1).shuffle(keys)
+    while keys:
+        assert index.count(slot) == len(keys)
+        assert set(index.keys(slot, 1 << 40)) == set(keys)
         for _ in range(50):
-            total += index.discard(entries.pop())
-        assert total == index.memory
-        assert index.count(slot) == len(entries)
+            db.delete(keys.pop())
     assert not index.used() >> slot & 1
-    for entry in others:
-        total += index.discard(entry)
-    assert index.used() == 0
-    assert index.memory == total == 0
-
-
-def test_an_index_is_freed_in_batches() -> None:
-    index = SlotIndex()
-    for n in range(4000):
-        index.add(make_entry(b"{t}%d" % n))
-        index.add(make_entry(b"%d" % n))
-    turns = 1
-    while not index.drain(100):
-        turns += 1
-    assert turns > 8000 / 150
-    assert index.memory == 0
-    assert index.used() == 0
+    used = sorted({key_slot(key) for key in others})
+    for before, after in pairwise([-1, *used, SLOTS]):
+        assert index.next_used(before + 1, SLOTS) == after
+    assert index.next_used(0, used[0] - 1) == used[0] - 1
+    for key in others:
+        db.delete(key)
+    assert index.used() == db.memory == 0

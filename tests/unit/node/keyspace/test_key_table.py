@@ -12,18 +12,21 @@ import pytest
 
 from sentrio.node.keyspace.key_table import (
     DEADLINE_MEMORY,
+    HASH_MASK,
+    INDEX_MEMORY,
     PlainTable,
     make_table,
     set_tables_shared,
 )
+from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.node.structures.collection import Limits, Value
 from sentrio.node.types.set.value import Set
 
 if TYPE_CHECKING:
-    from sentrio.node.native.key_table import Entry, KeyTable
+    from sentrio.node.native.key_table import KeyTable
 
 SLOT_MEMORY = 9
-HEAD = 48
+HEAD = 23
 """The bytes of a compiled entry before its key."""
 SMALL = 512
 """Up to this size of an entry, its value is within."""
@@ -41,12 +44,29 @@ def ask(tables: list[KeyTable], method: str, *arguments: object) -> Any:
     return answers[0]
 
 
-def compare(tables: list[KeyTable], draw: random.Random) -> None:
+def compare_indexes(tables: list[KeyTable], draw: random.Random) -> None:
+    """Assert that both tables list each key under its cluster slot, and in the same order."""
+    expected: dict[int, list[bytes]] = {}
+    for key in tables[0].keys(0, len(tables[0]) + 1)[1]:
+        expected.setdefault(key_slot(key), []).append(key)
+    used = int.from_bytes(ask(tables, "used_cluster_slots"), "little")
+    assert used == sum(1 << slot for slot in expected)
+    for slot in [*expected, draw.randrange(SLOTS)]:
+        count = ask(tables, "count_in_cluster_slot", slot)
+        keys = ask(tables, "keys_in_cluster_slot", slot, 0, count, 1)
+        assert sorted(keys) == sorted(expected.get(slot, []))
+        start, stop, step = (draw.randrange(count + 2) for _ in range(3))
+        ask(tables, "keys_in_cluster_slot", slot, start, stop, 1 + step % 5)
+
+
+def compare(tables: list[KeyTable], draw: random.Random, is_indexed: bool) -> None:
     """Assert that the compiled and the plain table have the same keys, and account for them."""
     size = len(tables[0])
     volatile = tables[0].volatile
     assert (len(tables[1]), tables[1].volatile) == (size, volatile)
     timed = [ask(tables, "expiring_key", place) for place in range(volatile)]
+    if is_indexed:
+        compare_indexes(tables, draw)
     listed = []
     for table, slot_memory in zip(tables, (SLOT_MEMORY, 0), strict=True):
         end, rows = table.rows(0, size + 1)
@@ -72,7 +92,8 @@ def compare(tables: list[KeyTable], draw: random.Random) -> None:
         entries = [table.get_entry(row[0]) for row in rows]
         memory = sum(entry.memory for entry in entries if entry is not None)
         memory += slot_memory * (table.size - 1) + volatile * DEADLINE_MEMORY
-        assert table.memory == memory
+        assert table.memory == memory + is_indexed * INDEX_MEMORY * size
+        assert all(row[0] in table.keys_with_hash(hash(row[0])) for row in rows)
         listed.append(sorted(rows, key=lambda row: row[0]))
     assert listed[0] == listed[1]
 
@@ -80,16 +101,16 @@ def compare(tables: list[KeyTable], draw: random.Random) -> None:
 @pytest.mark.slow
 @pytest.mark.needs_c
 @pytest.mark.parametrize("end", ["take", "drain", "drop"])
-@pytest.mark.parametrize("seed", range(2))
-def test_both_tables_give_the_same_answers(seed: int, end: str) -> None:
+@pytest.mark.parametrize("is_indexed", [False, True])
+def test_both_tables_give_the_same_answers(is_indexed: bool, end: str) -> None:
     objects: list[Value] = [Set(Limits()), bytearray(b"text"), bytes(100_000)]
     references = [sys.getrefcount(each) for each in objects]
-    change_tables(random.Random(f"{seed} {end}"), objects, end)
+    change_tables(random.Random(f"{is_indexed} {end}"), objects, is_indexed, end)
     assert [sys.getrefcount(each) for each in objects] == references
 
 
-def change_tables(draw: random.Random, objects: list[Value], end: str) -> None:
-    """Change both tables at random, with an index that holds some entries, and empty them.
+def change_tables(draw: random.Random, objects: list[Value], is_indexed: bool, end: str) -> None:
+    """Change both tables at random, and empty them.
 
     Sizes are drawn around those at which a value's place changes.
     """
@@ -97,7 +118,10 @@ def change_tables(draw: random.Random, objects: list[Value], end: str) -> None:
     names = [b"", draw.randbytes(70_000)]
     names += [draw.randbytes(SMALL - HEAD - 64 + more) for more in range(-8, 73, 8)]
     names += [b"%d" % number * draw.choice([1, 1, 4, 30]) for number in range(1, 700)]
-    indexes: list[dict[bytes, Entry]] = [{}, {}]
+    names += [b"{%d}%d" % (number % 2, number) for number in range(300)]
+    names += [draw.randbytes(size) for size in (254, 255, 256) * 3]
+    if is_indexed:
+        ask(tables, "index_cluster_slots")
     now = 1_000_000
     for step in range(12_000):
         key = draw.choice(names[: 20 if step % 5 == 0 else None])
@@ -108,24 +132,19 @@ def change_tables(draw: random.Random, objects: list[Value], end: str) -> None:
         now += draw.randrange(30)
         growing = step % 6000 < 4000
         if action < (0.4 if growing else 0.1):
-            if ask(tables, "put", key, value, now, draw.random() < 0.3) is True and len(key) % 2:
-                for table, index in zip(tables, indexes, strict=True):
-                    entry = table.get_entry(key)
-                    assert entry is not None
-                    entry.index_position = step
-                    index[key] = entry
+            ask(tables, "put", key, value, now, draw.random() < 0.3)
         elif action < 0.5:
             ask(tables, "replace", key, value)
         elif action < (0.55 if growing else 0.8):
             ask(tables, "take", key, True)
-            for index in indexes:
-                assert key not in index or index.pop(key).key == key
         elif action < 0.9:
             deadline = draw.choice([-1, 0, now, now + 1000, now + 100_000, (1 << 63) - 1])
             ask(tables, "set_deadline", key, deadline)
             ask(tables, "set_clock", draw.choice(names), draw.randrange(1 << 24))
-        elif action < 0.92:
+        elif action < 0.91:
             ask(tables, "drop_deadline", key)
+        elif action < 0.92:
+            tables[0].defragment(draw.randrange(tables[0].size), [])
         else:
             words = [b"MGET", *draw.choices(names, k=draw.randrange(40))]
             found = ask(tables, "find_many", words, now, draw.random() < 0.5)
@@ -134,14 +153,7 @@ def change_tables(draw: random.Random, objects: list[Value], end: str) -> None:
             for method in ("stored", "deadline", "clock", "__contains__"):
                 ask(tables, method, key)
         if step % 2000 == 0 or step == 11_999:
-            compare(tables, draw)
-            for table, index in zip(tables, indexes, strict=True):
-                for key, entry in index.items():
-                    assert table.get_entry(key) is entry
-                    assert (entry.key, entry.value) == (key, table.stored(key))
-            assert [entry.index_position for entry in indexes[0].values()] == [
-                entry.index_position for entry in indexes[1].values()
-            ]
+            compare(tables, draw, is_indexed)
     assert len(tables[0]) > 100
     assert tables[0].volatile > 10
     if end == "take":
@@ -160,9 +172,49 @@ def change_tables(draw: random.Random, objects: list[Value], end: str) -> None:
                     assert (table.stored(key), table.deadline(key)) == (stored, deadline_left)
         assert drained[0] == drained[1] > 0
     if end != "drop":
-        compare(tables, draw)
+        compare(tables, draw, is_indexed and end == "take")
         assert tables[0].memory == SLOT_MEMORY * (tables[0].size - 1)
         assert tables[1].memory == 0
+
+
+@pytest.mark.slow
+@pytest.mark.needs_c
+@pytest.mark.parametrize("pattern", [b"%d", b"{tag}%d"])
+def test_the_index_tells_apart_keys_with_the_same_hash_bits(pattern: bytes) -> None:
+    """The keys have the same position in different slots, or different positions in one slot."""
+    seen: dict[int, bytes] = {}
+    key = twin = b""
+    while twin == key:
+        key = pattern % len(seen)
+        twin = seen.setdefault(hash(key) & HASH_MASK, key)
+    tables = [make_table(), cast("KeyTable", PlainTable())]
+    ask(tables, "index_cluster_slots")
+    for name in (key, twin):
+        ask(tables, "put", name, b"", 0, False)
+    compare_indexes(tables, random.Random(1))
+    assert all(sorted(each.keys_with_hash(hash(key))) == sorted([key, twin]) for each in tables)
+    ask(tables, "take", key, False)
+    compare_indexes(tables, random.Random(1))
+
+
+@pytest.mark.needs_c
+def test_the_index_is_freed_in_batches() -> None:
+    table = make_table()
+    table.index_cluster_slots()
+    for number in range(4000):
+        table.put(b"%d" % number, b"", 0, False)
+    before = table.memory
+    table.drain(100)
+    assert 100 <= (before - table.memory) // INDEX_MEMORY < 300
+
+
+@pytest.mark.needs_c
+def test_an_entry_wastes_less_than_a_word() -> None:
+    table = make_table()
+    for size in range(40):
+        table.put(b"key", bytes(200), 0, False)
+        table.put(b"key", bytes(size), 0, False)
+        assert 0 <= table.memory - (HEAD + len(b"key") + size) < 8
 
 
 @pytest.mark.needs_c
@@ -283,6 +335,14 @@ def test_bad_arguments() -> None:
         table.clocks(0, 2)
     with pytest.raises(IndexError):
         table.expiring_key(0)
+    for slot in (-1, SLOTS):
+        with pytest.raises(IndexError):
+            table.count_in_cluster_slot(slot)
+        with pytest.raises(IndexError):
+            table.keys_in_cluster_slot(slot, 0, 1, 1)
+    for start, step in ((-1, 1), (0, 0)):
+        with pytest.raises(ValueError, match="no such range"):
+            table.keys_in_cluster_slot(0, start, 1, step)
     with pytest.raises(OverflowError):
         table.set_deadline(b"key", 1 << 63)
     with pytest.raises(TypeError):

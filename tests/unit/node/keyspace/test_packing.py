@@ -14,7 +14,7 @@ import pytest
 
 from sentrio.cluster.member.slot_keys import SlotIndex
 from sentrio.node.keyspace.database import Database
-from sentrio.node.keyspace.key_table import make_table
+from sentrio.node.keyspace.key_table import INDEX_MEMORY, make_table
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.listing import index_keys
 from sentrio.node.protocol.slots import key_slot
@@ -311,19 +311,16 @@ def test_a_hash_that_a_command_holds_remains_the_same() -> None:
     check_account(db)
 
 
-def test_entries_of_an_index_are_packed_in_place() -> None:
-    """The index of a cluster's slots holds entries, so they cannot be replaced."""
-    db = fill(Keyspace(1, TYPES, Limits()), IN_USE)
-    entries = list(map(db.table.get_entry, db.keys()))
-    fill(db.keyspace, 3 * IN_USE)
+def test_indexed_keys_are_packed_into_their_entries() -> None:
+    """Packing reallocates an entry, which the index of cluster slots must not prevent."""
+    keyspace = Keyspace(1, TYPES, Limits())
+    index = SlotIndex()
+    index_keys(keyspace.databases[0], index)
+    db = fill(keyspace, 3 * IN_USE)
     assert count_objects(db) == IN_USE
-    for entry in entries:
-        assert entry is not None
-        assert db.table.get_entry(entry.key) is entry
-        value = db.table.stored(entry.key)
-        assert isinstance(value, Hash)
-        assert value.get(b"number") == entry.key
-    check_account(db)
+    plain = fill(Keyspace(1, TYPES, Limits()), 3 * IN_USE)
+    assert db.memory == plain.memory + INDEX_MEMORY * db.count
+    assert all(key in index.keys(key_slot(key), 100) for key in list(db.keys()))
 
 
 def test_a_list_that_does_not_change_keeps_its_account() -> None:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import random
-from typing import TYPE_CHECKING
 
 from sentrio.cluster.member.slot_keys import SlotIndex
 from sentrio.node.keyspace.data_type import MAX_ELEMENTS_PER_REQUEST
 from sentrio.node.keyspace.database import Database
+from sentrio.node.keyspace.listing import index_keys
 from sentrio.node.persistence.aof_parser import AofParser
 from sentrio.node.persistence.aof_replay import AofReplay
 from sentrio.node.persistence.key_writer import BUFFER_BYTES, MAX_MSET_VALUE_BYTES, KeyWriter
@@ -16,15 +16,12 @@ from tests.support.clients.wire import Reply
 from tests.support.engine.inprocess import LocalServer
 from tests.support.engine.keyspaces import TYPES
 
-if TYPE_CHECKING:
-    from sentrio.node.native.key_table import Entry
 
-
-def encode(db: Database, entries: list[Entry]) -> list[list[bytes]]:
+def encode(db: Database, keys: list[bytes]) -> list[list[bytes]]:
     """Return the requests."""
     parts: list[bytes] = []
     writer = KeyWriter(TYPES, parts.append)
-    writer.slot(db, entries)
+    writer.slot(db, keys)
     writer.flush()
     assert all(
         len(part) < 2 * BUFFER_BYTES + MAX_MSET_VALUE_BYTES * MAX_ELEMENTS_PER_REQUEST
@@ -47,7 +44,8 @@ def test_packed_values_are_not_taken_for_strings() -> None:
     """The key table packs small values that were not used lately (test_packing.py)."""
     with LocalServer("--enable-debug-command", "yes") as one:
         database = one.keyspace.databases[0]
-        index = database.key_index = SlotIndex()
+        index = SlotIndex()
+        index_keys(database, index)
         client = one.connect()
         for number in range(1100):
             key = b"{tag}%d:" % number
@@ -56,7 +54,7 @@ def test_packed_values_are_not_taken_for_strings() -> None:
             client("ZADD", key + b"sorted", 2.5, "a")
             client("RPUSH", key + b"list", "a")
         (slot,) = iterate_slots(index.used())
-        requests = encode(database, index.entries(slot))
+        requests = encode(database, index.keys(slot, index.count(slot)))
         assert replay_requests(requests) == client("DEBUG", "DIGEST")
 
 
@@ -64,7 +62,8 @@ def test_commands_restore_the_data() -> None:
     draw = random.Random(1)
     with LocalServer("--enable-debug-command", "yes") as one:
         database = one.keyspace.databases[0]
-        index = database.key_index = SlotIndex()
+        index = SlotIndex()
+        index_keys(database, index)
         client = one.connect()
         for number in range(1000):
             key = b"{tag}%d" % number
@@ -83,7 +82,7 @@ def test_commands_restore_the_data() -> None:
             if kind == "timed":
                 client("PEXPIREAT", key, 1_900_000_000_000 + number)
         (slot,) = iterate_slots(index.used())
-        requests = encode(database, index.entries(slot))
+        requests = encode(database, index.keys(slot, index.count(slot)))
         expected = client("DEBUG", "DIGEST")
     together = [argv for argv in requests if argv[0] == b"MSET"]
     assert max(map(len, together)) == 1 + 2 * MAX_ELEMENTS_PER_REQUEST

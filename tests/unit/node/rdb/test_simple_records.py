@@ -235,7 +235,7 @@ def test_collections_are_packed_at_once() -> None:
     )
     keyspace = Keyspace(1, TYPES, Limits())
     table = keyspace.databases[0].table
-    assert table.load(written, 0, NOW, 0, -1, None) == (len(written), 6)
+    assert table.load(written, 0, NOW, 0, -1) == (len(written), 6)
     assert all(entry.value is None for entry in map(table.get_entry, table.keys(0, 9)[1]) if entry)
     check_account(keyspace.databases[0])
 
@@ -302,5 +302,5 @@ def test_long_idle_times() -> None:
         table.set_clock(b"%d" % number, 0xFFFFFF - number)
     _, count, records, rows = table.records(0, 64, 0xFFFFFF, False)
     assert (count, rows) == (len(idle), [])
-    assert other.load(records, 0, NOW, 0, 0xFFFFFF, None) == (len(records), len(idle))
+    assert other.load(records, 0, NOW, 0, 0xFFFFFF) == (len(records), len(idle))
     assert [other.clock(b"%d" % number) for number in idle] == [0xFFFFFF - n for n in idle]
