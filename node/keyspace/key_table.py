@@ -1,6 +1,6 @@
 """The hash table of a database's keys: selects the C extension or the Python fallback.
 
-In C, a 12-byte key with a 12-byte value takes 56 bytes, a fifth of what Python objects take,
+In C, a 12-byte key with a 12-byte value takes 56 bytes, a fraction of what Python objects take,
 and a forked child can read it without copy-on-write. Small collections that have not been used
 recently are *packed*: stored as one string of bytes. The fallback, :class:`PlainTable`, wraps a
 :class:`Table`.

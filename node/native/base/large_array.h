@@ -1,8 +1,8 @@
 /* Arrays that can grow to gigabytes without being moved.
 
    A small array is a block of PyMem_Malloc(), so keys can reuse the pages that it outgrows. A large
-   one gets a range of addresses to itself, backed by
-   huge pages, and grows by committing more of it:
+   one gets a range of addresses to itself, backed by huge pages, and grows by committing more of
+   it:
 
        | committed: the array | reserved, up to LARGE_ARRAY_MAX_BYTES ...            |
 

@@ -1,6 +1,63 @@
 #include "formats/packed.h"
 
-#include "base/number.h"
+FORCE_INLINE unsigned char *
+packed_write_integer(unsigned char *to, const unsigned char *end, int64_t number)
+{
+    uint64_t bits = number < 0 ? ~((uint64_t)number << 1) : (uint64_t)number << 1;
+    for (; to < end; bits >>= 7) {
+        *to++ = bits < 0x80 ? bits : bits | 0x80;
+        if (bits < 0x80)
+            return to;
+    }
+    return NULL;
+}
+
+/* Read what packed_write_integer() has written. Return its end, or NULL if it is damaged. */
+static FORCE_INLINE const unsigned char *
+packed_read_integer(const unsigned char *from, const unsigned char *end, int64_t *number)
+{
+    uint64_t bits = 0;
+    for (int shift = 0; from < end && shift < 64; shift += 7) {
+        bits |= (uint64_t)(*from & 0x7F) << shift;
+        if (*from++ < 0x80) {
+            *number = bits & 1 ? ~(bits >> 1) : bits >> 1;
+            return from;
+        }
+    }
+    return NULL;
+}
+
+size_t
+packed_compact_integers(Slice elements, size_t gap, unsigned char *to, size_t capacity)
+{
+    if (capacity == 0)
+        return 0;
+    const unsigned char *at = elements.data, *end = at + elements.size;
+    unsigned char *next = to + 1;
+    for (size_t count = 0; at < end; at += 1 + *at + gap) {
+        int64_t number;
+        if (++count > PACKED_MAX_ELEMENTS || !number_parse_int(at + 1, *at, &number)
+            || (next = packed_write_integer(next, to + capacity, number)) == NULL)
+            return 0;
+    }
+    *to = PACKED_INTEGERS;
+    return next - to;
+}
+
+size_t
+packed_expand_integers(Slice packed, unsigned char to[PACKED_MAX_EXPANDED_BYTES])
+{
+    assert(packed.data[0] == PACKED_INTEGERS);
+    const unsigned char *at = packed.data + 1, *end = packed.data + packed.size;
+    unsigned char *next = to;
+    for (size_t count = 0; at < end; next += 1 + *next) {
+        int64_t number;
+        if (++count > PACKED_MAX_ELEMENTS || (at = packed_read_integer(at, end, &number)) == NULL)
+            return 0;
+        *next = number_write_int(next + 1, number) - (next + 1);
+    }
+    return next - to;
+}
 
 FORCE_INLINE const unsigned char *
 packed_read_scored(const unsigned char *from, const unsigned char *end, ScoredMember *member)
@@ -54,11 +111,12 @@ FORCE_INLINE PackedIterator
 packed_iterate(int kind, Slice packed)
 {
     assert(kind >= 0 && kind < PACKED_KINDS && packed.size > 0);
+    int has_integers = kind != PACKED_ZSET && packed.data[0] == PACKED_INTEGERS;
     return (PackedIterator){
         .kind = kind,
-        .next = packed.data,
+        .next = packed.data + has_integers,
         .end = packed.data + packed.size,
-        .size_mask = kind == PACKED_SET ? PACKED_INTSET - 1 : 0xFF,
+        .has_integers = has_integers,
     };
 }
 
@@ -69,7 +127,6 @@ packed_next(PackedIterator *iterator)
     if (at == iterator->end)
         return 0;
     if (iterator->kind == PACKED_HASH) {
-        assert(at[PACKED_FIELD_FLAGS] == 0);
         iterator->name = (Slice){at + PACKED_FIELD_HEADER, at[PACKED_FIELD_NAME_SIZE]};
         at = iterator->name.data + iterator->name.size;
         iterator->value = (Slice){at, iterator->next[PACKED_FIELD_VALUE_SIZE]};
@@ -79,9 +136,12 @@ packed_next(PackedIterator *iterator)
         iterator->next = packed_read_scored(at, iterator->end, &member);
         iterator->name = (Slice){member.data, member.size};
         iterator->score = member.score;
+    } else if (iterator->has_integers) {
+        iterator->next = packed_read_integer(at, iterator->end, &iterator->number);
+        unsigned char *digits = iterator->digits;
+        iterator->name = (Slice){digits, number_write_int(digits, iterator->number) - digits};
     } else {
-        iterator->name = (Slice){at + 1, *at & iterator->size_mask};
-        iterator->size_mask = 0xFF;
+        iterator->name = (Slice){at + 1, *at};
         iterator->next = at + 1 + iterator->name.size;
     }
     assert(iterator->next != NULL && iterator->next <= iterator->end);

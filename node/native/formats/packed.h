@@ -3,37 +3,38 @@
    The format is private to the process, and is the contract between the extensions `containers`
    and `key_table`. A packed value is a sequence of elements, without a header:
 
-       hash         | tag | flags | name size | value size | name | value |
+       hash         | name size | value size | name | value |
        set, list    | size | bytes |
        sorted set   | member size | score size | score | member |
 
-   Sizes, the tag and the flags take one byte each. The tag is the top byte of the name's hash, and
-   the flags are 0. Members of a sorted set are in order. A score is a little-endian integer of 0 to
-   8 bytes, or a double if its size is given as PACKED_SCORE_DOUBLE. The first byte of a set also
-   has the bit PACKED_INTSET if the set's encoding is intset. To keep that bit free, the first
-   member of any set must be under 128 bytes. */
+   Sizes take one byte each. Members of a sorted set are in order. A score is a little-endian
+   integer of 0 to 8 bytes, or a double if its size is given as PACKED_SCORE_DOUBLE.
+
+   A set whose encoding is intset, and a list of nothing but integers, have another form. Each
+   integer is a zigzag varint, as in Protocol Buffers:
+
+       | PACKED_INTEGERS | integer | integer | ... */
 
 #ifndef SENTRIO_FORMATS_PACKED_H
 #define SENTRIO_FORMATS_PACKED_H
 
 #include "base/platform.h"
 
+#include "base/number.h"
 #include "base/slice.h"
 
 /* The kinds of values, numbered as in structures/packer.py. */
 enum { PACKED_HASH, PACKED_SET, PACKED_ZSET, PACKED_LIST, PACKED_KINDS };
 
 /* Offsets in the header of a hash field, and its size. */
-enum {
-    PACKED_FIELD_TAG,
-    PACKED_FIELD_FLAGS,
-    PACKED_FIELD_NAME_SIZE,
-    PACKED_FIELD_VALUE_SIZE,
-    PACKED_FIELD_HEADER,
-};
+enum { PACKED_FIELD_NAME_SIZE, PACKED_FIELD_VALUE_SIZE, PACKED_FIELD_HEADER };
 
-#define PACKED_MAX_ELEMENTS 128 /* the element limit of a packed hash or set */
-#define PACKED_INTSET 0x80
+#define PACKED_MAX_ELEMENTS 128    /* the element limit of a packed hash or set, and of integers */
+#define PACKED_MAX_NAME_BYTES 126  /* of a hash field; fields.h uses the higher sizes as flags */
+#define PACKED_MAX_VALUE_BYTES 254 /* of a hash field */
+#define PACKED_INTEGERS 255        /* not the size of any element */
+/* The longest output of packed_expand_integers(). */
+#define PACKED_MAX_EXPANDED_BYTES (PACKED_MAX_ELEMENTS * (1 + NUMBER_MAX_INT_BYTES))
 #define PACKED_SCORE_DOUBLE 9
 
 /* Converts between a container and its packed form. */
@@ -59,20 +60,14 @@ typedef struct {
 typedef struct {
     int kind;
     const unsigned char *next, *end;
-    unsigned char size_mask; /* hides PACKED_INTSET in the first size of a set */
+    int has_integers; /* whether the value has the form PACKED_INTEGERS */
     /* The current element. */
-    Slice name;   /* the field, member or list element */
-    Slice value;  /* set only for a hash */
-    double score; /* set only for a sorted set */
+    Slice name;                                 /* the field, member or list element */
+    Slice value;                                /* set only for a hash */
+    double score;                               /* set only for a sorted set */
+    int64_t number;                             /* set only with `has_integers` */
+    unsigned char digits[NUMBER_MAX_INT_BYTES]; /* the bytes of `name` for that number */
 } PackedIterator;
-
-/* Return the tag of a field's name or of a member, given its hash. The tag is one byte that rules
-   out most mismatches without comparing names. */
-static inline unsigned char
-packed_tag(Py_hash_t hash)
-{
-    return (uint64_t)hash >> 56;
-}
 
 /* Return how many strings make up one element in a command or a listpack. */
 static inline int
@@ -89,6 +84,19 @@ int packed_next(PackedIterator *iterator);
 
 /* Return the number of elements in a valid packed value. */
 size_t packed_count(int kind, Slice packed);
+
+/* Write an integer of a value that has the form PACKED_INTEGERS. Return the end of the output, or
+   NULL if it would be beyond `end`. */
+unsigned char *packed_write_integer(unsigned char *to, const unsigned char *end, int64_t number);
+
+/* Convert elements of the form | size | bytes |, each followed by `gap` other bytes, to the form
+   PACKED_INTEGERS. Return the size of the output, or 0 if an element is not an integer, if there
+   are too many, or if they need more than `capacity` bytes. */
+size_t packed_compact_integers(Slice elements, size_t gap, unsigned char *to, size_t capacity);
+
+/* Convert a value of the form PACKED_INTEGERS to elements of the form | size | bytes |. Return the
+   size of the output, or 0 if the value is damaged. */
+size_t packed_expand_integers(Slice packed, unsigned char to[PACKED_MAX_EXPANDED_BYTES]);
 
 /* Read an element of a sorted set. Return its end, or NULL if it is damaged. */
 const unsigned char *packed_read_scored(const unsigned char *from, const unsigned char *end,

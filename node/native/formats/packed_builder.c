@@ -41,8 +41,7 @@ FORCE_INLINE int
 packed_builder_commit_member(PackedBuilder *builder, size_t size, size_t max_size)
 {
     assert(builder->kind == PACKED_SET);
-    if (size > max_size
-        || size >= (builder->count ? PACKED_BUILDER_MAX_STRING_BYTES + 1 : PACKED_INTSET)
+    if (size > Py_MIN(max_size, PACKED_BUILDER_MAX_STRING_BYTES)
         || !packed_builder_add_name(builder, packed_builder_next_string(builder), size))
         return 0;
     builder->bytes[builder->size] = size;
@@ -56,11 +55,9 @@ packed_builder_commit_field(PackedBuilder *builder, size_t name_size, size_t val
 {
     assert(builder->kind == PACKED_HASH && max_size <= PACKED_BUILDER_MAX_STRING_BYTES);
     unsigned char *entry = builder->bytes + builder->size, *name = entry + PACKED_FIELD_HEADER;
-    if (name_size > max_size || value_size > max_size
+    if (name_size > Py_MIN(max_size, PACKED_MAX_NAME_BYTES) || value_size > max_size
         || !packed_builder_add_name(builder, name, name_size))
         return 0;
-    entry[PACKED_FIELD_TAG] = packed_tag(py_hash_buffer(name, name_size));
-    entry[PACKED_FIELD_FLAGS] = 0;
     entry[PACKED_FIELD_NAME_SIZE] = name_size;
     entry[PACKED_FIELD_VALUE_SIZE] = value_size;
     builder->size += PACKED_FIELD_HEADER + name_size + value_size;
@@ -86,19 +83,26 @@ packed_builder_add_scored(PackedBuilder *builder, const ScoredMember *member, si
 }
 
 int
+packed_builder_compact_integers(PackedBuilder *builder)
+{
+    unsigned char integers[ALLOC_MAX_SMALL_BYTES];
+    size_t size = packed_compact_integers((Slice){builder->bytes, builder->size}, 0, integers,
+                                          sizeof integers);
+    if (size == 0)
+        return 0;
+    memcpy(builder->bytes, integers, size);
+    builder->size = size;
+    return 1;
+}
+
+int
 packed_builder_finish_set(PackedBuilder *builder, size_t max_size)
 {
     assert(builder->kind == PACKED_SET && builder->count > 0);
-    const Slice *name = builder->names, *end = name + builder->count;
-    int64_t number;
-    while (name < end && number_parse_int(name->data, name->size, &number))
-        name++;
-    if (name == end) {
-        builder->bytes[0] |= PACKED_INTSET;
+    if (packed_builder_compact_integers(builder))
         return 1;
-    }
-    for (name = builder->names; name < end; name++)
-        if (name->size > max_size)
+    for (size_t at = 0; at < builder->count; at++)
+        if (builder->names[at].size > max_size)
             return 0;
     return 1;
 }
@@ -179,6 +183,7 @@ packed_builder_list_from_args(PackedBuilder *builder, PyObject *const *args, Py_
             return 0;
         packed_builder_commit_string(builder, size);
     }
+    packed_builder_compact_integers(builder);
     return 1;
 }
 

@@ -73,7 +73,11 @@ int packed_builder_commit_field(PackedBuilder *builder, size_t name_size, size_t
    or is longer than `max_size`. */
 int packed_builder_add_scored(PackedBuilder *builder, const ScoredMember *member, size_t max_size);
 
-/* Finish a set that is not empty: mark it as an intset if all members are integers. Otherwise
+/* Give a set or a list that is not empty the form PACKED_INTEGERS. Return 0, and change nothing, if
+   that is not possible. No element may be added afterwards. */
+int packed_builder_compact_integers(PackedBuilder *builder);
+
+/* Finish a set that is not empty: make it an intset if all members are integers. Otherwise
    return 0 if any member is longer than `max_size`. */
 int packed_builder_finish_set(PackedBuilder *builder, size_t max_size);
 

@@ -21,7 +21,7 @@ rdb_packed_type(int kind, Slice packed)
         return RDB_TYPE_LIST_QUICKLIST_2;
     default:
         assert(kind == PACKED_SET);
-        return packed.data[0] & PACKED_INTSET ? RDB_TYPE_SET_INTSET : RDB_TYPE_SET;
+        return packed.data[0] == PACKED_INTEGERS ? RDB_TYPE_SET_INTSET : RDB_TYPE_SET;
     }
 }
 
@@ -45,12 +45,12 @@ rdb_packed_write_listpack(unsigned char *begin, int kind, Slice packed)
 static unsigned char *
 rdb_packed_write_intset(unsigned char *to, Slice members)
 {
-    NumberedItem numbers[ALLOC_MAX_SMALL_BYTES / 2]; /* A member takes at least two bytes. */
+    NumberedItem numbers[PACKED_MAX_ELEMENTS];
     size_t count = 0;
     int is_sorted = 1;
     for (PackedIterator each = packed_iterate(PACKED_SET, members); packed_next(&each); count++) {
         assert(count < Py_ARRAY_LENGTH(numbers));
-        number_parse_int(each.name.data, each.name.size, &numbers[count].number);
+        numbers[count].number = each.number;
         is_sorted = is_sorted && (!count || numbers[count - 1].number < numbers[count].number);
     }
     if (!is_sorted)
@@ -183,8 +183,11 @@ rdb_packed_read_list(PackedBuilder *builder, Slice from, const RdbPackedLimits *
     }
     /* A negative list-max-listpack-size is a limit in bytes, which no packed value reaches. */
     Py_ssize_t max_count = limits->list_max_listpack_size;
-    return at == end && builder->count && builder->count == listpack_count(from)
-           && (max_count < 0 || builder->count <= (size_t)Py_MAX(max_count, 1));
+    if (at != end || !builder->count || builder->count != listpack_count(from)
+        || (max_count >= 0 && builder->count > (size_t)Py_MAX(max_count, 1)))
+        return 0;
+    packed_builder_compact_integers(builder);
+    return 1;
 }
 
 /* Read the listpack of a hash, a set or a sorted set into a builder. Return 0 if it is damaged or
@@ -231,16 +234,16 @@ rdb_packed_read_intset(PackedBuilder *builder, Slice from, const RdbPackedLimits
         || count > limits->set_max_intset_entries || from.size != (size_t)(8 + bytes * count))
         return 0;
     packed_builder_init(builder, PACKED_SET);
+    unsigned char *to = builder->bytes, *limit = to + ALLOC_MAX_SMALL_BYTES;
+    *to++ = PACKED_INTEGERS;
     for (const unsigned char *at = from.data + 8; builder->count < (size_t)count; at += bytes) {
         int64_t number = number_read_le(at, bytes);
-        if ((builder->count && number <= last) || !packed_builder_has_space(builder))
+        if ((builder->count++ && number <= last)
+            || (to = packed_write_integer(to, limit, number)) == NULL)
             return 0;
         last = number;
-        packed_builder_commit_string(builder,
-                                     number_write_int(packed_builder_next_string(builder), number)
-                                         - packed_builder_next_string(builder));
     }
-    builder->bytes[0] |= PACKED_INTSET;
+    builder->size = to - builder->bytes;
     return 1;
 }
 
@@ -267,7 +270,7 @@ rdb_packed_read_set(PackedBuilder *builder, const unsigned char *at, const unsig
     }
     if (!packed_builder_finish_set(builder, limits->set_max_listpack_value))
         return NULL;
-    if (!(builder->bytes[0] & PACKED_INTSET) && count > (size_t)limits->set_max_listpack_entries)
+    if (builder->bytes[0] != PACKED_INTEGERS && count > (size_t)limits->set_max_listpack_entries)
         return NULL;
     return at;
 }

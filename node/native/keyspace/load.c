@@ -76,7 +76,7 @@ load_read_record(KeyTable *self, const LoadSource *source, const unsigned char *
 }
 
 /* Insert a batch of keys. Stop at the first key that already exists, or on failure with an
- * exception set. Return how many keys were inserted. */
+   exception set. Return how many keys were inserted. */
 static int
 load_insert_batch(KeyTable *self, const LoadRecord *batch, int count)
 {

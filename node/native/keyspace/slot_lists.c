@@ -118,7 +118,9 @@ slot_lists_drain(KeyTable *self, Py_ssize_t budget)
 PyObject *
 slot_lists_enable(KeyTable *self, PyObject *Py_UNUSED(ignored))
 {
-    slot_lists_drain(self, PY_SSIZE_T_MAX);
+    if (self->is_indexed)
+        Py_RETURN_NONE;
+    slot_lists_drain(self, PY_SSIZE_T_MAX); /* An earlier call may have failed halfway. */
     for (Py_ssize_t index = 0; index < self->size; index++)
         for (Entry *entry = self->slots[index]; entry != NULL; entry = entry->next)
             if (!slot_lists_add(self, entry))

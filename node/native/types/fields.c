@@ -4,32 +4,94 @@
 #include "formats/resp.h"
 #include "types/buckets.h"
 
-#define FIELDS_MAX_INLINE_BYTES 255
 #define FIELDS_MAX_FRAME_BYTES 25 /* the limit for the header and final CRLF of a bulk string */
 
-/* The flags of an entry. */
-enum { FIELDS_NAME_EXTERNAL = 1, FIELDS_VALUE_EXTERNAL = 2, FIELDS_HAS_DEADLINE = 4 };
+/* The sizes that stand for pointers, and a flag in the byte with the size of the name. */
+enum {
+    FIELDS_EXTERNAL_NAME = PACKED_MAX_NAME_BYTES + 1,
+    FIELDS_EXTERNAL_VALUE = PACKED_MAX_VALUE_BYTES + 1,
+    FIELDS_HAS_DEADLINE = 0x80,
+};
 
 /* Where a field is, or would be added. */
 typedef struct {
-    Py_hash_t hash;
     Py_ssize_t bucket;
     unsigned char *entry; /* NULL if the field does not exist */
 } FieldsPosition;
 
 /* Entries. */
 
+/* Return whether an entry has neither a pointer nor a deadline. */
+static int
+fields_is_plain(const unsigned char *entry)
+{
+    return entry[PACKED_FIELD_NAME_SIZE] < FIELDS_EXTERNAL_NAME
+           && entry[PACKED_FIELD_VALUE_SIZE] < FIELDS_EXTERNAL_VALUE;
+}
+
+static int
+fields_has_deadline(const unsigned char *entry)
+{
+    return entry[PACKED_FIELD_NAME_SIZE] & FIELDS_HAS_DEADLINE;
+}
+
+static int
+fields_is_name_external(const unsigned char *entry)
+{
+    return (entry[PACKED_FIELD_NAME_SIZE] & ~FIELDS_HAS_DEADLINE) == FIELDS_EXTERNAL_NAME;
+}
+
+static int
+fields_is_value_external(const unsigned char *entry)
+{
+    return entry[PACKED_FIELD_VALUE_SIZE] == FIELDS_EXTERNAL_VALUE;
+}
+
+/* Return how many bytes of an entry the name takes. */
 static size_t
+fields_name_bytes(const unsigned char *entry)
+{
+    return UNLIKELY(fields_is_name_external(entry))
+               ? sizeof(PyObject *)
+               : (size_t)(entry[PACKED_FIELD_NAME_SIZE] & ~FIELDS_HAS_DEADLINE);
+}
+
+/* Return how many bytes of an entry the value takes. */
+static size_t
+fields_value_bytes(const unsigned char *entry)
+{
+    return fields_is_value_external(entry) ? sizeof(PyObject *) : entry[PACKED_FIELD_VALUE_SIZE];
+}
+
+static FORCE_INLINE size_t
 fields_entry_size(const unsigned char *entry)
 {
-    return PACKED_FIELD_HEADER + entry[PACKED_FIELD_NAME_SIZE] + entry[PACKED_FIELD_VALUE_SIZE]
-           + (entry[PACKED_FIELD_FLAGS] & FIELDS_HAS_DEADLINE ? 8 : 0);
+    if (UNLIKELY(!fields_is_plain(entry)))
+        return PACKED_FIELD_HEADER + fields_name_bytes(entry) + fields_value_bytes(entry)
+               + (fields_has_deadline(entry) ? 8 : 0);
+    return PACKED_FIELD_HEADER + entry[PACKED_FIELD_NAME_SIZE] + entry[PACKED_FIELD_VALUE_SIZE];
 }
 
 static const unsigned char *
 fields_value_address(const unsigned char *entry)
 {
-    return entry + PACKED_FIELD_HEADER + entry[PACKED_FIELD_NAME_SIZE];
+    return entry + PACKED_FIELD_HEADER + fields_name_bytes(entry);
+}
+
+static FORCE_INLINE Slice
+fields_name_slice(const unsigned char *entry)
+{
+    if (UNLIKELY(fields_is_name_external(entry)))
+        return slice_of(py_load_pointer(entry + PACKED_FIELD_HEADER));
+    return (Slice){entry + PACKED_FIELD_HEADER, fields_name_bytes(entry)};
+}
+
+static FORCE_INLINE Slice
+fields_value_slice(const unsigned char *entry)
+{
+    if (fields_is_value_external(entry))
+        return slice_of(py_load_pointer(fields_value_address(entry)));
+    return (Slice){fields_value_address(entry), fields_value_bytes(entry)};
 }
 
 /* Return the deadline in Unix milliseconds, or 0 if there is none. */
@@ -37,8 +99,8 @@ static int64_t
 fields_entry_deadline(const unsigned char *entry)
 {
     int64_t deadline = 0;
-    if (entry[PACKED_FIELD_FLAGS] & FIELDS_HAS_DEADLINE)
-        memcpy(&deadline, fields_value_address(entry) + entry[PACKED_FIELD_VALUE_SIZE], 8);
+    if (fields_has_deadline(entry))
+        memcpy(&deadline, fields_value_address(entry) + fields_value_bytes(entry), 8);
     return deadline;
 }
 
@@ -46,37 +108,35 @@ fields_entry_deadline(const unsigned char *entry)
 static PyObject *
 fields_entry_name(const unsigned char *entry)
 {
-    if (entry[PACKED_FIELD_FLAGS] & FIELDS_NAME_EXTERNAL)
+    if (fields_is_name_external(entry))
         return cow_bytes_ref(py_load_pointer(entry + PACKED_FIELD_HEADER));
-    return PyBytes_FromStringAndSize((const char *)entry + PACKED_FIELD_HEADER,
-                                     entry[PACKED_FIELD_NAME_SIZE]);
+    return slice_to_bytes(fields_name_slice(entry));
 }
 
 /* Return a new reference to the value. */
 static PyObject *
 fields_entry_value(const unsigned char *entry)
 {
-    const unsigned char *value = fields_value_address(entry);
-    if (entry[PACKED_FIELD_FLAGS] & FIELDS_VALUE_EXTERNAL)
-        return cow_bytes_ref(py_load_pointer(value));
-    return PyBytes_FromStringAndSize((const char *)value, entry[PACKED_FIELD_VALUE_SIZE]);
+    if (fields_is_value_external(entry))
+        return cow_bytes_ref(py_load_pointer(fields_value_address(entry)));
+    return slice_to_bytes(fields_value_slice(entry));
 }
 
 static Py_hash_t
 fields_entry_hash(const unsigned char *entry)
 {
-    if (entry[PACKED_FIELD_FLAGS] & FIELDS_NAME_EXTERNAL)
+    if (fields_is_name_external(entry))
         return PyObject_Hash(py_load_pointer(entry + PACKED_FIELD_HEADER));
-    return py_hash_buffer(entry + PACKED_FIELD_HEADER, entry[PACKED_FIELD_NAME_SIZE]);
+    return py_hash_buffer(entry + PACKED_FIELD_HEADER, fields_name_bytes(entry));
 }
 
 static int
 fields_entry_objects(const unsigned char *entry, const unsigned char **pointers)
 {
     int count = 0;
-    if (entry[PACKED_FIELD_FLAGS] & FIELDS_NAME_EXTERNAL)
+    if (fields_is_name_external(entry))
         pointers[count++] = entry + PACKED_FIELD_HEADER;
-    if (entry[PACKED_FIELD_FLAGS] & FIELDS_VALUE_EXTERNAL)
+    if (fields_is_value_external(entry))
         pointers[count++] = fields_value_address(entry);
     return count;
 }
@@ -84,37 +144,48 @@ fields_entry_objects(const unsigned char *entry, const unsigned char **pointers)
 static const BucketLayout fields_layout = {fields_entry_size, fields_entry_hash, fields_entry_name,
                                            fields_entry_objects};
 
-static int
-fields_has_name(const unsigned char *entry, Slice name)
+/* Return how many bytes a name or a value takes in an entry. `external` is the size from which on
+   it is stored as a pointer. */
+static size_t
+fields_stored_size(PyObject *string, size_t external)
 {
-    if (entry[PACKED_FIELD_FLAGS] & FIELDS_NAME_EXTERNAL)
-        return slice_equal(slice_of(py_load_pointer(entry + PACKED_FIELD_HEADER)), name);
-    return slice_equal((Slice){entry + PACKED_FIELD_HEADER, entry[PACKED_FIELD_NAME_SIZE]}, name);
+    size_t size = PyBytes_GET_SIZE(string);
+    return size < external ? size : sizeof string;
 }
 
-/* Return how many bytes a name or a value takes in an entry. */
+/* Write a name or a value into an entry, and return the size for the entry's header. */
 static unsigned char
-fields_stored_size(PyObject *string)
+fields_store(Buckets *self, unsigned char *to, PyObject *string, size_t external)
 {
-    return PyBytes_GET_SIZE(string) > FIELDS_MAX_INLINE_BYTES ? (Py_ssize_t)sizeof string
-                                                              : PyBytes_GET_SIZE(string);
-}
-
-/* Write a name or a value into an entry. Return whether it is so long that only a pointer to it was
-   stored. */
-static int
-fields_store(Buckets *self, unsigned char *to, PyObject *string)
-{
-    if (PyBytes_GET_SIZE(string) > FIELDS_MAX_INLINE_BYTES) {
+    size_t size = PyBytes_GET_SIZE(string);
+    if (size >= external) {
         buckets_retain(self, string);
         memcpy(to, &string, sizeof string);
-        return 1;
+        return external;
     }
-    memcpy(to, PyBytes_AS_STRING(string), PyBytes_GET_SIZE(string));
-    return 0;
+    memcpy(to, PyBytes_AS_STRING(string), size);
+    return size;
 }
 
 /* Lookup and insertion. */
+
+/* Return a number made of the first and the last bytes of a name. It tells most names of the same
+   size apart, without a call of memcmp(). */
+static FORCE_INLINE uint64_t
+fields_fingerprint(const unsigned char *name, size_t size)
+{
+    uint64_t first = 0, last = 0;
+    if (size >= 8) {
+        memcpy(&first, name, 8);
+        memcpy(&last, name + size - 8, 8);
+    } else if (size >= 4) {
+        memcpy(&first, name, 4);
+        memcpy(&last, name + size - 4, 4);
+    } else if (size) {
+        first = name[0] << 16 | name[size / 2] << 8 | name[size - 1];
+    }
+    return first + 3 * last;
+}
 
 /* Look up a field. Return 0 with an exception set if `name` is not bytes. */
 static int
@@ -122,20 +193,21 @@ fields_find(Buckets *self, PyObject *name, FieldsPosition *position)
 {
     if (!py_check_bytes("a field", name))
         return 0;
-    position->hash = PyObject_Hash(name);
     position->entry = NULL;
-    position->bucket = buckets_index(self, position->hash);
+    position->bucket = self->table == NULL ? 0 : buckets_index(self, PyObject_Hash(name));
     Bucket *bucket = *buckets_slot(self, position->bucket);
     if (bucket == NULL)
         return 1;
-    unsigned char tag = packed_tag(position->hash);
+    Slice wanted = slice_of(name);
+    uint64_t fingerprint = fields_fingerprint(wanted.data, wanted.size);
     unsigned char *entry = bucket->data, *end = entry + bucket->size;
-    while (entry < end) {
-        if (entry[PACKED_FIELD_TAG] == tag && fields_has_name(entry, slice_of(name))) {
+    for (; entry < end; entry += fields_entry_size(entry)) {
+        Slice found = fields_name_slice(entry);
+        if (found.size == wanted.size && fields_fingerprint(found.data, wanted.size) == fingerprint
+            && slice_equal(found, wanted)) {
             position->entry = entry;
-            return 1;
+            break;
         }
-        entry += fields_entry_size(entry);
     }
     return 1;
 }
@@ -151,30 +223,26 @@ fields_set(Buckets *self, PyObject *name, PyObject *value, int keep_deadline, in
         return 0;
     unsigned char *entry = position.entry;
     Bucket *bucket = *buckets_slot(self, position.bucket);
-    size_t value_size = fields_stored_size(value);
+    size_t value_size = fields_stored_size(value, FIELDS_EXTERNAL_VALUE);
     if (entry == NULL) {
-        size_t name_size = fields_stored_size(name);
+        size_t name_size = fields_stored_size(name, FIELDS_EXTERNAL_NAME);
         entry = buckets_append(self, position.bucket, PACKED_FIELD_HEADER + name_size + value_size);
         if (entry == NULL)
             return 0;
-        entry[PACKED_FIELD_TAG] = packed_tag(position.hash);
-        entry[PACKED_FIELD_NAME_SIZE] = name_size;
-        entry[PACKED_FIELD_VALUE_SIZE] = value_size;
-        entry[PACKED_FIELD_FLAGS] =
-            fields_store(self, entry + PACKED_FIELD_HEADER, name) ? FIELDS_NAME_EXTERNAL : 0;
-        if (fields_store(self, entry + PACKED_FIELD_HEADER + name_size, value))
-            entry[PACKED_FIELD_FLAGS] |= FIELDS_VALUE_EXTERNAL;
+        unsigned char *to = entry + PACKED_FIELD_HEADER;
+        entry[PACKED_FIELD_NAME_SIZE] = fields_store(self, to, name, FIELDS_EXTERNAL_NAME);
+        entry[PACKED_FIELD_VALUE_SIZE] =
+            fields_store(self, to + name_size, value, FIELDS_EXTERNAL_VALUE);
         buckets_commit(self, &fields_layout, position.bucket);
         *deadline = -1;
         return 1;
     }
     int64_t old_deadline = fields_entry_deadline(entry);
     int keeps_deadline = old_deadline && keep_deadline;
-    PyObject *old = entry[PACKED_FIELD_FLAGS] & FIELDS_VALUE_EXTERNAL
-                        ? py_load_pointer(fields_value_address(entry))
-                        : NULL;
+    PyObject *old =
+        fields_is_value_external(entry) ? py_load_pointer(fields_value_address(entry)) : NULL;
     size_t offset = fields_value_address(entry) - bucket->data;
-    size_t before = entry[PACKED_FIELD_VALUE_SIZE] + (old_deadline ? 8 : 0),
+    size_t before = fields_value_bytes(entry) + (old_deadline ? 8 : 0),
            after = value_size + (keeps_deadline ? 8 : 0);
     if (before != after) {
         size_t start = entry - bucket->data;
@@ -183,14 +251,12 @@ fields_set(Buckets *self, PyObject *name, PyObject *value, int keep_deadline, in
         bucket = *buckets_slot(self, position.bucket);
         entry = bucket->data + start;
     }
-    entry[PACKED_FIELD_VALUE_SIZE] = value_size;
-    entry[PACKED_FIELD_FLAGS] &= FIELDS_NAME_EXTERNAL;
-    if (fields_store(self, bucket->data + offset, value))
-        entry[PACKED_FIELD_FLAGS] |= FIELDS_VALUE_EXTERNAL;
-    if (keeps_deadline) {
-        entry[PACKED_FIELD_FLAGS] |= FIELDS_HAS_DEADLINE;
+    entry[PACKED_FIELD_VALUE_SIZE] =
+        fields_store(self, bucket->data + offset, value, FIELDS_EXTERNAL_VALUE);
+    if (keeps_deadline)
         memcpy(bucket->data + offset + value_size, &old_deadline, 8);
-    }
+    else
+        entry[PACKED_FIELD_NAME_SIZE] &= ~FIELDS_HAS_DEADLINE;
     buckets_release(self, old);
     *deadline = keeps_deadline ? 0 : old_deadline;
     return 1;
@@ -206,7 +272,7 @@ fields_save(PyObject *fields, unsigned char *to, size_t capacity)
     if (bucket == NULL || bucket->size > capacity)
         return 0;
     for (size_t at = 0; at < bucket->size; at += fields_entry_size(bucket->data + at))
-        if (bucket->data[at + PACKED_FIELD_FLAGS])
+        if (!fields_is_plain(bucket->data + at))
             return 0;
     memcpy(to, bucket->data, bucket->size);
     return bucket->size;
@@ -216,7 +282,7 @@ static int
 fields_load(PyObject *fields, const unsigned char *from, size_t size)
 {
     size_t at = 0, count = 0;
-    for (; at + PACKED_FIELD_HEADER <= size && !from[at + PACKED_FIELD_FLAGS];
+    for (; at + PACKED_FIELD_HEADER <= size && fields_is_plain(from + at);
          at += fields_entry_size(from + at))
         count++;
     if (at == size && count && count <= PACKED_MAX_ELEMENTS)
@@ -324,17 +390,17 @@ fields_set_deadline(Buckets *self, PyObject *const *args, Py_ssize_t nargs)
     int64_t old = fields_entry_deadline(position.entry);
     Bucket *bucket = *buckets_slot(self, position.bucket);
     size_t start = position.entry - bucket->data;
-    size_t offset = fields_value_address(position.entry) + position.entry[PACKED_FIELD_VALUE_SIZE]
-                    - bucket->data;
+    size_t offset =
+        fields_value_address(position.entry) + fields_value_bytes(position.entry) - bucket->data;
     if (!deadline != !old
         && buckets_splice(self, position.bucket, offset, old ? 8 : 0, deadline ? 8 : 0) == NULL)
         return NULL;
     bucket = *buckets_slot(self, position.bucket);
     if (deadline) {
-        bucket->data[start + PACKED_FIELD_FLAGS] |= FIELDS_HAS_DEADLINE;
+        bucket->data[start + PACKED_FIELD_NAME_SIZE] |= FIELDS_HAS_DEADLINE;
         memcpy(bucket->data + offset, &deadline, 8);
     } else {
-        bucket->data[start + PACKED_FIELD_FLAGS] &= ~FIELDS_HAS_DEADLINE;
+        bucket->data[start + PACKED_FIELD_NAME_SIZE] &= ~FIELDS_HAS_DEADLINE;
     }
     return PyLong_FromLongLong(old);
 }
@@ -377,16 +443,10 @@ fields_entries(Buckets *self, PyObject *number)
    the size of the output. If `out` is NULL, write nothing and return an upper bound on that
    size. */
 static size_t
-fields_write_bulk(unsigned char *out, size_t at, const unsigned char *text, size_t size,
-                  int is_external)
+fields_write_bulk(unsigned char *out, size_t at, Slice text)
 {
-    if (is_external) {
-        PyObject *object = py_load_pointer(text);
-        text = py_bytes_data(object);
-        size = PyBytes_GET_SIZE(object);
-    }
-    return out == NULL ? size + FIELDS_MAX_FRAME_BYTES
-                       : (size_t)(resp_write_bulk(out + at, text, size) - (out + at));
+    return out == NULL ? text.size + FIELDS_MAX_FRAME_BYTES
+                       : (size_t)(resp_write_bulk(out + at, text.data, text.size) - (out + at));
 }
 
 /* Write the names and values in a range of buckets as bulk strings at the offset `at` of `out`, and
@@ -400,11 +460,8 @@ fields_write_buckets(Buckets *self, size_t start, size_t stop, unsigned char *ou
         const Bucket *bucket = *buckets_slot(self, start);
         const unsigned char *entry = bucket == NULL ? NULL : bucket->data;
         for (size_t left = bucket == NULL ? 0 : bucket->count; left--; ++*count) {
-            int flags = entry[PACKED_FIELD_FLAGS];
-            at += fields_write_bulk(out, at, entry + PACKED_FIELD_HEADER,
-                                    entry[PACKED_FIELD_NAME_SIZE], flags & FIELDS_NAME_EXTERNAL);
-            at += fields_write_bulk(out, at, fields_value_address(entry),
-                                    entry[PACKED_FIELD_VALUE_SIZE], flags & FIELDS_VALUE_EXTERNAL);
+            at += fields_write_bulk(out, at, fields_name_slice(entry));
+            at += fields_write_bulk(out, at, fields_value_slice(entry));
             entry += fields_entry_size(entry);
         }
     }

@@ -3,12 +3,12 @@
 
    Each field is an entry in a table of buckets (buckets.h):
 
-       | tag | flags | name size | value size | name | value | deadline: 8 bytes, optional |
+       | name size | value size | name | value | deadline: 8 bytes, optional |
 
-   The first four parts are one byte each. The tag is part of the name's hash, so a lookup rarely
-   compares a name that does not match. A name or a value of more than 255 bytes stays a bytes
-   object, and the entry holds a pointer to it instead. An entry without flags has the same format
-   as in a packed hash (packed.h). */
+   The sizes are one byte each, and the top bit of the first says whether there is a deadline. A
+   name of more than 126 bytes, or a value of more than 254, stays a bytes object. The entry then
+   holds a pointer to it, and gives its size as one more than that limit. An entry with neither a
+   pointer nor a deadline has the same format as in a packed hash (packed.h). */
 
 #ifndef SENTRIO_TYPES_FIELDS_H
 #define SENTRIO_TYPES_FIELDS_H

@@ -448,16 +448,21 @@ quicklist_copy(Quicklist *self, PyObject *Py_UNUSED(ignored))
 }
 
 /* Packing. The packed form of a list is the entries of its single node, without the copy of the
-   size byte that ends each entry. */
+   size byte that ends each entry, unless all of them are integers. */
 
 static size_t
 quicklist_save(PyObject *elements, unsigned char *to, size_t capacity)
 {
     const Quicklist *self = (Quicklist *)elements;
-    size_t size = buffer_size(self->single.buffer) - self->count;
-    if (self->nodes != NULL || self->external_count || !self->count || size > capacity)
+    if (self->nodes != NULL || self->external_count || !self->count)
         return 0;
     QuicklistIterator iterator = quicklist_iterate_node(&self->single, 0);
+    Slice entries = {iterator.at, iterator.end - iterator.at};
+    size_t size = packed_compact_integers(entries, 1, to, capacity);
+    if (size)
+        return size;
+    if ((size = entries.size - self->count) > capacity)
+        return 0;
     while (iterator.at < iterator.end) {
         const unsigned char *entry = quicklist_next(&iterator, 0);
         memcpy(to, entry, 1 + *entry);
@@ -470,6 +475,11 @@ static int
 quicklist_load(PyObject *elements, const unsigned char *from, size_t size)
 {
     Quicklist *self = (Quicklist *)elements;
+    unsigned char expanded[PACKED_MAX_EXPANDED_BYTES];
+    if (size && from[0] == PACKED_INTEGERS) {
+        size = packed_expand_integers((Slice){from, size}, expanded);
+        from = expanded;
+    }
     size_t at = 0;
     Py_ssize_t count = 0;
     for (; at < size && from[at] != ITEM_EXTERNAL; at += 1 + from[at])

@@ -3,6 +3,13 @@
 #include "base/cow.h"
 #include "types/zset_args.h"
 
+/* Return the tag of a member, given its hash: one byte that rules out most mismatches. */
+static inline unsigned char
+score_map_tag(Py_hash_t hash)
+{
+    return (uint64_t)hash >> 56;
+}
+
 static size_t
 score_map_entry_size(const unsigned char *Py_UNUSED(entry))
 {
@@ -41,7 +48,7 @@ score_map_find(Buckets *self, PyObject *member, Py_ssize_t *index, unsigned char
     if (!py_check_bytes("a member", member))
         return 0;
     Py_hash_t hash = PyObject_Hash(member);
-    unsigned char tag = packed_tag(hash);
+    unsigned char tag = score_map_tag(hash);
     *index = buckets_index(self, hash);
     *entry = NULL;
     Bucket *bucket = *buckets_slot(self, *index);
@@ -67,7 +74,7 @@ score_map_append(Buckets *self, Py_ssize_t index, double score, PyObject *member
     unsigned char *entry = buckets_append(self, index, SCORE_MAP_ENTRY_BYTES);
     if (entry == NULL)
         return 0;
-    *entry = packed_tag(PyObject_Hash(member));
+    *entry = score_map_tag(PyObject_Hash(member));
     score_map_set_entry_score(entry, score);
     memcpy(entry + SCORE_MAP_MEMBER_OFFSET, &member, sizeof member);
     buckets_retain(self, member);

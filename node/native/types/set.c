@@ -166,22 +166,24 @@ set_fill_from_entries(Buckets *self, const unsigned char *const *entries, Py_ssi
     return 1;
 }
 
-/* Packing. The packed form of a set is a copy of its single bucket, provided that no member is
-   stored as a pointer (ITEM_EXTERNAL). */
+/* Packing. The packed form of a set that is not an intset is a copy of its single bucket, provided
+   that no member is stored as a pointer (ITEM_EXTERNAL). */
 
 static size_t
 set_save(PyObject *members, unsigned char *to, size_t capacity)
 {
     const Buckets *self = (Buckets *)members;
     const Bucket *bucket = self->single;
-    if (bucket == NULL || bucket->size > capacity || bucket->data[0] & PACKED_INTSET)
+    if (bucket == NULL)
+        return 0;
+    if (self->encoding == SET_INTSET)
+        return packed_compact_integers((Slice){bucket->data, bucket->size}, 0, to, capacity);
+    if (bucket->size > capacity)
         return 0;
     for (size_t at = 0; at < bucket->size; at += item_entry_size(bucket->data + at))
         if (bucket->data[at] == ITEM_EXTERNAL)
             return 0;
     memcpy(to, bucket->data, bucket->size);
-    if (self->encoding == SET_INTSET)
-        to[0] |= PACKED_INTSET;
     return bucket->size;
 }
 
@@ -189,18 +191,21 @@ static int
 set_load(PyObject *members, const unsigned char *from, size_t size)
 {
     Buckets *self = (Buckets *)members;
-    unsigned char first = size ? from[0] & ~PACKED_INTSET : 0;
-    size_t at = size ? 1 + first : 0, count = 1;
+    unsigned char expanded[PACKED_MAX_EXPANDED_BYTES];
+    int encoding = size && from[0] == PACKED_INTEGERS ? SET_INTSET : SET_LISTPACK;
+    if (encoding == SET_INTSET) {
+        size = packed_expand_integers((Slice){from, size}, expanded);
+        from = expanded;
+    }
+    size_t at = 0, count = 0;
     for (; at < size && from[at] != ITEM_EXTERNAL; at += item_entry_size(from + at))
         count++;
     if (!size || at != size || count > BUCKETS_MAX_SINGLE_ENTRIES) {
         PyErr_SetString(PyExc_ValueError, "damaged members");
         return 0;
     }
-    int encoding = from[0] & PACKED_INTSET ? SET_INTSET : SET_LISTPACK;
     if (!buckets_load(self, from, size, count))
         return 0;
-    self->single->data[0] = first;
     self->encoding = encoding;
     return 1;
 }

@@ -19,7 +19,7 @@ from sentrio.node.keyspace.key_table import INDEX_MEMORY, set_tables_shared
 from sentrio.node.keyspace.keyspace import STAGED_DEADLINE_MS, STAGED_PREFIX, Keyspace
 from sentrio.node.keyspace.listing import index_keys
 from sentrio.node.persistence.dataset import RecordInserter
-from sentrio.node.protocol.slots import compute_slot, crc16, key_slot
+from sentrio.node.protocol.slots import SLOTS, compute_slot, crc16, key_slot
 from sentrio.node.structures.collection import Limits
 from tests.differential.families import FAMILIES
 from tests.differential.grammar import PROLOGUE, steps

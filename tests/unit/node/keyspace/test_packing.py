@@ -113,6 +113,7 @@ def draw_request(draw: Random, count: int) -> list[Argument]:
     on_lists: list[list[Argument]] = [
         ["RPUSH", key, *names],
         ["LPUSH", key, *numbers],
+        ["LPUSH", key, *[draw.randrange(-(1 << 20), 1 << 20)] * draw.randrange(1, 140)],
         ["RPUSH", key, text],
         ["LPOP", key],
         ["RPOP", key, 3],
@@ -192,7 +193,7 @@ def draw_creation(draw: Random, key: bytes) -> list[Argument]:
     words: list[Argument] = [draw.randrange(-9, 9), draw.randrange(1 << 40), b"", b"\0", b"01"]
     words += [draw.randbytes(draw.choice([1, 2, 8, 9, 10, 64, 65])) for _ in range(6)]
     if draw.random() < 0.1:
-        words += [draw.randbytes(draw.choice([127, 128, 254, 255, 300]))]
+        words += [draw.randbytes(draw.choice([126, 127, 128, 254, 255, 300]))]
     count = draw.choice([1, 2, 3, 4, 5, 6, 7, 8, draw.randrange(1, 200)])
     pick = draw.choices if draw.random() < 0.1 or count > 30 else draw.sample
     elements = pick(words, k=min(count, len(words)))
@@ -366,6 +367,23 @@ def pack(value: Collection) -> bytes:
     return packed
 
 
+@pytest.mark.parametrize("kind", [Set, List])
+def test_integers_are_packed_as_varints(kind: type[Set | List]) -> None:
+    sizes = {0: 1, -64: 1, 64: 2, 999_999: 3, (1 << 63) - 1: 10, -(1 << 63): 10}
+    words = [b"%d" % number for number in sizes]
+    make = Set.from_members if kind is Set else List.from_elements
+    packed = pack(make(Limits(), words))
+    assert len(packed) == 1 + sum(sizes.values())
+    copy = kind(Limits())
+    copy.unpack(packed)
+    assert sorted(copy) == sorted(words)
+    # These are no integers in canonical form, and must keep their bytes.
+    for word in (b"01", b"-0", b"+1", b"", b"%d" % (1 << 63)):
+        copy = kind(Limits())
+        copy.unpack(pack(make(Limits(), [b"1", word])))
+        assert sorted(copy) == sorted([b"1", word])
+
+
 def damage(packed: bytes, draw: Random) -> bytes:
     damaged = bytearray(packed)
     for _ in range(draw.choice([0, 1, 1, 2, 5])):
@@ -447,9 +465,10 @@ def test_damaged_scores_are_refused() -> None:
         whole.unpack(packed)
 
 
-def test_damaged_elements_are_refused() -> None:
+@pytest.mark.parametrize("prefix", [b"", b"element:"])
+def test_damaged_elements_are_refused(prefix: bytes) -> None:
     draw = random.Random(1)
-    elements = [b"element:%d" % draw.randrange(10**size) for size in range(1, 20)]
+    elements = [prefix + b"%d" % draw.randrange(10**size) for size in range(1, 20)]
     packed = pack(List.from_elements(Limits(), elements))
     whole = make_elements()
     whole.unpack(packed)

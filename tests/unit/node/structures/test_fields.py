@@ -26,7 +26,7 @@ def make(implementation: Implementation) -> Callable[[], Fields]:
 
 def draw_text(draw: Random) -> bytes:
     """Return a text of a length at which its form may change."""
-    return draw.randbytes(draw.choice([0, 1, 8, 9, 14, 200, 255, 256, 300, 4000]))
+    return draw.randbytes(draw.choice([0, 1, 8, 9, 14, 126, 127, 128, 254, 255, 256, 300, 4000]))
 
 
 @pytest.mark.slow
