@@ -39,6 +39,7 @@ class PageRelease(Component):
         super().__init__(server.engine)
         self._last = measure_heap()  # the heap usage at the last tick
         self._last_excess = 0  # dirty bytes beyond the retained amount, at the last tick
+        self._has_surplus = False  # whether more pages are dirty than an idle server retains
         self._due_bytes = 0
         self._due = trio.Event()
 
@@ -52,10 +53,11 @@ class PageRelease(Component):
         # allocation.
         has_moved = usage.hits != self._last.hits
         is_busy = usage.dirty != self._last.dirty and not has_moved
-        floor = BUSY_RETAINED_BYTES if is_busy else MIN_RETAINED_BYTES
-        excess = usage.dirty - max(floor, int(usage.active * RETAINED_SHARE))
+        surplus = usage.dirty - max(MIN_RETAINED_BYTES, int(usage.active * RETAINED_SHARE))
         if self.engine.keyspace.is_shared:
-            excess = 0  # Releasing a page that a forked child shares would free nothing.
+            surplus = 0  # Releasing a page that a forked child shares would free nothing.
+        excess = min(surplus, usage.dirty - BUSY_RETAINED_BYTES) if is_busy else surplus
+        self._has_surplus = surplus > 0
         self._due_bytes = excess if has_moved else min(excess, self._last_excess)
         self._last = usage
         self._last_excess = excess
@@ -63,7 +65,7 @@ class PageRelease(Component):
             self._due.set()
 
     def idle_time(self) -> float:
-        return 0.0 if self._last_excess > 0 else SLOW_TICK_SECONDS
+        return 0.0 if self._has_surplus else SLOW_TICK_SECONDS
 
     async def run(self) -> None:
         clock = self.engine.clock

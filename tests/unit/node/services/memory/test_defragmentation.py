@@ -319,6 +319,20 @@ def test_empty_slabs_are_freed_without_a_pass(
     scene.play(script)
 
 
+def test_the_server_does_not_rest_until_the_pages_of_a_burst_are_released(scene: Scene) -> None:
+    release = scene.components[1]
+
+    async def script() -> None:
+        scene.dirty = 6 * MEGABYTE
+        release.tick(0)
+        assert (scene.dirty, release.idle_time()) == (6 * MEGABYTE, 0)
+        await scene.wait(0.5)
+        assert scene.dirty <= 2 * MEGABYTE
+        assert release.idle_time() > 1
+
+    scene.play(script)
+
+
 def test_a_pass_waits_for_a_child_and_can_be_stopped(scene: Scene) -> None:
     async def script() -> None:
         scene.client("CONFIG", "SET", "active-defrag-cycle-max", 10)
