@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
@@ -21,18 +21,22 @@ from bench.programs import BEST_PEER, Commands, Servers
 from bench.results import (
     Measurement,
     Table,
+    average_rows,
     max_ratio,
     max_value,
 )
 from bench.rounds import column_medians, run_rounds
 from sentrio.node.protocol.resp import encode_request
-from sentrio.testing import ServerProcess
-from tests.support.clients.wire import Client
+from sentrio.node.protocol.slots import SLOTS
+from sentrio.testing import ServerProcess, wait_until
+from tests.support.clients.wire import Client, Error
 
 PER_COMMAND: Final = 100
 COMMANDS_AT_ONCE: Final = 50
 MAX_ACCOUNTING_ERROR_PERCENT: Final = 15
 MAX_EMPTY_RATIO: Final = 3.0
+MAX_CLUSTER_KEY_RATIO: Final = 1.15
+MAX_CLUSTER_MEAN_RATIO: Final = 0.9
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +121,34 @@ SHAPES: Final = (
 )
 
 
+def _shop_key(name: str, template: Callable[[int], str]) -> Shape:
+    """Return the shape of the keys that the commands ``template(number)`` create."""
+    return Shape(name, MAX_CLUSTER_KEY_RATIO, lambda n, _: template(n).encode().split(), at_once=1)
+
+
+# The keys of a shop, which are measured on a cluster node.
+SHOP_KEYS: Final = (
+    _shop_key("counter", lambda n: f"SET views:{n} {n % 1000}"),
+    _shop_key("one-time password with a TTL", lambda n: f"SET otp:{n} {n % 10**6:06} EX 9000"),
+    _shop_key("session of 200 B with a TTL", lambda n: f"SET session:{n:032x} {n:x>200} EX 9000"),
+    _shop_key(
+        "profile: a hash of three fields",
+        lambda n: f"HSET user:{n} name {n:x>12} email {n:x>24} visits {n % 90}",
+    ),
+    _shop_key(
+        "cart: a hash of two numbers", lambda n: f"HSET cart:{n} {n % 5000} 1 {n % 777 + 5000} 2"
+    ),
+    _shop_key(
+        "set of five numbers",
+        lambda n: f"SADD followers:{n} " + " ".join(str(n + 100 * at) for at in range(5)),
+    ),
+    _shop_key(
+        "list of five short items",
+        lambda n: f"RPUSH timeline:{n} " + " ".join(f"post:{n + at}" for at in range(5)),
+    ),
+)
+
+
 def _make_requests(shape: Shape, count: int) -> Iterator[list[bytes]]:
     for start in range(0, count, shape.at_once):
         yield shape.request(start, min(start + shape.at_once, count))
@@ -145,9 +177,15 @@ def _encode_batches(shape: Shape, count: int) -> list[list[bytes]]:
     ]
 
 
-def _grow(command: list[str], batches: list[list[bytes]], count: int) -> tuple[float, float]:
+def _grow(
+    command: list[str], batches: list[list[bytes]], count: int, is_cluster: bool = False
+) -> tuple[float, float]:
     """Return a new server's growth in resident memory and `used_memory`, in bytes per element."""
+    command = [*command, "--cluster-enabled", "yes"] if is_cluster else command
     with ServerProcess(command, name="bench") as server, Client(server, timeout=300.0) as client:
+        if is_cluster:
+            must(client("CLUSTER", "ADDSLOTSRANGE", 0, SLOTS - 1))
+            wait_until(lambda: not isinstance(client("DEL", "key"), Error))
         process = psutil.Process(server.pid)
         rss, used = process.memory_info().rss, used_memory(client)
         for batch in batches:
@@ -168,7 +206,8 @@ def run(servers: Servers, elements: int, rounds: int) -> Iterator[Table]:
     number of keys or elements. Keys, members and values have about a dozen bytes each. The error of
     `used_memory`, which `maxmemory` limits, is how far its growth is from that of the resident
     memory. The resident memory of an empty server includes its code, which processes share. For
-    `sentrio up`, shared pages count once.
+    `sentrio up`, shared pages count once. The keys of a shop are measured on a cluster node that
+    owns all slots, and so include the index of slots.
     """
     sizes, errors = [], []
     for shape in SHAPES:
@@ -182,8 +221,22 @@ def run(servers: Servers, elements: int, rounds: int) -> Iterator[Table]:
             Measurement(shape.name, "%", error, None, max_value(MAX_ACCOUNTING_ERROR_PERCENT))
         )
     yield Table("Bytes per key or element", sizes, theirs=BEST_PEER)
+    yield Table(
+        "Bytes per key on a cluster node", _measure_shop(servers, elements, rounds), theirs="Valkey"
+    )
     yield Table("Error of used_memory", errors, theirs="")
     yield Table("Empty server", [_measure_empty(servers.pair), _measure_cluster(servers.ours)])
+
+
+def _measure_shop(servers: Servers, count: int, rounds: int) -> list[Measurement]:
+    rows = []
+    for shape in SHOP_KEYS:
+        report_progress(shape.name)
+        grow = partial(_grow, batches=_encode_batches(shape, count), count=count, is_cluster=True)
+        found = run_rounds(grow, [servers.ours, servers.valkey], rounds)
+        (ours, _), (theirs, _) = map(column_medians, found)
+        rows.append(Measurement(shape.name, "B", ours, theirs, max_ratio(shape.target)))
+    return [*rows, replace(average_rows(rows), target=max_ratio(MAX_CLUSTER_MEAN_RATIO))]
 
 
 def _measure_cluster(command: list[str]) -> Measurement:

@@ -46,6 +46,7 @@ MODULES: Final = PUBLISHED | {
     "migrate": "bench.migration",
     "module-api": "bench.module_api",
     "passwords": "bench.passwords",
+    "peaks": "bench.peaks",
     "replication": "bench.replication",
     "router-connections": "bench.router_connections",
     "scale": "bench.scale",
