@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
@@ -178,7 +178,7 @@ def _encode_batches(shape: Shape, count: int) -> list[list[bytes]]:
 
 
 def _grow(
-    command: list[str], batches: list[list[bytes]], count: int, is_cluster: bool = False
+    command: list[str], batches: list[list[bytes]], count: int, is_cluster: bool
 ) -> tuple[float, float]:
     """Return a new server's growth in resident memory and `used_memory`, in bytes per element."""
     command = [*command, "--cluster-enabled", "yes"] if is_cluster else command
@@ -209,34 +209,37 @@ def run(servers: Servers, elements: int, rounds: int) -> Iterator[Table]:
     `sentrio up`, shared pages count once. The keys of a shop are measured on a cluster node that
     owns all slots, and so include the index of slots.
     """
+    sizes, errors = _measure_shapes(SHAPES, servers, elements, rounds, is_cluster=False)
+    yield Table("Bytes per key or element", sizes, theirs=BEST_PEER)
+    pair = servers.ours, servers.valkey
+    sizes, more_errors = _measure_shapes(SHOP_KEYS, pair, elements, rounds, is_cluster=True)
+    mean = replace(average_rows(sizes), target=max_ratio(MAX_CLUSTER_MEAN_RATIO))
+    yield Table("Bytes per key on a cluster node", [*sizes, mean], theirs="Valkey")
+    yield Table("Error of used_memory", errors + more_errors, theirs="")
+    yield Table("Empty server", [_measure_empty(servers.pair), _measure_cluster(servers.ours)])
+
+
+def _measure_shapes(
+    shapes: Sequence[Shape],
+    commands: Sequence[list[str]],
+    count: int,
+    rounds: int,
+    is_cluster: bool,
+) -> tuple[list[Measurement], list[Measurement]]:
+    """Return the first server's sizes beside the best of the others, and its accounting errors."""
     sizes, errors = [], []
-    for shape in SHAPES:
+    for shape in shapes:
         report_progress(shape.name)
-        grow = partial(_grow, batches=_encode_batches(shape, elements), count=elements)
-        (resident, used), *peers = map(column_medians, run_rounds(grow, servers, rounds))
+        batches = _encode_batches(shape, count)
+        grow = partial(_grow, batches=batches, count=count, is_cluster=is_cluster)
+        (resident, used), *peers = map(column_medians, run_rounds(grow, commands, rounds))
         best = min(each for each, _ in peers)
         sizes.append(Measurement(shape.name, "B", resident, best, max_ratio(shape.target)))
         error = abs(used / resident - 1) * 100
         errors.append(
             Measurement(shape.name, "%", error, None, max_value(MAX_ACCOUNTING_ERROR_PERCENT))
         )
-    yield Table("Bytes per key or element", sizes, theirs=BEST_PEER)
-    yield Table(
-        "Bytes per key on a cluster node", _measure_shop(servers, elements, rounds), theirs="Valkey"
-    )
-    yield Table("Error of used_memory", errors, theirs="")
-    yield Table("Empty server", [_measure_empty(servers.pair), _measure_cluster(servers.ours)])
-
-
-def _measure_shop(servers: Servers, count: int, rounds: int) -> list[Measurement]:
-    rows = []
-    for shape in SHOP_KEYS:
-        report_progress(shape.name)
-        grow = partial(_grow, batches=_encode_batches(shape, count), count=count, is_cluster=True)
-        found = run_rounds(grow, [servers.ours, servers.valkey], rounds)
-        (ours, _), (theirs, _) = map(column_medians, found)
-        rows.append(Measurement(shape.name, "B", ours, theirs, max_ratio(shape.target)))
-    return [*rows, replace(average_rows(rows), target=max_ratio(MAX_CLUSTER_MEAN_RATIO))]
+    return sizes, errors
 
 
 def _measure_cluster(command: list[str]) -> Measurement:
