@@ -24,10 +24,14 @@ SENTINEL_MEMORY: Final = 192 * MIB
 ARCHIVER_MEMORY: Final = 256 * MIB  # taken from the memory reserved for the system
 MIN_ROUTER_MEMORY: Final = 384 * MIB
 EMPTY_NODE_MEMORY: Final = 64 * MIB
-DATA_SHARE: Final = 0.6
-"""The part of a node's memory for data. The rest is for fragmentation, buffers, and the pages that
-are copied during a snapshot.
+FORK_PEAK: Final = 2.1
+"""A node's memory, as a multiple of its data, if all keys are overwritten during a fork.
+
+`bench peaks` measures 2.0, and defragmentation tolerates 5% of waste in both copies.
 """
+MAX_QUEUED_WRITES: Final = 256 * MIB  # the default client-output-buffer-limit of replicas
+QUEUED_PEAK: Final = 3.1
+"""The same multiple, including those overwrites while they are queued for another node."""
 MIN_MAXMEMORY: Final = 64 * MIB
 
 
@@ -70,8 +74,10 @@ class Host:
 
     @property
     def room(self) -> int:
-        """The greatest `maxmemory` that fits into a node's memory limit."""
-        return int((self.node_memory - EMPTY_NODE_MEMORY) * DATA_SHARE) // MIB * MIB
+        """The greatest `maxmemory` that fits into a node's memory limit, even at its peak."""
+        free = self.node_memory - EMPTY_NODE_MEMORY
+        # A small node has overwritten all its keys before the queue reaches its limit.
+        return int(max((free - MAX_QUEUED_WRITES) / FORK_PEAK, free / QUEUED_PEAK)) // MIB * MIB
 
 
 @dataclass(frozen=True, slots=True)
