@@ -14,7 +14,7 @@ import pytest
 
 from sentrio.cluster.member.slot_keys import SlotIndex
 from sentrio.node.keyspace.database import Database
-from sentrio.node.keyspace.key_table import make_table
+from sentrio.node.keyspace.key_table import INDEX_MEMORY, make_table
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.listing import index_keys
 from sentrio.node.protocol.slots import key_slot
@@ -113,6 +113,7 @@ def draw_request(draw: Random, count: int) -> list[Argument]:
     on_lists: list[list[Argument]] = [
         ["RPUSH", key, *names],
         ["LPUSH", key, *numbers],
+        ["LPUSH", key, *[draw.randrange(-(1 << 20), 1 << 20)] * draw.randrange(1, 140)],
         ["RPUSH", key, text],
         ["LPOP", key],
         ["RPOP", key, 3],
@@ -192,7 +193,7 @@ def draw_creation(draw: Random, key: bytes) -> list[Argument]:
     words: list[Argument] = [draw.randrange(-9, 9), draw.randrange(1 << 40), b"", b"\0", b"01"]
     words += [draw.randbytes(draw.choice([1, 2, 8, 9, 10, 64, 65])) for _ in range(6)]
     if draw.random() < 0.1:
-        words += [draw.randbytes(draw.choice([127, 128, 254, 255, 300]))]
+        words += [draw.randbytes(draw.choice([126, 127, 128, 254, 255, 300]))]
     count = draw.choice([1, 2, 3, 4, 5, 6, 7, 8, draw.randrange(1, 200)])
     pick = draw.choices if draw.random() < 0.1 or count > 30 else draw.sample
     elements = pick(words, k=min(count, len(words)))
@@ -311,19 +312,16 @@ def test_a_hash_that_a_command_holds_remains_the_same() -> None:
     check_account(db)
 
 
-def test_entries_of_an_index_are_packed_in_place() -> None:
-    """The index of a cluster's slots holds entries, so they cannot be replaced."""
-    db = fill(Keyspace(1, TYPES, Limits()), IN_USE)
-    entries = list(map(db.table.get_entry, db.keys()))
-    fill(db.keyspace, 3 * IN_USE)
+def test_indexed_keys_are_packed_into_their_entries() -> None:
+    """Packing reallocates an entry, which the index of cluster slots must not prevent."""
+    keyspace = Keyspace(1, TYPES, Limits())
+    index = SlotIndex()
+    index_keys(keyspace.databases[0], index)
+    db = fill(keyspace, 3 * IN_USE)
     assert count_objects(db) == IN_USE
-    for entry in entries:
-        assert entry is not None
-        assert db.table.get_entry(entry.key) is entry
-        value = db.table.stored(entry.key)
-        assert isinstance(value, Hash)
-        assert value.get(b"number") == entry.key
-    check_account(db)
+    plain = fill(Keyspace(1, TYPES, Limits()), 3 * IN_USE)
+    assert db.memory == plain.memory + INDEX_MEMORY * db.count
+    assert all(key in index.keys(key_slot(key), 100) for key in list(db.keys()))
 
 
 def test_a_list_that_does_not_change_keeps_its_account() -> None:
@@ -367,6 +365,23 @@ def pack(value: Collection) -> bytes:
     packed = db.table.take(b"packed", False)
     assert type(packed) is bytes
     return packed
+
+
+@pytest.mark.parametrize("kind", [Set, List])
+def test_integers_are_packed_as_varints(kind: type[Set | List]) -> None:
+    sizes = {0: 1, -64: 1, 64: 2, 999_999: 3, (1 << 63) - 1: 10, -(1 << 63): 10}
+    words = [b"%d" % number for number in sizes]
+    make = Set.from_members if kind is Set else List.from_elements
+    packed = pack(make(Limits(), words))
+    assert len(packed) == 1 + sum(sizes.values())
+    copy = kind(Limits())
+    copy.unpack(packed)
+    assert sorted(copy) == sorted(words)
+    # These are no integers in canonical form, and must keep their bytes.
+    for word in (b"01", b"-0", b"+1", b"", b"%d" % (1 << 63)):
+        copy = kind(Limits())
+        copy.unpack(pack(make(Limits(), [b"1", word])))
+        assert sorted(copy) == sorted([b"1", word])
 
 
 def damage(packed: bytes, draw: Random) -> bytes:
@@ -450,9 +465,10 @@ def test_damaged_scores_are_refused() -> None:
         whole.unpack(packed)
 
 
-def test_damaged_elements_are_refused() -> None:
+@pytest.mark.parametrize("prefix", [b"", b"element:"])
+def test_damaged_elements_are_refused(prefix: bytes) -> None:
     draw = random.Random(1)
-    elements = [b"element:%d" % draw.randrange(10**size) for size in range(1, 20)]
+    elements = [prefix + b"%d" % draw.randrange(10**size) for size in range(1, 20)]
     packed = pack(List.from_elements(Limits(), elements))
     whole = make_elements()
     whole.unpack(packed)
