@@ -121,6 +121,9 @@ class Loopback:
     def block_ports(self, host: str) -> None:
         self._proxy.cut([host], clients=True)
 
+    def has_delivered_eof(self, stream: trio.abc.Stream) -> bool:
+        return True
+
     def heal(self) -> None:
         self._proxy.heal()
 

@@ -34,7 +34,7 @@ from tests.simulation.machine import Machine
 from tests.simulation.masters import MasterWatch
 from tests.simulation.network import End, Network, both_ways
 from tests.simulation.process import PORT, SKEW_SECONDS, Process
-from tests.simulation.sockets import HostNetwork
+from tests.simulation.sockets import HostNetwork, Stream
 from tests.simulation.timeline import Timeline
 from tests.simulation.trace import Trace
 from tests.workload.deployment import Monitored
@@ -216,6 +216,10 @@ class Simulation:
             lambda end: (end.host, end.peer.host) == route and not end.broken
         ):
             pass
+
+    def has_delivered_eof(self, stream: trio.abc.Stream) -> bool:
+        assert isinstance(stream, Stream)
+        return stream.end.peer.ended
 
     def heal(self) -> None:
         self._network.heal()

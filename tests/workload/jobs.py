@@ -98,18 +98,21 @@ class JobClient(Client):
             return
         await link.end_output()
         del self._links[link.host]
-        earlier = len(self._pushed)
+        earlier, has_left = len(self._pushed), False
 
         async def reconnect(successor: Link, tag: bytes) -> None:
-            await successor.send([("PING",)])  # afterwards, the router has seen the departure
+            nonlocal has_left
+            await successor.send([("PING",)])
             await self._read(successor)
+            # The new connection may have overtaken the end of the old one.
+            has_left = self._deployment.platform.has_delivered_eof(link.stream)
             await self._push(successor, self._draw.choice(queues))
 
         async with link.stream:
             await self._attempt(reconnect, tag)
             with suppress(Disconnected):
                 for job in self._take_job(await self._read(link)):
-                    if job in self._pushed[earlier:]:
+                    if has_left and job in self._pushed[earlier:]:
                         raise Broken(f"{job!r} has gone to {link.name}, which had left before")
                     self._jobs.on_their_way.append(job)
 

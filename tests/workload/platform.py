@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Literal, NamedTuple, Protocol
 
+from trio.abc import Stream
+
 from sentrio.node.system.files import Files
 from sentrio.node.system.network import Connector
 
@@ -119,6 +121,10 @@ class Platform(Protocol):
 
         The connections that it opens go on working, if the platform can tell the two apart.
         """
+        ...
+
+    def has_delivered_eof(self, stream: Stream) -> bool:
+        """Return whether the end of a stream's output, once it was sent, has reached the peer."""
         ...
 
     def heal(self) -> None:
