@@ -87,12 +87,28 @@ def test_a_late_page_loads_only_its_own_documents(monkeypatch: pytest.MonkeyPatc
             for offset in (5, 22, 28, DOCUMENTS):
                 expected = rows[width * offset : width * (offset + 4)]
                 assert await rounds.search(cluster, words, offset, 4) == [total, *expected]
-                loading = [len(expected) // width] if expected else []
-                assert rounds.loaded == [*measuring, 0, *loading], words
+                assert rounds.loaded == [*measuring, 0, len(expected) // width], words
         await rounds.search(cluster, BY_NUMBER, 4, 4)
         assert rounds.loaded == [16]
         await rounds.search(cluster, [*BY_NUMBER, "NOCONTENT"], 20, 4)
         assert rounds.loaded == [0]
+
+    run_scenario(scenario)
+
+
+def test_a_search_without_hits_reports_its_errors(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(paging, "MIN_SKIPPED_HITS", 5)
+    unknown_field = ("HIGHLIGHT", "FIELDS", 1, "unknown")
+    searches: list[tuple[Sequence[Word], str]] = [
+        (["absent", *unknown_field], "not in schema"),
+        (["lamp", *unknown_field, "LIMIT", 900, 1], "not in schema"),
+        (["absent @flat:[VECTOR_RANGE 1 $missing]", *NEAR], "No such parameter"),
+    ]
+
+    async def scenario(cluster: TwoShards) -> None:
+        await fill(cluster)
+        for words, text in searches:
+            assert text in str(await cluster.route(cluster.first[0], "FT.SEARCH", "docs", *words))
 
     run_scenario(scenario)
 

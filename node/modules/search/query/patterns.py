@@ -24,8 +24,8 @@ DISTANCE_NS: Final = 60
 MATCH_NS: Final = 3000
 COMPILE_NS: Final = 200_000
 _LITERAL: Final = re.compile(r"\\([*?\[])|(\[)|\\(.)", re.DOTALL)
-# Wildcards are matched against decoded text, and only ASCII is sure to be decoded byte for byte.
-_PLAIN_START: Final = re.compile(rb"[^*?\\\x80-\xff]*")
+_BEFORE_WILDCARDS: Final = re.compile(rb"(?:[^*?\\]|\\.)*", re.DOTALL)
+_ESCAPE: Final = re.compile(rb"\\(.)", re.DOTALL)
 
 
 def expand(pattern: Pattern, postings: Postings, budget: Budget) -> list[bytes]:
@@ -38,7 +38,7 @@ def expand(pattern: Pattern, postings: Postings, budget: Budget) -> list[bytes]:
         )
     if pattern.kind == "FUZZY":
         return SimilarWords(postings.terms, budget).find_similar(pattern.text, pattern.max_edits)
-    prefix = _PLAIN_START.findall(pattern.text)[0]
+    prefix = _ESCAPE.sub(rb"\1", _BEFORE_WILDCARDS.findall(pattern.text)[0])
     terms = postings.list_prefixed(prefix, budget) if prefix else postings.terms
     budget.charge(COMPILE_NS + MATCH_NS * len(terms))
     matches = _compile(pattern)

@@ -45,7 +45,8 @@ def look_up(ctx: Context, index: Index, request: SearchRequest, budget: Budget) 
     terms = find_scored_terms(index, root, budget)
     visible = find_visible(ctx, index, budget)
     candidates = len(_narrow(root, terms, visible))
-    page = find_page(ctx, index, request, budget) if candidates == 1 else Page(candidates, [])
+    # Even without a candidate, the search must run to find the errors in its parameters.
+    page = find_page(ctx, index, request, budget) if candidates <= 1 else Page(candidates, [])
     page.statistics = measure(index, visible, terms)
     return page
 

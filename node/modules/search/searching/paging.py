@@ -43,8 +43,7 @@ async def _fetch_in_two_rounds(
 ) -> Page | None:
     ranking = replace(request, omits_content=True, with_payloads=False, returned=None, markup=None)
     ranked = merge_pages(await gather(ranking), query, ranking)
-    if not ranked.hits:
-        return ranked
+    # An empty page gets its second round too, which checks the options that the first has left out.
     keys = [hit.key for hit in ranked.hits]
     loading = replace(request, offset=0, options=replace(request.options, keys=keys))
     loaded = merge_pages(await gather(loading), query, loading)

@@ -20,12 +20,15 @@ SCHEMA = "$.t AS t TEXT $.g AS g TAG $.n[*] AS n NUMERIC $.p[*] AS p GEO"
 def make_document(number: int) -> str:
     places = [f"0,{number / 100}", f"90,-{number / 100}"]
     name = f"user{number:04}x"
-    return json.dumps({"t": name, "g": name, "n": [number, -number], "p": places})
+    return json.dumps({"t": name, "g": f"ü-{name}", "n": [number, -number], "p": places})
 
 
 @pytest.mark.parametrize(
     "query",
-    ["@t:user1234*", "@g:{user1234*}", "w'user1234?'", "@n:[-1234 -1234]", "@p:[90 -12.34 9 m]"],
+    [
+        *("@t:user1234*", "w'user1234?'", r"@g:{ü\-user1234*}", r"@g:{w'ü\-user1234?'}"),
+        *("@n:[-1234 -1234]", "@p:[90 -12.34 9 m]"),
+    ],
 )
 def test_one_match_among_thousands_is_cheap(
     server: LocalServer, query: str, monkeypatch: pytest.MonkeyPatch
