@@ -132,7 +132,7 @@ def test_a_plan_is_applied_or_refused(site: Site) -> None:
         for number in range(90):
             client.set(f"{{large}}{number}", bytes(1 << 20))
         plan = site.read_plan()
-        assert "more than the plan's" in site.run(f"{deploy} --overwrite --memory 1650mb", 4)
+        assert "more than the plan's" in site.run(f"{deploy} --overwrite --memory 2020mb", 4)
         assert site.read_plan() == plan
         client.flushall()
     site.run(deploy)

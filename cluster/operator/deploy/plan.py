@@ -30,8 +30,6 @@ FORK_PEAK: Final = 2.1
 `bench peaks` measures 2.0, and defragmentation tolerates 5% of waste in both copies.
 """
 MAX_QUEUED_WRITES: Final = 256 * MIB  # the default client-output-buffer-limit of replicas
-QUEUED_PEAK: Final = 3.1
-"""The same multiple, including those overwrites while they are queued for another node."""
 MIN_MAXMEMORY: Final = 64 * MIB
 
 
@@ -75,9 +73,8 @@ class Host:
     @property
     def room(self) -> int:
         """The greatest `maxmemory` that fits into a node's memory limit, even at its peak."""
-        free = self.node_memory - EMPTY_NODE_MEMORY
-        # A small node has overwritten all its keys before the queue reaches its limit.
-        return int(max((free - MAX_QUEUED_WRITES) / FORK_PEAK, free / QUEUED_PEAK)) // MIB * MIB
+        free = self.node_memory - EMPTY_NODE_MEMORY - MAX_QUEUED_WRITES
+        return int(free / FORK_PEAK) // MIB * MIB
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,7 +175,7 @@ def add_hosts(plan: DeploymentPlan, hosts: Sequence[Host], shards: int | None) -
     placed = _place_nodes(plan.hosts, hosts, shards, copies)
     for host in placed:
         if host.nodes:
-            _check_room(host, plan.maxmemory)
+            _check_newcomer(plan, host)
     return _with_hosts(plan, [*plan.hosts, *placed])
 
 
@@ -192,7 +189,7 @@ def replace_host(plan: DeploymentPlan, old: Host, new: Host) -> DeploymentPlan:
     new = replace(new, zone=new.zone or old.zone, nodes=old.nodes, has_sentinel=old.has_sentinel)
     _check_hosts([*plan.hosts, new])
     if new.nodes:
-        _check_room(new, plan.maxmemory)
+        _check_newcomer(plan, new)
     return _check_spread(_with_hosts(plan, [new if host == old else host for host in plan.hosts]))
 
 
@@ -260,6 +257,12 @@ def _check_hosts(hosts: Sequence[Host]) -> None:
                 f"{zoned.name} has a zone, but {other.name} has none. Give all hosts a zone, as "
                 "HOST=ZONE, or none."
             )
+
+
+def _check_newcomer(plan: DeploymentPlan, host: Host) -> None:
+    # An earlier release planned a higher `maxmemory`. A host like the others must still be welcome.
+    if host.room < min(each.room for each in plan.hosts if each.nodes):
+        _check_room(host, plan.maxmemory)
 
 
 def _check_room(host: Host, maxmemory: int) -> None:

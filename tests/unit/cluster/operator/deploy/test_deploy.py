@@ -9,6 +9,7 @@ import re
 import stat
 import subprocess
 from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -111,7 +112,7 @@ def test_limits_fit_the_host_and_sentinels_survive_a_domain(
         limits = [each.memory for each in list_services(plan, host) if each.config]
         assert sum(limits) <= host.memory - 512 * MIB
         # All keys are overwritten during a fork, and these writes are queued for another node.
-        peak = 2 * plan.maxmemory + min(plan.maxmemory, 256 * MIB)
+        peak = 2 * plan.maxmemory + 256 * MIB
         assert not host.nodes or peak < host.node_memory
     assert bool(plan.find_weak_zone()) == (len({host.domain for host in plan.hosts}) < 3)
 
@@ -410,6 +411,15 @@ def test_a_retired_address_can_return() -> None:
     plan = make_plan("", "", "", "")
     old = plan.hosts[0]
     assert add_hosts(remove_host(plan, old), [Host("h1", old.ip, old.memory)], None).retired == ()
+
+
+def test_a_plan_with_a_higher_maxmemory_accepts_a_host_like_its_others() -> None:
+    plan = make_plan("", "", "", "")
+    plan = replace(plan, maxmemory=plan.maxmemory * 4 // 3)
+    old, new = plan.hosts[0], Host("new", "10.9.9.9", plan.hosts[0].memory)
+    assert replace_host(plan, old, new).maxmemory == plan.maxmemory
+    with pytest.raises(Refused, match="too little"):
+        replace_host(plan, old, replace(new, memory=new.memory * 9 // 10))
 
 
 @pytest.mark.slow
