@@ -65,7 +65,7 @@ class Rounds:
 
 async def fill(cluster: TwoShards) -> None:
     node = cluster.first[0]
-    definition = ("docs", "PREFIX", 1, "doc:", "PAYLOAD_FIELD", "p", "SCHEMA", *SCHEMA.split())
+    definition = f"docs PREFIX 1 doc: PAYLOAD_FIELD p SCHEMA {SCHEMA}".split()
     await cluster.call(node, "FT.CREATE", *definition)
     for number in range(DOCUMENTS):
         text = "lamp " + "bright " * (number % 4)
@@ -128,7 +128,7 @@ def test_a_single_match_needs_no_round_for_statistics(monkeypatch: pytest.Monkey
             ("rare", [b"doc:{b}", b"doc:{a}"], 2),
             ("jar|vase|old", [b"doc:{a}", b"doc:{b}"], 2),
         ]:
-            words = [text, "NOCONTENT", "DIALECT", 2]
+            words: list[Word] = [text, "NOCONTENT", "DIALECT", 2]
             assert await rounds.search(cluster, words, 0, 9) == [len(keys), *keys]
             assert len(rounds.loaded) == round_count, text
             assert await rounds.search(cluster, words, 1, 9) == [len(keys), *keys[1:]]
