@@ -56,6 +56,8 @@ class Shard(SyncMonitored):
         base = node.log_file.directory.manifest.base
         await self.order(node, "BGREWRITEAOF")
         await self.wait_for(lambda: node.log_file.directory.manifest.base != base)
+        assert base is not None
+        await self.wait_for(lambda: not any(base.name in name for name in node.disk.names))
 
     async def wait_for(self, condition: Callable[[], object]) -> None:
         async def check() -> None:

@@ -55,7 +55,7 @@ def test_kept_logs_are_reported() -> None:
         for key in "ab":
             await client.call("SET", key, bytes(50_000))
         await client.pipeline([("FLUSHALL",), ("BGREWRITEAOF",)])
-        info = await await_fields(scene, aof_history_files=2)
+        info = await await_fields(scene, aof_rewrite_in_progress=0, aof_history_files=2)
         assert int(info["aof_current_size"]) < 10_000
         assert 100_000 < int(info["aof_history_size"]) < 120_000
         await client.call("CONFIG", "SET", "repl-log-size", 1)

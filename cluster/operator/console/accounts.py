@@ -147,6 +147,7 @@ class Accounts:
         # Visitors never act with the console's own login, which may be the cluster secret.
         self._anonymous = self._create(Credentials())
         self._is_open = not settings.credentials.password
+        self._has_answer = False  # whether a node has ever told
         # Each session's account and the time of its last request, by token. The least recently used
         # session comes first.
         self._sessions: dict[str, tuple[Account, float]] = {}
@@ -159,6 +160,7 @@ class Accounts:
         if is_due and settings.credentials.password and not settings.needs_login:
             limit = VERIFY_TIMEOUT_SECONDS if self._is_open else math.inf
             with trio.move_on_after(limit), suppress(Failed, Unreachable):
+                await self._observer.has_surveyed.wait()
                 node = find_working_node(self._observer)
                 pool = self._anonymous.pool
                 # An earlier connection would still be logged in.
@@ -166,8 +168,9 @@ class Accounts:
                     replies = await connection.pipeline(self._list_requests())
                 codes = {reply.code for reply in replies if isinstance(reply, ErrorReply)}
                 if "LOADING" not in codes:
-                    self._is_open = not codes
-            self._anonymous.verified_at = trio.current_time()
+                    self._is_open, self._has_answer = not codes, True
+            if self._has_answer:
+                self._anonymous.verified_at = trio.current_time()
         return self._is_open and not settings.needs_login
 
     def _list_requests(self) -> list[tuple[str, str]]:
