@@ -33,11 +33,11 @@ def run_up(node: list[str], *options: str) -> Iterator[dict[str, Any]]:
 
 
 @contextmanager
-def run_plain(node: list[str], shards: int) -> Iterator[Cluster]:
+def run_plain(node: list[str], shards: int, *more: str) -> Iterator[Cluster]:
     """Run a plain cluster with the shape, the persistence and the timeout of `sentrio up`."""
     directives = ("--appendonly", "yes", "--repl-diskless-sync-delay", "0")
     timeout = ("--cluster-node-timeout", str(NODE_TIMEOUT_MS))
-    with Cluster.of([node] * 2 * shards, *directives, *timeout) as cluster:
+    with Cluster.of([node] * 2 * shards, *directives, *timeout, *more) as cluster:
         endpoints = [each.endpoint for each in cluster.nodes]
         command = [*SENTRIO, "cluster", "create", *endpoints, "--replicas", "1", "--yes"]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL)

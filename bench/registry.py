@@ -54,6 +54,7 @@ MODULES: Final = PUBLISHED | {
     "search": "bench.search",
     "search-text": "bench.search_text",
     "search-growth": "bench.search_growth",
+    "shop-growth": "bench.shop.growth",
     "shop-baseline": "bench.shop.baseline",
     "sick-replica": "bench.sick_replica",
     "stalls": "bench.stalls",

@@ -191,11 +191,13 @@ def start_baseline(
 
 
 @contextmanager
-def start_pair(servers: Servers, baseline: str, up: Sequence[str]) -> Iterator[list[Deployment]]:
-    """Run three shards and what they are compared with, given `--baseline` and `--up`."""
+def start_pair(
+    servers: Servers, baseline: str, up: Sequence[str], shards: int = 3
+) -> Iterator[list[Deployment]]:
+    """Run `sentrio up` and what it is compared with, given `--baseline` and `--up`."""
     options = shlex.split(" ".join(up))
     with (
-        start_sentrio(servers.ours, 3, *options) as ours,
-        start_baseline(servers, baseline, 3, *options) as theirs,
+        start_sentrio(servers.ours, shards, *options) as ours,
+        start_baseline(servers, baseline, shards, *options) as theirs,
     ):
         yield [ours, theirs]

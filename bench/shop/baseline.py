@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from bench.benchmark import benchmark, rounds_option, seconds_option, warm_up_option
+from bench.benchmark import benchmark, count_option, rounds_option, seconds_option, warm_up_option
 from bench.cost.deployments import BASELINE_OPTION, UP_OPTION, start_pair
 from bench.programs import Servers
 from bench.results import Table
@@ -17,6 +17,7 @@ LOW_RATE: Final = 20
 
 @benchmark(
     BASELINE_OPTION,
+    count_option("--shards", 3, 3, "The number of shards."),
     UP_OPTION,
     USERS_OPTION,
     seconds_option(2.0, "The length of each side's turn."),
@@ -26,22 +27,26 @@ LOW_RATE: Final = 20
 def run(
     servers: Servers,
     baseline: str,
+    shards: int,
     up: list[str],
     users: int,
     seconds: float,
     rounds: int,
     warm_up: float,
 ) -> Iterator[Table]:
-    """A shop's mixed traffic on three shards, beside another build.
+    """A shop's mixed traffic, beside another build with as many shards.
 
     The load is that of `shop`, and the sides take turns at the same requests. After their highest
-    rates, they get half of the lower one, which shows their latencies, and a quarter, which shows
-    the cost of small batches. Finally, 20 requests per second show their fixed costs.
+    rates, both get half of the baseline's, which shows their latencies, and a quarter of it, which
+    shows the cost of small batches. Finally, 20 requests per second show their fixed costs.
     """
-    with start_pair(servers, baseline, up) as sides, open_shops(sides, users, warm_up) as shops:
+    with (
+        start_pair(servers, baseline, up, shards) as sides,
+        open_shops(sides, users, warm_up) as shops,
+    ):
         limits = measure_points(shops, UNLIMITED, seconds, rounds)
         yield compare_points("Highest rate", limits)
-        limit = max(LOW_RATE, min(each.served_rate for each in limits))
+        limit = max(LOW_RATE, limits[1].served_rate)
         rates = {"Half load": limit / 2, "Quarter load": limit / 4, "Nearly idle": LOW_RATE}
         for title, rate in rates.items():
             yield compare_points(title, measure_points(shops, rate, seconds, rounds))

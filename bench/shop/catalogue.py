@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import random
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from bench.cost.catalogue import ONE, repeat
@@ -33,6 +33,8 @@ WORKERS: Final = 4
 CART_POSITIONS: Final = 8
 POPULARITY_SHAPE: Final = 0.4  # of a Pareto distribution, which gives one product a quarter of all
 REQUESTS_PER_USER: Final = 5  # that are drawn in advance
+VALUE: Final = rb"\$\d+\r\n(\d{%d})-*\r\n" % DIGITS
+"""The pattern of a stored value. Its group must match the number of the key."""
 
 _PADDING: Final = "-" * (100 - DIGITS)
 _LIMITER: Final = (
@@ -47,44 +49,39 @@ _PAYLOAD: Final = rb"\$100\r\n(\d{100})\r\n"
 _CART: Final = rb"(?:%b)" % b"|".join(bulks(2 * size) for size in range(CART_POSITIONS + 1))
 
 
-def _value_of(field: str) -> bytes:
-    """Return the pattern of a value that must begin with the number in this field."""
-    return rb"\$\d+\r\n(?P<%b>\d{%d})-*\r\n" % (field.encode(), DIGITS)
+class RequestKind(NamedTuple):
+    """A share of the traffic, its commands, and the pattern of the reply to each."""
+
+    percent: int
+    templates: str
+    replies: Sequence[bytes]
+    is_transaction: bool = False
 
 
-# Each request has its share of the traffic, in percent.
-MIX: Final[dict[RoundTrip, int]] = {
-    send("GET session:$user", _value_of("user")): 35,
-    send("HGETALL user:$user", array(BULK, _value_of("user"), BULK, BULK)): 10,
-    send("ZREVRANGE leaderboard 0 9", bulks(10)): 5,
-    send(f"SET session:$user $user{_PADDING} EX 86400", OK): 12,
-    send("EVAL @limiter 1 limit:$user", INTEGER): 7,
-    send("PUBLISH room:$room @payload", INTEGER): 3,
-    send(
-        f"MGET {repeat('product:$product#', 10)}",
-        array(*(_value_of(f"product{number}") for number in range(10))),
-    ): 10,
-    send(
-        "GET session:$user; HGETALL cart:$user; HGET user:$user name",
-        _value_of("user"),
-        _CART,
-        rb"\$\d+\r\n(?P=user)\r\n",
-    ): 8,
-    send(
+MIX: Final = (
+    RequestKind(35, "GET session:$user", [VALUE]),
+    RequestKind(10, "HGETALL user:$user", [array(BULK, VALUE, BULK, BULK)]),
+    RequestKind(5, "ZREVRANGE leaderboard 0 9", [bulks(10)]),
+    RequestKind(12, f"SET session:$user $user{_PADDING} EX 86400", [OK]),
+    RequestKind(7, "EVAL @limiter 1 limit:$user", [INTEGER]),
+    RequestKind(3, "PUBLISH room:$room @payload", [INTEGER]),
+    RequestKind(10, f"MGET {repeat('product:$product#', 10)}", [array(*[VALUE] * 10)]),
+    RequestKind(
+        8, "GET session:$user; HGETALL cart:$user; HGET user:$user name", [VALUE, _CART, VALUE]
+    ),
+    RequestKind(
+        7,
         "HSET cart:$user $position 1; EXPIRE session:$user 86400; INCR views:$product",
-        INTEGER,
-        ONE,
-        INTEGER,
-    ): 7,
-    transact(
+        [INTEGER, ONE, INTEGER],
+    ),
+    RequestKind(
+        3,
         "DECR stock:$product; DEL cart:$user; ZINCRBY leaderboard 5 $user; "
         "LPUSH email_queue @payload",
-        rb":-\d+\r\n",
-        INTEGER,
-        BULK,
-        INTEGER,
-    ): 3,
-}
+        [rb":-\d+\r\n", INTEGER, BULK, INTEGER],
+        is_transaction=True,
+    ),
+)
 CONSUMERS: Final = (
     Consumers(
         WORKERS,
@@ -105,13 +102,14 @@ CONSUMERS: Final = (
 
 
 class ShopRequest(NamedTuple):
-    """Encoded commands, their template, and what the groups in its pattern of replies must match.
+    """Encoded commands, their templates, and what the groups in the pattern of replies must match.
 
     If the request ``has_payload``, which is a job or a message, ``data`` is a format for the
     payload's serial number.
     """
 
     data: bytes
+    kind: RequestKind
     trip: RoundTrip
     groups: tuple[bytes, ...]
     has_payload: bool
@@ -142,13 +140,21 @@ def draw_requests(users: int) -> list[ShopRequest]:
         b"position": lambda: draw_product() % CART_POSITIONS,
     }
     requests = []
-    for trip, percent in MIX.items():
+    for kind in MIX:
+        trip = (transact if kind.is_transaction else send)(kind.templates, *kind.replies)
         names = dict(re.findall(rb"%\((([a-z]+)\d*)\)0", trip.requests))
-        checked = [name.encode() for name in trip.replies.groupindex]
-        for _ in range(users * REQUESTS_PER_USER * percent // 100):
-            fields = {name: sources[kind]() for name, kind in names.items()}
+        checked = list(_list_checked_fields(kind))
+        for _ in range(users * REQUESTS_PER_USER * kind.percent // 100):
+            fields = {name: sources[source]() for name, source in names.items()}
             groups = tuple(b"%0*d" % (DIGITS, fields[name]) for name in checked)
             data = trip.requests % (_CONSTANTS | fields)
-            requests.append(ShopRequest(data, trip, groups, b"%(payload)" in trip.requests))
+            requests.append(ShopRequest(data, kind, trip, groups, b"%(payload)" in trip.requests))
     draw.shuffle(requests)
     return requests
+
+
+def _list_checked_fields(kind: RequestKind) -> Iterator[bytes]:
+    """Yield the field that numbers the key of each value in the replies."""
+    for template, reply in zip(kind.templates.encode().split(b";"), kind.replies, strict=True):
+        if VALUE in reply:
+            yield from re.findall(rb":\$(\w+)", template)

@@ -47,7 +47,9 @@ class Latencies:
     errors: list[bytes] = field(default_factory=list)
 
 
-class _Shopper(LoadConnection):
+class Shopper(LoadConnection):
+    """A connection that sends the shop's requests, and checks their replies."""
+
     def __init__(self, address: Address) -> None:
         super().__init__(address)
         self.socket.setblocking(False)
@@ -114,24 +116,16 @@ class OpenLoad:
         self._serials = itertools.count()
         self._undelivered: dict[int, float] = {}  # times of arrival, by the payload's serial number
         self._handlers: dict[int, Callable[[Latencies], None]] = {}  # by file descriptor
-        self._shoppers: list[_Shopper] = []
-        with ExitStack() as stack:
+        self._shoppers: list[Shopper] = []
+        with ExitStack() as self._stack:
             # It is opened before the sockets, since select() takes only low descriptors.
-            self._poller = stack.enter_context(select.epoll())
-
-            def register(connection: LoadConnection, handler: Callable[[Latencies], None]) -> None:
-                self._poller.register(stack.enter_context(connection.socket), select.EPOLLIN)
-                self._handlers[connection.socket.fileno()] = handler
-
-            for _ in range(connections):
-                self._shoppers.append(shopper := _Shopper(address))
-                register(shopper, partial(self._receive_replies, shopper))
+            self._poller = self._stack.enter_context(select.epoll())
+            self._free = deque(self._add_client(address) for _ in range(connections))
             for kind in consumers:
                 for _ in range(kind.count):
-                    consumer = LoadConsumer(address, kind)
-                    register(consumer, partial(self._receive_deliveries, consumer))
-            self._stack = stack.pop_all()
-        self._free = deque(self._shoppers)
+                    consumer = LoadConsumer(self._find_server(kind, address), kind)
+                    self._register(consumer, partial(self._receive_deliveries, consumer))
+            self._stack = self._stack.pop_all()
 
     def __enter__(self) -> Self:
         return self
@@ -171,10 +165,27 @@ class OpenLoad:
         while self._undelivered:
             self._receive("a job or message", latencies)
 
+    def _add_client(self, address: Address) -> Shopper:
+        shopper = Shopper(address)
+        self._shoppers.append(shopper)
+        self._register(shopper, partial(self._receive_replies, shopper))
+        return shopper
+
+    def _find_server(self, kind: Consumers, address: Address) -> Address:
+        return address
+
+    def _register(self, connection: LoadConnection, handler: Callable[[Latencies], None]) -> None:
+        self._poller.register(self._stack.enter_context(connection.socket), select.EPOLLIN)
+        self._handlers[connection.socket.fileno()] = handler
+
     def _send(self, request: ShopRequest, arrival: float) -> None:
-        shopper, data = self._free.pop(), request.data
+        shopper = self._free.pop()
         if self._is_pipelining:
             self._free.appendleft(shopper)
+        self._send_on(shopper, request, arrival)
+
+    def _send_on(self, shopper: Shopper, request: ShopRequest, arrival: float) -> None:
+        data = request.data
         if request.has_payload:
             serial = next(self._serials)
             self._undelivered[serial] = arrival
@@ -195,7 +206,7 @@ class OpenLoad:
         for descriptor, _ in events:
             self._handlers[descriptor](latencies)
 
-    def _receive_replies(self, shopper: _Shopper, latencies: Latencies) -> None:
+    def _receive_replies(self, shopper: Shopper, latencies: Latencies) -> None:
         shopper.receive(latencies)
         if not shopper.pending and not self._is_pipelining:
             self._free.append(shopper)

@@ -16,7 +16,9 @@ from bench.benchmark import SizeOption, report_progress
 from bench.cost.deployments import ROLES, Deployment
 from bench.results import Measurement, Table, format_quantity
 from bench.shop.catalogue import draw_requests, list_data
+from bench.shop.cluster_load import ClusterLoad
 from bench.shop.load import UNLIMITED, Latencies, OpenLoad
+from bench.shop.redis_cluster import RedisCluster
 
 USERS_OPTION: Final = SizeOption(
     "--users", 20_000, 200, "Users, and products.", type=click.IntRange(20), metavar="N"
@@ -102,12 +104,16 @@ def _summarize(prefix: str, seconds: Sequence[float]) -> Iterator[Measurement]:
 def open_shops(sides: Sequence[Deployment], users: int, warm_up: float) -> Iterator[Shops]:
     """Store the data on each side, connect its clients, and warm it up."""
     requests = draw_requests(users)
-    gc.freeze()  # collections that scan the requests would add to the latencies
     with ExitStack() as stack:
         shops = {}
         for side in sides:
             side.store(list_data(users), at_once=1000)
-            shops[side] = load = stack.enter_context(OpenLoad(side.address, requests))
+            if isinstance(side, RedisCluster):
+                load: OpenLoad = ClusterLoad(side.slot_map, requests)
+            else:
+                load = OpenLoad(side.address, requests)
+            shops[side] = stack.enter_context(load)
+            gc.freeze()  # collections that scan the requests would add to the latencies
             Point(side, load, UNLIMITED).take_turn(side.limit_warm_up(warm_up))
         yield shops
 
@@ -115,13 +121,18 @@ def open_shops(sides: Sequence[Deployment], users: int, warm_up: float) -> Itera
 def measure_points(shops: Shops, rate: float, seconds: float, rounds: int) -> list[Point]:
     """Offer ``rate`` to each side for ``seconds`` per round. Raises LoadFailed, OSError."""
     points = [Point(side, load, rate) for side, load in shops.items()]
+    take_turns(points, seconds, rounds)
+    return points
+
+
+def take_turns(points: list[Point], seconds: float, rounds: int) -> None:
+    """Give each point a turn of ``seconds`` per round. Raises LoadFailed, OSError."""
     for point in points * rounds:
         point.take_turn(seconds)
     for table in map(Point.tabulate, points):
         rows = (table[name] for name in (SERVED, MEDIAN, TAIL, COST, WAKE_UPS))
         figures = (f"{row.name} {format_quantity(row.ours, row.unit)}" for row in rows)
         report_progress(f"{table.title}: {', '.join(figures)}")
-    return points
 
 
 def compare_points(title: str, pair: Sequence[Point]) -> Table:
