@@ -122,7 +122,7 @@ class MachineCore(ABC):
 
     def _transmit(self, link: ClusterLink, type: int, data: bytes) -> None:
         self.counts.sent[type] += 1
-        if type > message.MEET and link.node is not None:
+        if type > message.MEET and link.node is not None and not link.inbound:
             link.node.used_at = self.now
         self.driver.send(link, data)
 

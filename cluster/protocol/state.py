@@ -143,7 +143,8 @@ class ClusterNode:
         self.pong_received = 0  # when the node's last pong arrived, here or according to gossip
         self.data_received = 0  # when the last packet of any type was received
         self.dialed_at = 0  # when a connection to the node was last started or lost
-        self.used_at = 0  # when a packet other than a ping or pong was last sent to the node
+        # When a packet other than a ping or pong was last sent on `link`; 0 after an answer to one.
+        self.used_at = 0
         self.failed_at = 0  # when FAIL was last set
         self.voted_at = 0  # when the local node last voted for a replica of this master
         self.orphaned_at = 0  # when this master was found to be orphaned; 0: it is not

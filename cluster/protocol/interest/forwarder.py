@@ -118,6 +118,8 @@ class Forwarder:
         if 0 < update.lease <= subscriber.asked_at:
             subscriber.leased_until = update.lease + USABLE_LEASE_MS
             subscriber.is_late = self._machine.now >= subscriber.leased_until
+            # The grant shows that the link works, which would otherwise take a ping.
+            subscriber.node.used_at = 0
             self._send_kept(subscriber, is_filtered=not subscriber.is_late)
         if update.version:
             self._machine.send_interest(link, Update(update.version))
