@@ -13,6 +13,7 @@ from typing import Final
 
 import trio
 
+from sentrio.node.system.task_watch import poll_often
 from sentrio.sentinel.monitor.state import is_ip
 
 # The delay until the next lookup of a name, after a successful and after a failed lookup.
@@ -37,7 +38,7 @@ def look_up_now(host: str) -> str:
 
 async def look_up(host: str) -> str:
     """Return the first IP of a host name, or "" if it has none."""
-    with trio.move_on_after(LOOKUP_TIMEOUT_SECONDS):
+    with trio.move_on_after(LOOKUP_TIMEOUT_SECONDS), poll_often():
         try:
             found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
         except (OSError, ValueError):

@@ -90,8 +90,8 @@ MAX_DISCARD_READS: Final = 64
 # kernel's tick, which is up to 4 ms, costs each request about 3 µs.
 POLL_TIMEOUT_MS: Final = 4
 SHORT_POLL_TIMEOUT_MS: Final = 1
-# After this long without a command, the event loop returns to trio without waiting for another
-# request.
+# After this long without a command, an event loop that is idling or cannot watch the tasks returns
+# to trio without waiting for another request.
 IDLE_GAP_NS: Final = 10_000_000
 # If the pause between two turns takes longer than this, the other tasks had work.
 BUSY_PAUSE_NS: Final = 200_000
@@ -386,8 +386,8 @@ class EventLoop(ConnectionOwner):
     def serve(self) -> bool:
         """Run batches until the other tasks should get a turn.
 
-        Return True if no work is left, so that the caller can wait for the poller. After False, the
-        caller must call this again as soon as the other tasks have run.
+        Return True if the caller may wait for the poller. After False, work is left or requests are
+        expected, and the caller must call this again as soon as the other tasks have run.
         """
         is_idle = self._run_batches()
         self._paused_ns = 0 if is_idle else self.engine.clock.monotonic_ns()
@@ -398,12 +398,25 @@ class EventLoop(ConnectionOwner):
     def _run_batches(self) -> bool:
         engine, watch = self.engine, self._task_watch
         started = engine.clock.monotonic_ns()
-        is_isolated = started - engine.ended_ns > IDLE_GAP_NS
+        # To be woken through trio costs more than a batch. So a server with steady traffic waits in
+        # its own poller, and only pauses for the tasks.
+        stays = watch is not None and not self.idling
+        is_isolated = not stays and started - engine.ended_ns > IDLE_GAP_NS
         timeout_ms = 0 if is_isolated else self._choose_timeout(started)
+        if watch is not None and stays and watch.has_runnable and not self._has_input():
+            return False
+        cycles = self.statistics.cycles
         self._begin_turn()
         started = self._turn_end - TURN_NS
         pause_ns = started + max(timeout_ms * 1_000_000, TURN_NS)
+        active_ns = engine.ended_ns
         while self._run_batch(timeout_ms):
+            if watch is not None and stays:
+                # A lone request that has woken a task must not wait for further requests.
+                is_lone = self._polled_ns - active_ns > IDLE_GAP_NS
+                if is_lone and watch.is_due and not self._has_work():
+                    return False
+                active_ns = engine.ended_ns
             if watch is not None and timeout_ms > POLL_TIMEOUT_MS:
                 if watch.is_due or self.urgent:
                     # Requests that keep waking tasks must not cause a pause after each batch.
@@ -419,7 +432,10 @@ class EventLoop(ConnectionOwner):
                 self._begin_turn()
             elif is_isolated and not self._has_work():
                 break  # trio is about to poll anyway, and reports the poller if input has arrived
-        return True
+        return not stays or self.statistics.cycles == cycles
+
+    def _has_input(self) -> bool:
+        return self._has_work() or len(self._poll(0)) > 0
 
     def _choose_timeout(self, now_ns: int) -> int:
         """Return for how many milliseconds the event loop may keep the other tasks waiting."""

@@ -385,7 +385,8 @@ async def find_addresses(host: str) -> list[str]:
         parse_ip(host)
         return [host]
     try:
-        found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        with poll_often():
+            found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except ValueError:
         raise unknown_host_error() from None
     return [str(address[0]) for *_, address in found]

@@ -29,7 +29,7 @@ import trio
 
 from sentrio.node.system.poller import READABLE, WRITABLE, Poller, open_poller
 
-MAX_SPARE_MS: Final = 40
+MAX_SPARE_MS: Final = 100
 IS_SUPPORTED: Final = sys.platform == "linux"
 # A descriptor that no task is reading must be reported only once.
 _EDGE_TRIGGERED: Final[int] = vars(select).get("EPOLLET", 0)
@@ -67,6 +67,11 @@ class TaskWatch:
     def is_due(self) -> bool:
         """Whether a task may have work that the last :meth:`start` could not foresee."""
         return self.has_news or len(self._runnable) > 0
+
+    @property
+    def has_runnable(self) -> bool:
+        """Whether a task is certain to have work."""
+        return len(self._runnable) > 0
 
     def start(self) -> int:
         """Begin to watch. Return for how many milliseconds no other task needs to run."""

@@ -126,3 +126,44 @@ async def test_a_busy_event_loop_pauses_when_a_request_wakes_a_task(
             local.engine.begin_batch()
             assert not loop.serve()
         assert pause_ms <= statistics.executed <= pause_ms + 5
+
+
+@pytest.mark.parametrize("is_idling", [False, True])
+async def test_only_an_idling_event_loop_waits_in_trio_between_requests(is_idling: bool) -> None:
+    with LocalServer() as local:
+        loop = local.server.loop
+        loop.watch_tasks()
+        loop.idling = is_idling
+        client, served = socket.socketpair()
+        served.setblocking(False)
+        loop.adopt(served, b"")
+        with client:
+            client.sendall(b"PING\r\n")
+            assert loop.serve() == is_idling
+            assert client.recv(100) == b"+PONG\r\n"
+            assert loop.serve()  # no further request has arrived
+
+
+async def test_a_lone_request_that_wakes_a_task_waits_for_no_other(nursery: trio.Nursery) -> None:
+    event = trio.Event()
+    nursery.start_soon(event.wait)
+    await trio.testing.wait_all_tasks_blocked()
+    with LocalServer() as local:
+        loop = local.server.loop
+        loop.watch_tasks()
+        client, served = socket.socketpair()
+        served.setblocking(False)
+        loop.adopt(served, b"")
+
+        def wake(session: Session, command: Command, argv: list[bytes]) -> Reply:
+            if not event.is_set():
+                event.set()
+                client.sendall(b"PING\r\n")
+            return None
+
+        local.engine.guards.add(STAGE_ACL, wake)
+        with client:
+            client.sendall(b"PING\r\n")
+            local.engine.clock.sleep(1)
+            assert not loop.serve()
+        assert local.engine.statistics.executed == 1
