@@ -66,7 +66,10 @@ class Component:
     """
 
     follows_load: ClassVar[bool] = False
-    """Whether ordinary requests cause periodic work, so that a busy server skips no tick."""
+    """Whether ordinary requests cause periodic work, so that a busy server ticks it regardless.
+
+    That happens about three times a second, and ``hz`` times under heavy load.
+    """
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine

@@ -62,7 +62,7 @@ RESERVE_BYTES: Final = 1 << 20
 """The disk space that is reserved for the changes that are under way when the disk fills up."""
 # The reserve is renewed by the first write after this many bytes, or after this time.
 RESERVE_STEP_BYTES: Final = RESERVE_BYTES // 8
-RESERVE_INTERVAL_NS: Final = SECOND_NS // 10
+RESERVE_INTERVAL_NS: Final = SECOND_NS
 
 
 class LogPosition:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from sentrio.node.replication.safeguard import Safeguard
 
 # Incoming data restart the master's timeout only this often, since a trio deadline is slow to move.
-TIMEOUT_RESOLUTION_NS: Final = 100_000_000
+TIMEOUT_RESOLUTION_NS: Final = 500_000_000
 
 
 class LinkInput:

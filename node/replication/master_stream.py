@@ -22,7 +22,7 @@ from sentrio.node.replication.ack_sender import AckSender
 from sentrio.node.replication.executor import StreamExecutor
 from sentrio.node.replication.handshake import Continue, FullResync
 from sentrio.node.replication.link_errors import Diverged, LinkError, LinkTimeout, ReadFailed
-from sentrio.node.replication.link_input import LinkInput
+from sentrio.node.replication.link_input import TIMEOUT_RESOLUTION_NS, LinkInput
 from sentrio.node.replication.master_reader import Halted, MasterReader
 from sentrio.node.replication.stream import StreamError
 from sentrio.node.server.event_loop import format_address
@@ -194,7 +194,7 @@ class MasterStream:
 
     def _restart_timeout(self) -> None:
         seconds = self._server.config.integer("repl-timeout")
-        self._timeout_scope.deadline = trio.current_time() + seconds
+        self._timeout_scope.deadline = trio.current_time() + seconds + TIMEOUT_RESOLUTION_NS / 1e9
 
     def _compare(self, frame: list[bytes]) -> bool:
         differs = any(compare(frame) for compare in self.on_checksums)

@@ -169,4 +169,4 @@ class ReplicaRestrictions(Component):
                 local_expires[name] = None
 
     def idle_time(self) -> float:
-        return MAX_IDLE_SECONDS
+        return 0.0 if len(self._local_expires) > KEYS_PER_TICK else MAX_IDLE_SECONDS

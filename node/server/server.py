@@ -42,8 +42,12 @@ from sentrio.node.system.network import Network, is_address_unavailable, is_fami
 
 MAX_IDLE_BATCHES: Final = 10
 """A server with no more batches of requests than this between two ticks counts as idle."""
-MAX_IDLE_BATCHES_PER_SECOND: Final = 50
+MAX_IDLE_BATCHES_PER_SECOND: Final = 25
 """With more, asking the components after each batch costs more than the ticks that it saves."""
+LOAD_TICK_SECONDS: Final = 0.25
+"""How often a busy server ticks the components that follow the load."""
+LOAD_TICK_WORK_NS: Final = 20_000_000
+"""The next tick includes those components anyway once commands have taken this long."""
 HEARTBEAT_COMMANDS: Final = (b"ping", b"replconf", b"info")
 """What sentinels and replicas send to an idle server. These commands cause no periodic work."""
 MIN_IDLE_WAIT_SECONDS: Final = 0.02
@@ -208,6 +212,8 @@ class Server:
         self._tick_scope = trio.CancelScope()  # its deadline is the time of the next tick
         self._full_tick_at = 0.0  # when the components without due work are ticked too
         self._slow_tick_at = 0.0  # when even an undisturbed server ticks every component
+        self._load_tick_at = 0.0  # when the components that follow the load are ticked next
+        self._load_tick_spent_ns = 0  # ``engine.statistics.spent_ns`` at their last tick
         self._ticked_cycles = 0  # ``loop.statistics.cycles`` at the last tick or end of idling
         self._counts = (0, 0)  # heartbeats and other commands at the last `reconsider_idling`
         self.is_undisturbed = False  # idle since the last tick, with no requests but heartbeats
@@ -539,7 +545,7 @@ class Server:
     async def _run_ticks(self) -> None:
         """Tick the components with work ``hz`` times a second, and the others once a second."""
         loop = self.loop
-        wait, counted_cycles, may_idle = 0.0, 0, True
+        wait, counted_cycles, counted_at, may_idle = 0.0, 0, trio.current_time(), True
         while True:
             period = 1.0 / self.config.integer("hz")
             with trio.move_on_after(wait or period) as self._tick_scope:
@@ -553,12 +559,15 @@ class Server:
             is_quiet = cycles - self._ticked_cycles <= MAX_IDLE_BATCHES
             self._ticked_cycles = cycles
             if now < self._full_tick_at - TIMER_TOLERANCE_SECONDS:
-                idle = self._tick_due(is_quiet)
+                idle = self._tick_due(is_quiet, not is_quiet and self._begin_load_tick(now))
                 self.is_undisturbed &= idle > period
             else:
-                may_idle = cycles - counted_cycles <= MAX_IDLE_BATCHES_PER_SECOND
-                counted_cycles = cycles
+                limit = MAX_IDLE_BATCHES_PER_SECOND * (now - counted_at)
+                may_idle = cycles - counted_cycles <= limit
+                counted_cycles, counted_at = cycles, now
                 idle = self._tick_all(now, period, is_quiet and may_idle)
+                if not may_idle:
+                    self._leave_whole_second()
             if may_idle and idle > 0:
                 loop.idling = idle > period
                 left = max(self._full_tick_at - trio.current_time(), TIMER_TOLERANCE_SECONDS)
@@ -582,14 +591,30 @@ class Server:
             self._full_tick_at = trio.current_time() + until_whole_second(self.clock.wall())
         return idle
 
-    def _tick_due(self, is_quiet: bool) -> float:
+    def _leave_whole_second(self) -> None:
+        """Move the work of each second to a moment that depends on this server's ID.
+
+        If all busy servers of a host did that work together, every request would wait for a core.
+        """
+        now, offset = trio.current_time(), int(self.run_id[:4], 16) / (1 << 16)
+        self._full_tick_at = now + until_whole_second(now + offset)
+
+    def _begin_load_tick(self, now: float) -> bool:
+        """Return whether the components that follow the load are due. If so, note their tick."""
+        spent_ns = self.engine.statistics.spent_ns
+        if now < self._load_tick_at and spent_ns - self._load_tick_spent_ns < LOAD_TICK_WORK_NS:
+            return False
+        self._load_tick_at, self._load_tick_spent_ns = now + LOAD_TICK_SECONDS, spent_ns
+        return True
+
+    def _tick_due(self, is_quiet: bool, is_load_tick: bool) -> float:
         """Tick the components whose work is due. Return the seconds that the next tick may wait."""
         if self._is_in_transition() or self.engine.suspension.is_active:
             self._tick(self._periodic_components)
             return 0.0
         due, idle = [], MAX_IDLE_SECONDS
         for each in self._periodic_components:
-            seconds = each.idle_time() if is_quiet or not each.follows_load else 0.0
+            seconds = 0.0 if is_load_tick and each.follows_load else each.idle_time()
             if seconds < MIN_IDLE_WAIT_SECONDS:
                 due.append(each)
             elif seconds < idle:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -11,6 +12,7 @@ import trio.testing
 from sentrio.cluster.member.bus import BusLink
 from sentrio.cluster.protocol.state import FAIL, PFAIL
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component, has_periodic_work
+from sentrio.node.server.server import LOAD_TICK_WORK_NS
 from tests.support.engine.cluster_node import MINE, LocalNode
 from tests.support.engine.inprocess import LocalServer
 
@@ -100,20 +102,45 @@ async def test_idle_server_ticks_slowly_and_wakes_immediately(
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(("batches", "load_ticks"), [(0, 10), (20, 100)])
+@pytest.mark.parametrize(
+    ("batches", "spent_ns", "load_ticks"), [(0, 0, 10), (20, 0, 42), (20, LOAD_TICK_WORK_NS, 100)]
+)
 async def test_a_component_without_work_ticks_only_once_a_second(
-    server: LocalServer, autojump_clock: trio.testing.MockClock, batches: int, load_ticks: int
+    server: LocalServer,
+    autojump_clock: trio.testing.MockClock,
+    batches: int,
+    spent_ns: int,
+    load_ticks: int,
 ) -> None:
     counters = [Counter(server.engine), Counter(server.engine), LoadCounter(server.engine)]
     counters[0].has_work = True
     server.engine.components += counters
+    server.server.run_id = "8" + "0" * 39
     async with trio.open_nursery() as nursery:
         nursery.start_soon(server.server._run_ticks)
         for _ in range(200):
             server.server.loop.statistics.cycles += batches
+            server.engine.statistics.spent_ns += spent_ns
             await trio.sleep(0.05)
         nursery.cancel_scope.cancel()
     assert [each.ticks for each in counters] == pytest.approx([100, 10, load_ticks], abs=1)
+
+
+@pytest.mark.parametrize(("batches", "moment"), [(0, 0.0), (20, 0.75)])
+async def test_only_idle_servers_do_the_work_of_each_second_together(
+    server: LocalServer, autojump_clock: trio.testing.MockClock, batches: int, moment: float
+) -> None:
+    node, counter = server.server, Counter(server.engine)
+    server.engine.components.append(counter)
+    node.run_id = "4" + "0" * 39  # a quarter of a second before the whole one
+    vars(node)["clock"] = SimpleNamespace(wall=trio.current_time)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(node._run_ticks)
+        for _ in range(100):
+            node.loop.statistics.cycles += batches
+            await trio.sleep(0.05)
+        nursery.cancel_scope.cancel()
+    assert -0.01 < (counter.ticked_at + 0.01) % 1 - moment < 0.12
 
 
 async def test_idle_server_wakes_for_a_new_deadline(
@@ -150,10 +177,12 @@ class Counter(Component):
     """Counts the turns of the periodic work."""
 
     ticks = 0
+    ticked_at = 0.0
     has_work = False
 
     def tick(self, now_ns: int) -> None:
         self.ticks += 1
+        self.ticked_at = trio.current_time()
 
     def idle_time(self) -> float:
         return 0.0 if self.has_work else MAX_IDLE_SECONDS
