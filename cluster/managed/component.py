@@ -54,7 +54,7 @@ class ManagedCluster(ClusterMode):
         self.machine = ManagedMachine(
             self.state, Settings(), self, self.slot_migration, self.shard_log, random
         )
-        self.messages = HeldMessages(self.engine, self)
+        self.messages = HeldMessages(server, self)
         self.transactions = ShardTransactions(server, self, self.slot_migration, node)
         self.on_slots_moved.append(self.transactions.note_new_slots)
         self.sharing = Sharing(server, self, self.changes, self.transactions)

@@ -5,22 +5,21 @@ shard has no completion record for it, so the message must not be delivered befo
 committed.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-import trio
-
-from sentrio.cluster.managed.context import ManagedContext
-from sentrio.node.engine.component import Component
-from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.replication.sync.confirmation import await_commit
-from sentrio.node.server.waiting import wait_for_script
+from sentrio.node.server.barriers import BARRIER_PUBLICATIONS
 
 if TYPE_CHECKING:
-    pass
+    from sentrio.cluster.managed.context import ManagedContext
+    from sentrio.node.replication.sync.component import SyncReplication
+    from sentrio.node.server.server import Server
 
 MAX_HELD_BYTES: Final = 64 * 1024 * 1024  # further messages reach only this node's subscribers
 MESSAGE_OVERHEAD_BYTES: Final = 128
@@ -29,57 +28,96 @@ MESSAGE_OVERHEAD_BYTES: Final = 128
 NO_COMMIT: Final = object()
 
 
+class _Message:
+    """A message that waits until ``term``, an in-sync set or NO_COMMIT, has committed ``offset``.
+
+    ``time`` is when the master must have held its lease. Both are set at the end of the batch.
+    """
+
+    __slots__ = ("term", "channel", "text", "is_sharded", "offset", "time")
+
+    def __init__(self, term: object, channel: bytes, text: bytes, is_sharded: bool) -> None:
+        self.term = term
+        self.channel = channel
+        self.text = text
+        self.is_sharded = is_sharded
+        self.offset = self.time = 0
+
+    @property
+    def size(self) -> int:
+        return len(self.channel) + len(self.text) + MESSAGE_OVERHEAD_BYTES
+
+
 class HeldMessages(Component):
     """The queue of published messages that wait for a commit.
 
-    The messages are dropped if this master is replaced.
+    The messages are dropped if this master is replaced. The event loop moves them along, because
+    waking a task would cost several times as much as a PUBLISH.
     """
 
-    def __init__(self, engine: Engine, cluster: ManagedContext) -> None:
-        super().__init__(engine)
+    def __init__(self, server: Server, cluster: ManagedContext) -> None:
+        super().__init__(server.engine)
         self._cluster = cluster
-        self._sync = cluster.sync
-        # Each entry has the in-sync set that must commit the message (or NO_COMMIT), the channel,
-        # the message, and whether the channel is a shard channel.
-        self._messages: list[tuple[object, bytes, bytes, bool]] = []
-        self._size = 0  # in bytes, including the messages that run() is processing
+        self._sync: SyncReplication = cluster.sync
+        self._new: list[_Message] = []  # their commands may not be in the log yet
+        self._held: deque[_Message] = deque()
+        self._size = 0  # of both, in bytes
         self._dropped = 0
-        self._arrived = trio.Event()
+        server.loop.barriers.add(BARRIER_PUBLICATIONS, self._end_batch)
+        self._sync.replies.on_release.append(self._release)
 
     def publish(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
         """Send a message to the other nodes, once all changes so far are committed."""
-        size = len(channel) + len(text) + MESSAGE_OVERHEAD_BYTES
         # `marks_replies` is set while replies wait for a commit. Checking whether this node is the
         # master would not do, because a script keeps running after this master has been replaced,
         # and its messages must still be held.
-        if not self.engine.marks_replies and not self._size:
-            self._send(channel, text, is_sharded)
+        term = self._sync.in_sync if self.engine.marks_replies else NO_COMMIT
+        message = _Message(term, channel, text, is_sharded)
+        if term is NO_COMMIT and not self._size:
+            self._send(message)
         elif self._size > MAX_HELD_BYTES:
             self._dropped += 1
         else:
-            term = self._sync.in_sync if self.engine.marks_replies else NO_COMMIT
-            self._messages.append((term, channel, text, is_sharded))
-            self._size += size
-            self._arrived.set()
+            self._new.append(message)
+            self._size += message.size
 
-    def _send(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
-        self._cluster.machine.forward(channel, text, is_sharded, self._cluster.now())
+    def _end_batch(self) -> None:
+        if not self._size:
+            return
+        replies = self._sync.replies
+        if self._new and not self.engine.suspension.is_active:
+            offset, time = replies.written, replies.now()
+            for message in self._new:
+                message.offset, message.time = offset, time
+                self._held.append(message)
+            self._new = []
+        # This also asks for an acknowledgement that the batch has waived until a sync has ended.
+        replies.probe()
+        self._release()
 
-    async def run(self) -> None:
-        sync = self._sync
-        while True:
-            await self._arrived.wait()
-            await wait_for_script(self.engine)
-            self._arrived = trio.Event()
-            messages, self._messages = self._messages, []
-            committed = sync.in_sync
-            is_committed = await await_commit(sync)
-            for term, channel, text, is_sharded in messages:
-                self._size -= len(channel) + len(text) + MESSAGE_OVERHEAD_BYTES
-                if (is_committed and term is committed) or term is NO_COMMIT:
-                    self._send(channel, text, is_sharded)
-                else:
-                    self._dropped += 1
+    def _release(self) -> None:
+        while self._held:
+            message, in_sync = self._held[0], self._sync.in_sync
+            is_current = in_sync is not None and message.term is in_sync
+            if in_sync is not None and is_current:
+                if not in_sync.commit.covers(message.offset, message.time):
+                    return
+            self._held.popleft()
+            self._size -= message.size
+            if is_current or message.term is NO_COMMIT:
+                self._send(message)
+            else:
+                self._dropped += 1
+
+    def _send(self, message: _Message) -> None:
+        cluster = self._cluster
+        cluster.machine.forward(message.channel, message.text, message.is_sharded, cluster.now())
+
+    def tick(self, now_ns: int) -> None:
+        self._end_batch()
+
+    def idle_time(self) -> float:
+        return 0.0 if self._size else SLOW_TICK_SECONDS
 
     def sections(self) -> Sequence[Section]:
         return (Section("Replication", self._collect),)

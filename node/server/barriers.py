@@ -22,6 +22,7 @@ BARRIER_SUBSCRIPTIONS: Final = 36  # a router queues its changed subscriptions f
 BARRIER_ROUTER: Final = 40  # a router sends the batch's requests to the nodes
 BARRIER_AOF: Final = 50  # the append-only file is written, and synced if its policy says so
 BARRIER_DURABILITY: Final = 55  # the in-sync members are asked for leases and syncs
+BARRIER_PUBLICATIONS: Final = 57  # messages for the cluster bus begin to wait for their commit
 BARRIER_SLOT_MIGRATION: Final = 60  # changes of migrating slots are queued for their targets
 BARRIER_INVALIDATIONS: Final = 70  # BCAST tracking clients are sent invalidations
 

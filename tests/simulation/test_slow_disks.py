@@ -12,6 +12,7 @@ import trio
 from sentrio.cluster.transactions.shard.guard import TURN_TIMEOUT_NS
 from sentrio.node.client.codec import encode_requests
 from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.info import parse_info
 from tests.plugins.suites import long
 from tests.simulation import routed
 from tests.simulation.checkouts import (
@@ -243,3 +244,39 @@ def test_a_request_that_waits_for_a_part_in_doubt_reserves_no_lock() -> None:
             assert locks._reserved.total == 0
 
     routed.play(scenario, "cluster-require-full-coverage no")
+
+
+async def read_statistic(scene: Scene, section: str, name: str) -> int:
+    """Return the first figure of a line of INFO, summed over all nodes."""
+    total = 0
+    for node in scene.cluster.nodes:
+        line = parse_info(await scene.cluster.order(node, "INFO", section)).get(name, "=0")
+        total += int(line.split(",")[0].partition("=")[2])
+    return total
+
+
+def test_a_lock_that_is_as_slow_as_everything_else_is_awaited() -> None:
+    """A refusal would hold the connection up for longer, and make the next transaction queue."""
+
+    async def scenario(scene: Scene, shop: Checkouts) -> None:
+        scene.simulation.set_latency(0.002)
+        async with shop.running(HOT_READ, "SET {c}k 1", "SET {d}k 1"):
+            await trio.sleep(1)
+            before = await read_statistic(scene, "errorstats", "errorstat_TRYAGAIN")
+            await trio.sleep(1)
+            assert await read_statistic(scene, "errorstats", "errorstat_TRYAGAIN") == before
+
+    play(scenario, 0.001)
+
+
+def test_waits_for_locks_do_not_refresh_the_slot_map() -> None:
+    async def scenario(scene: Scene, shop: Checkouts) -> None:
+        async with shop.running(HOT_READ, HOT_READ, HOT_READ):
+            await trio.sleep(1)
+            before = await read_statistic(scene, "commandstats", "cmdstat_cluster|slots")
+            await trio.sleep(2)
+            assert (
+                await read_statistic(scene, "commandstats", "cmdstat_cluster|slots") <= before + 1
+            )
+
+    play(scenario, 0.05)

@@ -46,7 +46,6 @@ from sentrio.cluster.router.upstream.request import (
 )
 from sentrio.cluster.router.upstream.sequence import is_worth_a_transaction, must_wait
 from sentrio.cluster.router.upstream.slot_map import SlotMap
-from sentrio.node.protocol.retries import LOCKED
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
@@ -248,10 +247,19 @@ class Dispatcher(PoolDriver):
         if not self.drop(request):
             self.send(pool, request)
 
-    def delay(self, pool: Pool, request: Request, error: bytes, is_outage: bool = False) -> None:
+    def delay(
+        self,
+        pool: Pool,
+        request: Request,
+        error: bytes,
+        is_outage: bool = False,
+        *,
+        is_locked: bool = False,
+    ) -> None:
         """Retry a request after a short delay, or reply with ``error`` if its deadline passed.
 
-        ``is_outage`` means that the request waits because its shard has no master.
+        ``is_outage`` means that the request waits because its shard has no master. A request that
+        ``is_locked`` waits for a transaction, which is no reason to refresh the slot map.
         """
         request.connection = None
         owner = self.slots.owners[request.slot]
@@ -265,12 +273,12 @@ class Dispatcher(PoolDriver):
             self._choose_node(pool, request)  # later keyless requests will choose the same node
         hold = pool.hold(request.slot)
         if not hold.due:
-            # A request that waits for a lock is resent sooner if its turn is called.
-            delay_ns = PARKING_DELAY_NS if error.startswith(LOCKED) else RETRY_DELAY_NS
-            hold.due = request.retry.failed_ns + delay_ns
+            hold.due = request.retry.failed_ns + RETRY_DELAY_NS
             hold.reasons += 1
             self._delayed.append(hold)
             self.retry_needed.set()
+            if not is_locked:
+                self.slots.refresh_soon()
         if is_outage:
             hold.is_outage = True
             request.note_stall()
@@ -279,7 +287,6 @@ class Dispatcher(PoolDriver):
             # no time to read ahead.
             request.note_held()
         hold.requests.append(request)
-        self.slots.refresh_soon()
 
     def drop(self, request: Request) -> bool:
         """Drop an unsent request that must not be sent. Return whether it was dropped.

@@ -193,7 +193,7 @@ class ConnectionSupervisor:
         elif wire.startswith(REDIRECTS):
             self._redirect(upstream, request, wire)
         elif wire.startswith(TRY_AGAIN) and not wire.startswith(MIXED_RELEASES):
-            self._dispatcher.delay(pool, request, UNBOUND)
+            self._dispatcher.delay(pool, request, UNBOUND, is_locked=wire.startswith(LOCKED))
         else:
             self._dispatcher.delay(pool, request, wire)
 

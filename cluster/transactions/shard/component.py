@@ -133,7 +133,12 @@ class ShardTransactions(TaskComponent):
         engine.table.flag_readers[b"cluster|transaction"] = self._read_flags
         runner.remote_kills.append(self._long_scripts.kill)
         self._guard = LockGuard(
-            engine, cluster.redirector, self.participant, in_place, self._long_scripts
+            engine,
+            cluster.redirector,
+            self.participant,
+            in_place,
+            self._long_scripts,
+            cluster.sync.replies,
         )
         self.wait_checks = self._guard.wait_checks
         self._is_guarding = False

@@ -44,11 +44,15 @@ from sentrio.node.protocol import traits
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 from sentrio.node.protocol.slots import SLOTS, key_slot
+from sentrio.node.replication.sync.replies import ReplyQueue
 
 # A lock is usually held for a millisecond. After this long, its holder waits for something slow.
 LONG_WAIT_NS: Final = 50_000_000
 # While parts that need an fsync usually stay prepared for longer, no router's request awaits one.
 MAX_USUAL_WAIT_MS: Final = 10
+# The limit grows by this many of the node's round trips to its replicas. Overload slows those down
+# as much as the parts, and a refusal would then hold the connection up for longer than a lock does.
+REFUSAL_ROUND_TRIPS: Final = 4
 MAX_INFO_DELAY_MS: Final = 250
 # A turn lapses if its router has not resent the request for this long.
 TURN_TIMEOUT_NS: Final = COORDINATOR_TIMEOUT_MS * 1_000_000
@@ -129,6 +133,7 @@ class LockGuard:
         participant: Participant,
         in_place: InPlaceWrites,
         long_scripts: LongScripts,
+        replies: ReplyQueue,
     ) -> None:
         self.waiting: dict[Session, _Reservation] = {}
         self.turns: dict[tuple[Session, int], _Turn] = {}  # by connection and number
@@ -144,6 +149,7 @@ class LockGuard:
         self._locks = participant.locks
         self._in_place = in_place
         self._long_scripts = long_scripts
+        self._replies = replies
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Postpone or refuse a request that conflicts with a lock."""
@@ -355,7 +361,8 @@ class LockGuard:
         holder = self._find_obstacle(reason, self._find_arrival(session))
         if holder is None:
             return waited_ns <= LONG_WAIT_NS
-        if holder.needs_sync and self._participant.usual_sync_ms > MAX_USUAL_WAIT_MS:
+        limit_ms = MAX_USUAL_WAIT_MS + REFUSAL_ROUND_TRIPS * self._replies.usual_wait_ms
+        if holder.needs_sync and self._participant.usual_sync_ms > limit_ms:
             return False
         return max(now_ns - holder.since * 1_000_000, waited_ns) <= LONG_WAIT_NS
 

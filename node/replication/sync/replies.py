@@ -18,6 +18,7 @@ become the error that makes clients look for another master (:mod:`.refusals`).
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.promises import SUPPRESSED, Promises, ReplyBatch
@@ -66,6 +67,8 @@ REDIRECTIONS: Final = (retries.MOVED, b"-REDIRECT ", retries.CLUSTER_DOWN, retri
 NOT_CONFIRMED: Final = "its in-sync replicas have not confirmed the request."
 ACK_FRAME: Final = encode_frame(ACK, b"")
 FSYNC_FRAME: Final = encode_frame(FSYNC, b"")
+SMOOTHING: Final = 16  # `usual_wait_ms` is an average over about this many waits
+MAX_SAMPLE_NS: Final = 8_000_000  # a longer wait counts as this long, because it is not usual
 
 
 class HeldReplies:
@@ -102,6 +105,7 @@ class ReplyQueue(Confirmer):
         "commit",
         "is_enabled",
         "unconfirmed",
+        "usual_wait_ms",
         "held",
         "syncing",
         "_is_sync_due",
@@ -112,6 +116,7 @@ class ReplyQueue(Confirmer):
         "_loop",
         "_delay",
         "waiters",
+        "on_release",
         "_behind_script",
         "_engine",
         "_boottime",
@@ -125,6 +130,7 @@ class ReplyQueue(Confirmer):
         self.commit: CommitPoint | None = None  # None unless this node is its shard's master
         self.is_enabled = False  # `sync-replication`; when off, all replies count as confirmed
         self.unconfirmed = 0  # the number of replies that have been replaced by UNCONFIRMED
+        self.usual_wait_ms = 0.0  # a moving average of the waits of replies that need no disk
         self.held: deque[HeldReplies] = deque()
         self.syncing: deque[HeldReplies] = deque()  # committed, but not yet durable
         self._is_sync_due = False  # a reply of the current batch must be durable
@@ -135,6 +141,7 @@ class ReplyQueue(Confirmer):
         # The events of tasks that wait for a commit. They are set and removed whenever more data
         # may have been committed.
         self.waiters: list[trio.Event] = []
+        self.on_release: list[Callable[[], None]] = []  # called at the same moments
         # Pushed messages from a suspended script. The offset that they must wait for is known only
         # when the script has ended and its changes are logged.
         self._behind_script: list[HeldReplies] = []
@@ -397,6 +404,8 @@ class ReplyQueue(Confirmer):
         commit = self.commit
         while self.waiters:
             self.waiters.pop().set()
+        for notify in self.on_release:
+            notify()
         while self.syncing and self.is_durable(self.syncing[0].offset):
             self._send(self.syncing.popleft(), acknowledger)
         if commit is None or not self.held:
@@ -417,6 +426,9 @@ class ReplyQueue(Confirmer):
         replies.batch.fulfill(SUPPRESSED, b"")
         now_ns = self._engine.read_clock_ns()
         waited_ns = now_ns - replies.since_ns
+        if not replies.access & ACCESS_DURABLE:
+            sample_ms = min(waited_ns, MAX_SAMPLE_NS) / 1e6
+            self.usual_wait_ms += (sample_ms - self.usual_wait_ms) / SMOOTHING
         if replies.awaits_disk:
             self._engine.times.note_disk_wait(waited_ns, now_ns)
         else:

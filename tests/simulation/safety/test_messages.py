@@ -10,7 +10,7 @@ from sentrio.cluster.protocol.interest.updates import LEASE_MS
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
 from tests.simulation.routed import Scene, play
-from tests.simulation.safety.faults import LATENCY_SECONDS, HeldTraffic, attempt
+from tests.simulation.safety.faults import LATENCY_SECONDS, HeldTraffic, attempt, stall_disks
 
 CHANNEL: Final = "news"
 
@@ -101,5 +101,27 @@ def test_a_message_does_not_overtake_one_that_waits_for_a_lease() -> None:
             await publisher.pipeline([("PUBLISH", CHANNEL, 0), ("PUBLISH", "known", 1)])
             announcement.release()
             assert await read_texts(subscriber) == [b"0", b"1"]
+
+    play(scenario)
+
+
+def test_a_message_on_the_bus_waits_for_no_transaction_s_fsync() -> None:
+    """The replica gets the message in one chunk with a prepare, and acknowledges the sync."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        scene.simulation.set_latency(LATENCY_SECONDS)
+        node = scene.cluster.second[1]
+        with scene.connect(scene.master) as publisher, scene.connect(node) as subscriber:
+            await subscriber.call("SUBSCRIBE", CHANNEL)
+            await client.call("MSET", "{a}", 0, "{b}", 0)
+            await trio.sleep(2)
+            stream = HeldTraffic([scene.master], [scene.replica])
+            await publisher.call("PUBLISH", CHANNEL, "prompt")
+            stall_disks(scene.replica)
+            await client.send("MSET", "{a}", 1, "{b}", 1)
+            await stream.wait()
+            stream.release()
+            with trio.fail_after(0.02):
+                assert (await subscriber.read())[-1] == b"prompt"
 
     play(scenario)
