@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 REPLY_TIMEOUT_SECONDS: Final = 3.0
+SPREAD_SECONDS: Final = 0.5  # over which a busy router sends a periodic announcement
 WORKER_HOST: Final = "(worker)"  # in the address of another worker, whose port is its number
 # Values of `bind` that stand for all addresses.
 WILDCARD_ADDRESSES: Final = frozenset(("*", "::*", "0.0.0.0", "::"))
@@ -120,7 +121,8 @@ class Peers:
         while self._worker is None:
             was_skewed = bool(self._skew_ms)
             self._times = self._describe_times()
-            await self.find_routers()
+            # A busy router spreads the requests out, or its clients would wait behind all of them.
+            await self.find_routers(SPREAD_SECONDS if self._times else 0.0)
             if bool(self._skew_ms) != was_skewed:
                 await self.find_routers()  # tells the nodes what the first round has measured
             # While requests are slow, the tools compare this router's figures with the nodes'.
@@ -190,8 +192,11 @@ class Peers:
             found += [Address(WORKER_HOST, each) for each in numbers if each != worker.number]
         return found
 
-    async def find_routers(self) -> list[Address]:
-        """Announce this router to all nodes, and return the other recently seen routers."""
+    async def find_routers(self, spread_seconds: float = 0.0) -> list[Address]:
+        """Announce this router to all nodes, and return the other recently seen routers.
+
+        The requests are sent at even intervals within ``spread_seconds``.
+        """
         found: dict[UpstreamNode, list[Address]] = {
             node: [] for node in self._dispatcher.slots.list_nodes()
         }
@@ -223,6 +228,8 @@ class Peers:
         async with trio.open_nursery() as nursery:
             for node in found:
                 nursery.start_soon(announce, node)
+                if spread_seconds:
+                    await trio.sleep(spread_seconds / len(found))
         self._takers.intersection_update(found)
         self._skew_ms = max(skews_ms, key=abs)
         # Use the longest list. Merging the lists could count a router twice, because two nodes may

@@ -53,13 +53,16 @@ class OutcomeCleanup:
         # What to ask each node next, and in the interval after that, with the slot of its part.
         self._due: dict[object, list[tuple[int, _Committed]]] = {}
         self._recent: dict[object, list[tuple[int, _Committed]]] = {}
+        # What each node may forget. Sending that after each reply would take a message for each
+        # pair of nodes.
+        self._durable: dict[object, list[bytes]] = {}
         self._dispatcher = dispatcher
         self._asked_ns = 0
 
     @property
     def has_questions(self) -> bool:
         """Whether :meth:`tick` has anything to do."""
-        return len(self._due) > 0 or len(self._recent) > 0
+        return len(self._due) > 0 or len(self._recent) > 0 or len(self._durable) > 0
 
     def add(self, txid: bytes, commits: Round) -> None:
         """Note a transaction whose COMMITs have been sent."""
@@ -68,7 +71,10 @@ class OutcomeCleanup:
             self._recent.setdefault(message.node, []).append((message.slot, committed))
 
     def tick(self, now_ns: int) -> None:
-        """Ask the nodes whether their commits are durable, if that is due."""
+        """Pass on the last answers, and ask whether more commits are durable, if that is due."""
+        while self._durable:
+            node, txids = self._durable.popitem()
+            self._post(node, FORGET + txids, None)
         if not self.has_questions or now_ns - self._asked_ns < INTERVAL_NS:
             return
         self._asked_ns = now_ns
@@ -80,7 +86,6 @@ class OutcomeCleanup:
     def _take(self, node: object, asked: list[tuple[int, _Committed]], wire: bytes) -> None:
         if wire[0] == ERROR:
             return
-        durable: dict[object, list[bytes]] = {}
         for (slot, committed), item in zip(asked, read_items(wire), strict=True):
             state = read_text(item).decode()
             if state == IS_PREPARED:  # the question has overtaken the COMMIT
@@ -92,9 +97,7 @@ class OutcomeCleanup:
                 committed.missing -= 1
                 if not committed.missing:
                     for each in committed.nodes:
-                        durable.setdefault(each, []).append(committed.txid)
-        for each, txids in durable.items():
-            self._post(each, FORGET + txids, None)
+                        self._durable.setdefault(each, []).append(committed.txid)
 
     def _post(self, node: object, argv: list[bytes], receiver: Receiver | None) -> None:
         assert isinstance(node, UpstreamNode)
