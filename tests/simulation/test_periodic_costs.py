@@ -9,6 +9,7 @@ import trio
 
 from sentrio.cluster.managed.protocol.links import ManagedPeers
 from sentrio.cluster.managed.protocol.machine import ManagedMachine
+from sentrio.cluster.protocol.interest.announcer import Announcer
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.replication.sync.protocol.machine import SyncMachine
 from sentrio.node.server.server import Server
@@ -24,7 +25,7 @@ SECONDS = 3
         ("SET {b}k 1 EX 1000", 2, {(Server, "_tick"): 3, (Expiration, "_work"): 1.5}),
         ("SET {b}k 1", 150, {(SyncMachine, "tick"): 5}),
         ("PUBLISH room hello", 20, {(ManagedMachine, "settle"): 8}),
-        ("PUBLISH room hello", 20, {(ManagedPeers, "ping"): 1}),
+        ("PUBLISH room hello", 20, {(ManagedPeers, "ping"): 1, (Announcer, "process"): 1}),
     ],
 )
 def test_steady_traffic_causes_few_calls_per_second(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, closing
+from functools import partial
 
 import pytest
 import trio
@@ -11,7 +12,7 @@ import trio
 from sentrio.cluster.member.component import ClusterMode
 from sentrio.cluster.protocol import message
 from sentrio.cluster.protocol.interest import announcer, forwarder
-from sentrio.cluster.protocol.interest.updates import LEASE_MS
+from sentrio.cluster.protocol.interest.updates import LEASE_MS, MAX_LEASE_MS
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
@@ -54,7 +55,7 @@ class Scene:
 
     async def take_leases(self, publisher: AsyncConnection, node: Process) -> None:
         """Publish to nobody, until the node has fresh leases from all other nodes."""
-        await trio.sleep(LEASE_SECONDS)
+        await trio.sleep(MAX_LEASE_MS / 1000)
         machine = get_machine(node)
         with trio.fail_after(10):
             while not machine.forwarder.is_unwanted(b"nobody", machine.now):
@@ -137,24 +138,31 @@ def test_a_message_right_after_subscribe_is_delivered(play: Play) -> None:
     play(scenario)
 
 
-async def subscribe_in_a_partition(scene: Scene) -> None:
+async def subscribe_in_a_partition(scene: Scene, is_first: bool = False) -> None:
     publisher = scene.connect(scene.master)
+    if not is_first:
+        await scene.subscribe(scene.other_replica, "SUBSCRIBE", "weather")
     await scene.take_leases(publisher, scene.master)
     scene.cluster.platform.cut([scene.other_replica.host], [scene.master.host])
     began = trio.current_time()
     subscriber = await scene.subscribe(scene.other_replica, "SUBSCRIBE", "news")
-    assert trio.current_time() - began < 1.5 * LEASE_SECONDS
+    assert trio.current_time() - began < 1.1 * (MAX_LEASE_MS if is_first else LEASE_MS) / 1000
     await publisher.call("PUBLISH", "news", "delayed")
     began = trio.current_time()
     await scene.subscribe(scene.other_replica, "SUBSCRIBE", "sports")
-    assert trio.current_time() - began < LEASE_SECONDS / 2, "only the first SUBSCRIBE waits"
+    waited = trio.current_time() - began
     scene.cluster.platform.heal()
     await trio.sleep(2)
     assert await subscriber.call("PING") == [b"message", b"news", b"delayed"], "lost"
+    assert waited < LEASE_SECONDS / 2, "only the first SUBSCRIBE waits"
 
 
 def test_a_publisher_that_is_cut_off_neither_stops_subscribe_nor_loses_messages(play: Play) -> None:
     play(subscribe_in_a_partition)
+
+
+def test_a_node_s_first_subscriber_waits_for_the_longer_lease(play: Play) -> None:
+    play(partial(subscribe_in_a_partition, is_first=True))
 
 
 @pytest.mark.long

@@ -11,8 +11,8 @@ stalled must not hold up SUBSCRIBE. Leases satisfy both requirements:
 
 1. A publisher skips a node only while it holds a lease from that node. The lease runs from the
    moment of the request, and the grant arrives after all earlier subscription changes.
-2. A node confirms SUBSCRIBE once every lease holder has acknowledged the change, or after the
-   duration of a lease.
+2. A node confirms SUBSCRIBE once every lease holder has acknowledged the change, or its lease
+   has ended.
 
 A node asks for leases only while it skips messages, so an idle cluster sends nothing.
 """

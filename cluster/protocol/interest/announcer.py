@@ -20,6 +20,8 @@ from sentrio.cluster.protocol.interest.updates import (
     EVERYTHING,
     LEASE_MS,
     MAX_ANNOUNCED_BYTES,
+    MAX_EXTENSION_MS,
+    MAX_LEASE_MS,
     REMOVED,
     Topic,
     Update,
@@ -120,13 +122,25 @@ class Announcer:
         # Grant no lease to a publisher that has stopped acknowledging. If it can send but not
         # receive, every SUBSCRIBE would wait for it for as long as its lease is renewed.
         if update.lease and not publisher.is_late:
-            publisher.leased_until = self._machine.now + LEASE_MS
-            self._send(publisher, lease=update.lease)
+            self._grant(publisher, update.lease)
         if update.version:
             publisher.is_late = False
             while publisher.awaited and publisher.awaited[0][0] <= update.version:
                 publisher.awaited.popleft()
             self._release()
+
+    def _grant(self, publisher: _Publisher, asked_at: int) -> None:
+        """Grant a lease, which is longer if no client is subscribed.
+
+        Behind a router, that is true of all nodes, and their leases would cost more than the
+        messages. The length varies, so that a publisher does not renew all its leases at once.
+        """
+        duration, extension = LEASE_MS, 0
+        if not self.has_subscribers:
+            duration = MAX_LEASE_MS
+            extension = self._machine.random.randint(MAX_EXTENSION_MS // 2, MAX_EXTENSION_MS)
+        publisher.leased_until = max(publisher.leased_until, self._machine.now + duration)
+        self._send(publisher, lease=asked_at + extension)
 
     # Subscriptions.
 
@@ -155,7 +169,8 @@ class Announcer:
             for publisher in list(self._publishers.values()):
                 if publisher.changed and publisher.is_urgent(now):
                     self._window_updates += 1
-                    publisher.awaited.append((self._version, now + LEASE_MS))
+                    deadline = max(now + LEASE_MS, publisher.leased_until)
+                    publisher.awaited.append((self._version, deadline))
                     self._send(publisher, self._version)
         return self._is_known(self._version)
 

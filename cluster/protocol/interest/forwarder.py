@@ -19,6 +19,7 @@ from sentrio.cluster.protocol.interest.updates import (
     EVERYTHING,
     LEASE_MS,
     MAX_ANNOUNCED_BYTES,
+    MAX_EXTENSION_MS,
     PATTERN,
     REMOVED,
     Topic,
@@ -31,7 +32,7 @@ from sentrio.node.protocol import pattern as glob
 # A lease lets a publisher skip the messages that another node has not subscribed to. The publisher
 # uses only 90% of the lease's duration, to allow for clocks that run at different rates.
 USABLE_LEASE_MS: Final = LEASE_MS * 9 // 10
-RENEWAL_INTERVAL_MS: Final = LEASE_MS * 8 // 10
+RENEWAL_MARGIN_MS: Final = LEASE_MS // 10  # a lease is renewed this long before it ends
 MAX_KEPT_BYTES: Final = 256 * 1024  # the limit for buffered messages, per link
 MESSAGE_OVERHEAD_BYTES: Final = 128
 
@@ -46,6 +47,8 @@ class _Subscriber:
         "size",
         "leased_until",
         "asked_at",
+        "due_at",
+        "is_asking",
         "is_late",
         "kept",
         "kept_size",
@@ -58,6 +61,8 @@ class _Subscriber:
         self.size = 0  # the bytes of `topics`, as `measure` counts them
         self.leased_until = 0
         self.asked_at = 0  # when a lease was last requested
+        self.due_at = 0  # from when on a skipped message causes the next request
+        self.is_asking = False  # the last request is unanswered
         # Whether a lease request has gone unanswered for the duration of a lease.
         self.is_late = False
         # The channel and text of each message that waits for a lease. Empty while a lease is held.
@@ -115,8 +120,11 @@ class Forwarder:
         if subscriber.size > MAX_ANNOUNCED_BYTES + measure(EVERYTHING):
             self._machine.drop_link(link)
             return
-        if 0 < update.lease <= subscriber.asked_at:
+        if 0 < update.lease <= subscriber.asked_at + MAX_EXTENSION_MS:
             subscriber.leased_until = update.lease + USABLE_LEASE_MS
+            if update.lease >= subscriber.asked_at:
+                subscriber.is_asking = False
+                subscriber.due_at = subscriber.leased_until - RENEWAL_MARGIN_MS
             subscriber.is_late = self._machine.now >= subscriber.leased_until
             # The grant shows that the link works, which would otherwise take a ping.
             subscriber.node.used_at = 0
@@ -207,7 +215,7 @@ class Forwarder:
             if subscriber in wanting or not self._skip(subscriber, channel, text, now):
                 self._send_kept(subscriber, is_filtered=False)
                 nodes.append(node)
-            until = min(until, subscriber.leased_until, subscriber.asked_at + RENEWAL_INTERVAL_MS)
+            until = min(until, subscriber.leased_until, subscriber.due_at)
         self._all_leased_until = until
         return nodes
 
@@ -216,11 +224,9 @@ class Forwarder:
 
         Return False if the caller must send the message anyway.
         """
-        asked_at = subscriber.asked_at
-        is_answered = not asked_at or subscriber.leased_until == asked_at + USABLE_LEASE_MS
-        if now - asked_at >= (RENEWAL_INTERVAL_MS if is_answered else USABLE_LEASE_MS):
-            subscriber.is_late = not is_answered
-            subscriber.asked_at = now
+        if now >= subscriber.due_at:
+            subscriber.is_late, subscriber.is_asking = subscriber.is_asking, True
+            subscriber.asked_at, subscriber.due_at = now, now + USABLE_LEASE_MS
             self._machine.send_interest(subscriber.link, Update(lease=now))
         if now < subscriber.leased_until:
             return True

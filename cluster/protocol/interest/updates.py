@@ -9,6 +9,10 @@ from typing import Final, NamedTuple
 from sentrio.cluster.protocol.message import Malformed
 
 LEASE_MS: Final = 500
+MAX_LEASE_MS: Final = 2_000
+"""The longest lease that a node without subscribers grants."""
+MAX_EXTENSION_MS: Final = (MAX_LEASE_MS - LEASE_MS) * 9 // 10
+"""How much later such a lease ends for its holder, whose clock may run a tenth slower."""
 MAX_ANNOUNCED_BYTES: Final = 512 * 1024
 """The limit for all topics of one node, as :func:`measure` counts them."""
 
@@ -37,7 +41,7 @@ class Update(NamedTuple):
     A node with subscribers sends the ``counts`` that have changed, and a ``version`` if it wants an
     acknowledgement. The publisher acknowledges by echoing the version. The publisher asks for a
     lease by sending its own time as ``lease``, and the other node grants the lease by echoing that
-    time.
+    time. A later time in the grant extends the lease by the difference.
     """
 
     version: int = 0
