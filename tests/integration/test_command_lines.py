@@ -148,6 +148,7 @@ STAGES: Final = {
     "sentrio down": """
         sentrio up --wait
         command sentrio up --wait --port auto --dir srv/test""",
+    "Why is it slow?": "start_cluster 1 127.0.0.1:7001",
     "The live view: `sentrio top`": "start_cluster 3 10.0.0.{1,2,3,4,5,6}:7000",
     "The control socket": "kill_node 7002",
     "sentrio cluster create": """
@@ -173,6 +174,7 @@ CHANGES: Final = {
     "--seconds 1800": ("--seconds 5", "It takes half an hour."),
     "kill,stop --seconds": ("kill,stop --dry-run --seconds", "It takes five minutes."),
     "cluster recover 7001": ("cluster recover --help 7001", "It needs sentinels that are lost."),
+    "users 7001 --apply": ("users --help 7001 --apply", "It needs a cluster with a secret."),
     "--compose": ("--help --compose", "It needs a Docker engine."),
     "/backup/": ("backup/", "The sandbox has no root folder of its own."),
     "s3://backups/shop": ("archive", "It needs an object store. test_archive_store.py has one."),

@@ -36,7 +36,9 @@ LIMIT: Final = 480.0
 _PARTS: Final = re.compile(r"^#+ ([^\n]*)$|^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 # A README that is tested elsewhere installs the program: here it is installed already.
 _INSTALLATION: Final = re.compile(r"\b(pip|pipx|uv|venv|activate|brew|apt|apt-get)\b|^\./run")
-_RUN: Final = re.compile(r"^\./run(?! (test|check|docs|replay|bench|sanitize|fuzz|install)\b)")
+_RUN: Final = re.compile(
+    r"^\./run(?! (test|check|docs|replay|bench|sanitize|fuzz|install|mutants|removals)\b)"
+)
 
 _NUMBER: Final = re.compile("(?:[0-9a-f]{8,}|[0-9]+)")
 _PROMPT: Final = re.compile(r"[\d.]+:\d+> ")

@@ -1,9 +1,9 @@
 """`sentrio node` with a meter of the longest time for which one task occupies the event loop.
 
 While a task runs, no client is served. So the longest run of a task is the longest delay that the
-server itself causes. It is measured in processor time, which does not depend on the machine's load.
-The meter adds the command LONGESTRUN, which returns the microseconds and the task's name since the
-last call.
+server itself causes. The event loop serves many batches in one run, so each of them counts as one.
+Runs are measured in processor time, which does not depend on the machine's load. The meter adds the
+command LONGESTRUN, which returns the microseconds and the task's name since the last call.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from tests.support.checkout.installation import ROOT
 from tests.support.clients.wire import Client
 
 GROUP: Final = Group("server")
+LAST_BARRIER: Final = 1_000
 # The checkout comes last, so that installed packages take priority.
 START: Final = f"""
 import runpy, sys
@@ -46,6 +47,7 @@ class Meter(Component, trio.abc.Instrument):
         self._began = 0
         self._longest = 0
         self._name = ""
+        server.loop.barriers.add(LAST_BARRIER, lambda: self._end_run("the event loop"))
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -59,10 +61,14 @@ class Meter(Component, trio.abc.Instrument):
         self._began = time.thread_time_ns()
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
-        taken = time.thread_time_ns() - self._began
-        if taken > self._longest:
-            self._longest = taken
-            self._name = task.name
+        self._end_run(task.name)
+
+    def _end_run(self, name: str) -> None:
+        now = time.thread_time_ns()
+        if now - self._began > self._longest:
+            self._longest = now - self._began
+            self._name = name
+        self._began = now
 
     @GROUP.command(
         "longestrun",
