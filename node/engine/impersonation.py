@@ -13,7 +13,10 @@ from sentrio.node.acl.users import Users
 from sentrio.node.protocol import refusals
 
 NO_LOGIN: Final = b"NOAUTH Authentication required."
-USERS_LOADING: Final = b"LOADING Redis is loading the dataset: the cluster's users come first"
+USERS_LOADING: Final = (
+    b"LOADING Redis is loading the dataset: the cluster's users come first. If this lasts, start "
+    b"the sentinels. If most of them have lost their state, run `sentrio cluster recover`"
+)
 WRONG_PASSWORD: Final = b"WRONGPASS invalid username-password pair or user is disabled."
 
 # A client's *modes* are empty, or else any of these letters, a colon and the client's ID.
