@@ -144,6 +144,12 @@ class AsyncConnection:
             await trio.lowlevel.wait_readable(sock)
             self.close()
 
+    def close_if_stale(self) -> None:
+        """Close an idle connection if the server has closed it. The next request reconnects."""
+        sock = socket_of(self._stream)
+        if sock is not None and sock.is_readable():
+            self.close()
+
     def close(self) -> None:
         """Close the connection at once. Closing it again does nothing."""
         stream, self._stream = self._stream, None

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import httpx
 import pytest
+import redis
 import trustme
 
 from sentrio.node.protocol.slots import key_slot
@@ -487,7 +488,10 @@ def test_restarting_the_router_fails_no_order(tmp_path: Path) -> None:
             return int(found[1].replace(",", "")) if found else 0
 
         visitor.wait_for("/playground", f"{router} router up")
-        visitor.post("/playground/start-shop")
+        # A restart closes the console's idle connections in the same way.
+        with redis.Redis(port=up["nodes"][0]["port"]) as node:
+            node.client_kill_filter(_type="normal")
+        assert visitor.post("/playground/start-shop").status_code < 400
         wait_until(count_orders, "the first orders")
         visitor.confirm(f"/confirm/restart?server={router}")
         visitor.wait_for("/playground", f"Restarting {router} done")

@@ -519,7 +519,7 @@ def test_ports_for_metrics_are_checked(tmp_path: Path) -> None:
         assert f"the cluster itself needs port {port + 1}" in run.output
 
 
-@pytest.mark.long
+@pytest.mark.exclusive  # another test's cluster could hold the port, and then release it
 def test_up_starts_a_router_on_a_free_port(tmp_path: Path) -> None:
     """At 6379, or at the next free port, as here: another program uses the first one."""
     folder = tmp_path / "cluster"

@@ -52,6 +52,9 @@ class _Socket:
     def fileno(self) -> int:
         return self._fileno
 
+    def is_readable(self) -> bool:
+        return self.end.readable
+
     def setblocking(self, blocking: bool) -> None:
         assert not blocking
 

@@ -111,6 +111,7 @@ class NodePool:
         """Borrow a connection to a node's database, for the caller's exclusive use."""
         idle = self._idle.setdefault((address, get_node_id(address), database), [])
         connection = idle.pop() if idle else self.open(address, self.timeout, database)
+        connection.close_if_stale()
         try:
             yield connection
         except (Unreachable, trio.Cancelled):
@@ -146,8 +147,9 @@ class NodePool:
     ) -> list[Reply]:
         """Like :meth:`pipeline`, but retry at once if the node closes the connection.
 
-        The requests must be safe to repeat. A pooled connection may have been closed by a restart,
-        by the server's `timeout`, or by the sentinels of a master that is not in a cluster.
+        The requests must be safe to repeat. A host that has restarted resets a pooled connection
+        only when it is used, and the sentinels of a master outside a cluster close its connections
+        at any moment.
         """
         key = (address, get_node_id(address), database)
         deadline = trio.current_time() + self.timeout
