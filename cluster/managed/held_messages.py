@@ -58,6 +58,7 @@ class HeldMessages(Component):
     def __init__(self, server: Server, cluster: ManagedContext) -> None:
         super().__init__(server.engine)
         self._cluster = cluster
+        self._loop = server.loop
         self._sync: SyncReplication = cluster.sync
         self._new: list[_Message] = []  # their commands may not be in the log yet
         self._held: deque[_Message] = deque()
@@ -80,6 +81,7 @@ class HeldMessages(Component):
         else:
             self._new.append(message)
             self._size += message.size
+            self._loop.schedule_barriers()
 
     def _end_batch(self) -> None:
         if not self._size:

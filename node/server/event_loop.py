@@ -608,6 +608,11 @@ class EventLoop(ConnectionOwner):
         self.is_lingering = True
         self.wake()
 
+    def schedule_barriers(self) -> None:
+        """Have the barriers run soon, for work that a timer or a task has done outside a batch."""
+        if not self._serving:
+            self.linger()
+
     def _receive(self, connection: Connection) -> None:
         parser = connection.parser
         session = connection.session

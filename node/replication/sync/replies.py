@@ -130,7 +130,7 @@ class ReplyQueue(Confirmer):
         self.commit: CommitPoint | None = None  # None unless this node is its shard's master
         self.is_enabled = False  # `sync-replication`; when off, all replies count as confirmed
         self.unconfirmed = 0  # the number of replies that have been replaced by UNCONFIRMED
-        self.usual_wait_ms = 0.0  # a moving average of the waits of replies that need no disk
+        self.usual_wait_ms = 0.0  # a moving average of the waits of replies that ask for no fsync
         self.held: deque[HeldReplies] = deque()
         self.syncing: deque[HeldReplies] = deque()  # committed, but not yet durable
         self._is_sync_due = False  # a reply of the current batch must be durable

@@ -125,3 +125,14 @@ def test_a_message_on_the_bus_waits_for_no_transaction_s_fsync() -> None:
                 assert (await subscriber.read())[-1] == b"prompt"
 
     play(scenario)
+
+
+def test_a_timer_s_message_does_not_wait_for_the_next_tick() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        with scene.connect(scene.cluster.second[1]) as subscriber:
+            await subscriber.call("SUBSCRIBE", "time")
+            for _ in range(10):
+                sent_at = float((await subscriber.read())[-1])
+                assert trio.current_time() - sent_at < 0.02
+
+    play(scenario, "loadmodule tests.support.samples.timers")
