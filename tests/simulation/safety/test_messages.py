@@ -9,10 +9,25 @@ import trio
 from sentrio.cluster.protocol.interest.updates import LEASE_MS
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
-from tests.simulation.routed import Scene, play
-from tests.simulation.safety.faults import LATENCY_SECONDS, HeldTraffic, attempt, stall_disks
+from tests.simulation.routed import KEY, Scene, count_calls, play
+from tests.simulation.safety.faults import (
+    LATENCY_SECONDS,
+    HeldTraffic,
+    attempt,
+    separate,
+    stall_disks,
+)
+from tests.simulation.two_shards import is_recorded
 
 CHANNEL: Final = "news"
+# Steps of scripts. ECHO is for counting, since the sentinel publishes too. SPIN runs for ARGV[1]
+# seconds.
+WRITE: Final = "redis.call('SET', KEYS[1], 1)"
+PUBLISH: Final = f"redis.call('PUBLISH', '{CHANNEL}', 'written') redis.call('ECHO', '')"
+SPIN: Final = (
+    "local function now() local t = redis.call('TIME') return t[1] + t[2] / 1e6 end "
+    "local stop = now() + ARGV[1] repeat until now() > stop"
+)
 
 
 async def read_texts(subscriber: AsyncConnection) -> list[Reply]:
@@ -136,3 +151,46 @@ def test_a_timer_s_message_does_not_wait_for_the_next_tick() -> None:
                 assert trio.current_time() - sent_at < 0.02
 
     play(scenario, "loadmodule tests.support.samples.timers")
+
+
+def test_a_suspended_script_s_message_waits_for_its_writes() -> None:
+    """The script's write is not in the log yet, so the whole log is committed."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        scene.simulation.set_latency(LATENCY_SECONDS)
+        with scene.connect(scene.cluster.second[1]) as subscriber:
+            await subscriber.call("SUBSCRIBE", CHANNEL)
+            await attempt(scene.master, ("EVAL", f"{WRITE} {PUBLISH} {SPIN}", 1, KEY, 10))
+            assert count_calls(scene.master, b"echo") == 1
+            scene.kill()
+            assert await client.call("GET", KEY) is None
+            assert await read_texts(subscriber) == []
+
+    play(scenario)
+
+
+async def replace_master(scene: Scene, script: str, seconds: int = 0) -> None:
+    """Replace the master before a script commits, and check that no subscriber hears of its write.
+
+    A script that spins for ``seconds`` outlasts the failover. The links to the other shard stay up.
+    """
+    scene.simulation.set_latency(LATENCY_SECONDS)
+    with scene.connect(scene.cluster.second[1]) as subscriber:
+        await subscriber.call("SUBSCRIBE", CHANNEL)
+        separate([scene.master], [scene.replica, scene.cluster.sentinel])
+        await attempt(scene.master, ("EVAL", script, 1, KEY, seconds))
+        await scene.cluster.wait_until(lambda: is_recorded(scene.replica))
+        scene.simulation.heal()
+        await scene.cluster.wait_until(lambda: not is_recorded(scene.master))
+        assert count_calls(scene.master, b"echo") == (0 if seconds else 1)
+        await scene.cluster.wait_until(lambda: count_calls(scene.master, b"echo") == 1)
+        assert await scene.cluster.order(scene.replica, "GET", KEY) is None
+        assert await read_texts(subscriber) == []
+
+
+def test_a_replaced_master_drops_the_messages_that_it_holds() -> None:
+    play(lambda scene, _: replace_master(scene, f"{WRITE} {PUBLISH}"))
+
+
+def test_a_script_publishes_nothing_after_its_master_has_been_replaced() -> None:
+    play(lambda scene, _: replace_master(scene, f"{WRITE} {SPIN} {PUBLISH}", 4))
