@@ -269,6 +269,22 @@ def test_a_lock_that_is_as_slow_as_everything_else_is_awaited() -> None:
     play(scenario, 0.001)
 
 
+def test_distant_replicas_do_not_make_other_keys_wait_for_a_slow_disk() -> None:
+    """The locks last for three round trips, but a round trip this slow counts only in part."""
+    round_trip = 0.02
+
+    async def scenario(scene: Scene, shop: Checkouts) -> None:
+        for master, replica in scene.cluster.shards:
+            scene.simulation.delay(master.host, replica.host, round_trip)
+        async with shop.running(HOT_READ, "SET {f}k 1"):
+            await trio.sleep(1)  # the master learns how long its replica takes
+            wait = await shop.measure("GET {c}k", 12)
+        # Any reply may have to wait for the commit of an earlier write.
+        assert wait.seconds < round_trip + MAX_COLD_SECONDS
+
+    play(scenario, 2 * round_trip)
+
+
 def test_waits_for_locks_do_not_refresh_the_slot_map() -> None:
     async def scenario(scene: Scene, shop: Checkouts) -> None:
         async with shop.running(HOT_READ, HOT_READ, HOT_READ):
