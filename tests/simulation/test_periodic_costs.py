@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import pairwise
 
 import pytest
 import trio
 
+from sentrio.cluster.managed.commands.routers import ANNOUNCE_INTERVAL_SECONDS
 from sentrio.cluster.managed.protocol.links import ManagedPeers
 from sentrio.cluster.managed.protocol.machine import ManagedMachine
 from sentrio.cluster.protocol.interest.announcer import Announcer
+from sentrio.cluster.router.administration.peers import SPREAD_SECONDS
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.replication.sync.protocol.machine import SyncMachine
 from sentrio.node.server.server import Server
 from sentrio.node.services.keys.expiration import Expiration
-from tests.simulation.routed import Scene, play
+from tests.simulation.network import End
+from tests.simulation.routed import KEY, Scene, play
 
 SECONDS = 3
 
@@ -56,5 +60,32 @@ def test_steady_traffic_causes_few_calls_per_second(
                 await trio.sleep(1 / rate)
         for method, calls in counts.items():
             assert max(calls.values()) <= SECONDS * limits[method], method
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_only_a_busy_router_spreads_its_announcements(is_busy: bool) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        sent_at: dict[str, float] = {}
+
+        def note(end: End, data: bytes) -> bool:
+            if b"ROUTER_ANNOUNCE" in data:
+                sent_at.setdefault(end.peer.host, trio.current_time())
+            return True
+
+        scene.simulation.set_latency(0.0001)
+        # By then, the first requests have left the recent figures. No round is under way.
+        await trio.sleep(ANNOUNCE_INTERVAL_SECONDS + 2)
+        scene.simulation.tap(note)
+        nodes = scene.cluster.nodes
+        with trio.fail_after(ANNOUNCE_INTERVAL_SECONDS + 1):
+            while len(sent_at) < len(nodes):
+                if is_busy:
+                    await client.call("GET", KEY)
+                await trio.sleep(0.2)
+        gaps = [later - earlier for earlier, later in pairwise(sent_at.values())]
+        expected = SPREAD_SECONDS / len(nodes) if is_busy else 0
+        assert gaps == pytest.approx([expected] * len(gaps), abs=0.01)
 
     play(scenario)

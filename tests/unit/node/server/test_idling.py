@@ -12,6 +12,7 @@ import trio.testing
 from sentrio.cluster.member.bus import BusLink
 from sentrio.cluster.protocol.state import FAIL, PFAIL
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component, has_periodic_work
+from sentrio.node.replication.replica_restrictions import KEYS_PER_TICK
 from sentrio.node.server.server import LOAD_TICK_WORK_NS
 from tests.support.engine.cluster_node import MINE, LocalNode
 from tests.support.engine.inprocess import LocalServer
@@ -141,6 +142,22 @@ async def test_only_idle_servers_do_the_work_of_each_second_together(
             await trio.sleep(0.05)
         nursery.cancel_scope.cancel()
     assert -0.01 < (counter.ticked_at + 0.01) % 1 - moment < 0.12
+
+
+async def test_a_writable_replica_with_many_expired_keys_deletes_some_at_each_tick(
+    server: LocalServer, autojump_clock: trio.testing.MockClock
+) -> None:
+    client = server.connect()
+    client("REPLICAOF", "127.0.0.1", 1)
+    client("CONFIG", "SET", "replica-read-only", "no")
+    for number in range(5 * KEYS_PER_TICK):
+        client("SET", number, "value", "PX", 500)
+    server.engine.clock.sleep(1)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(server.server._run_ticks)
+        await trio.sleep(0.45)
+        assert client("DBSIZE") == KEYS_PER_TICK
+        nursery.cancel_scope.cancel()
 
 
 async def test_idle_server_wakes_for_a_new_deadline(

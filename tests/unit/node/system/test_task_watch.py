@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import closing
 
 import pytest
@@ -15,7 +15,7 @@ from sentrio.node.engine.guards import STAGE_ACL
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Reply
 from sentrio.node.system.files import SYSTEM_FILES
-from sentrio.node.system.network import SystemNetwork, receive_when_ready
+from sentrio.node.system.network import SystemNetwork, find_addresses, receive_when_ready
 from sentrio.node.system.poller import Poller, open_poller
 from sentrio.node.system.task_watch import (
     IS_SUPPORTED,
@@ -24,6 +24,7 @@ from sentrio.node.system.task_watch import (
     move_deadline,
     poll_often,
 )
+from sentrio.sentinel.resolver import look_up
 from tests.support.engine.inprocess import LocalServer
 
 pytestmark = [
@@ -55,6 +56,23 @@ async def test_a_wait_without_a_descriptor_leaves_no_spare_time(poller: Poller) 
     with poll_often():
         assert watch.start() == 0
     assert watch.start() == MAX_SPARE_MS
+
+
+@pytest.mark.parametrize("resolve", [find_addresses, look_up])
+async def test_a_name_lookup_leaves_no_spare_time(
+    poller: Poller, monkeypatch: pytest.MonkeyPatch, resolve: Callable[[str], Awaitable[object]]
+) -> None:
+    """The lookup runs in a thread, whose end the watch cannot see."""
+    watch, spare_ms = TaskWatch(poller), []
+
+    async def getaddrinfo(*_: object, **__: object) -> object:
+        await trio.testing.wait_all_tasks_blocked()
+        spare_ms.append(watch.start())
+        return socket.getaddrinfo("127.0.0.1", None)
+
+    monkeypatch.setattr(trio.socket, "getaddrinfo", getaddrinfo)
+    await resolve("master.example")
+    assert [*spare_ms, watch.start()] == [0, MAX_SPARE_MS]
 
 
 async def test_a_stream_is_watched_until_the_event_loop_reads_it(poller: Poller) -> None:
