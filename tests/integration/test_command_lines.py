@@ -44,7 +44,7 @@ TOGETHER: Final = (
     ),
     ("docs/reference/cli.md", "sentrio cli --help"),
     ("sentrio node --help", "sentrio sentinel --help"),
-    tuple(page for page in TOOL_PAGES if "password" not in page),
+    tuple(page for page in TOOL_PAGES if not re.search("password|users", page)),
     tuple(page for page in TOOL_PAGES if "password" in page),
 )
 
@@ -161,6 +161,10 @@ STAGES: Final = {
         done
         printf '%s\\n' 'port 27001' 'sentinel monitor-cluster shop 127.0.0.1 7001 1' >sentinel.conf
         sentrio sentinel sentinel.conf""",
+    "sentrio cluster users": """
+        echo 'user shop on >the-shops-password ~* +@read' >users.acl
+        sentrio up --wait --shards 1 --console no --aclfile users.acl
+        sed -i s/@read/@all/ users.acl""",
     "sentrio cluster password add": """
         export SENTRIO_NEW_PASSWORD=the-second-password
         sentrio up --wait --shards 1 --console no --password the-first-password""",
@@ -174,7 +178,6 @@ CHANGES: Final = {
     "--seconds 1800": ("--seconds 5", "It takes half an hour."),
     "kill,stop --seconds": ("kill,stop --dry-run --seconds", "It takes five minutes."),
     "cluster recover 7001": ("cluster recover --help 7001", "It needs sentinels that are lost."),
-    "users 7001 --apply": ("users --help 7001 --apply", "It needs a cluster with a secret."),
     "--compose": ("--help --compose", "It needs a Docker engine."),
     "/backup/": ("backup/", "The sandbox has no root folder of its own."),
     "s3://backups/shop": ("archive", "It needs an object store. test_archive_store.py has one."),

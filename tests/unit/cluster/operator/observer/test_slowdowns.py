@@ -13,6 +13,7 @@ from sentrio.cluster.operator.top.summary import format_summary
 from sentrio.cluster.operator.top.table import format_lines
 from sentrio.node.client.address import Address
 from sentrio.node.protocol.slots import SLOTS
+from tests.support.checkout.installation import ROOT
 
 Times = dict[str, RecentTimes]
 FAST = RecentTimes(1000, 0.5, 2.0)
@@ -120,3 +121,19 @@ def test_the_cause_appears_below_the_verdict_and_does_not_change_it() -> None:
     assert table[1:3] == [f"latency {latency}", cause]
     assert "disk 320 ms" in table[5]
     assert "This is a cache." in table
+
+
+def test_the_guide_shows_how_the_report_begins() -> None:
+    page = (ROOT / "docs/how-to/slow.md").read_text(encoding="utf-8")
+    shown = page.partition("```text\n")[2].partition("```")[0].splitlines()
+    master = NodeStatus(
+        Address("127.0.0.1", 7004), ServerRole.MASTER, keys=28_722, version="Sentrio 0.1.0"
+    )
+    nodes = (
+        replace(master, address=Address("127.0.0.1", 7002), slots=1),
+        replace(master, address=Address("127.0.0.1", 7003), slots=2),
+        replace(master, slots=(1 << SLOTS) - 4, times={"fsync": SLOW, "disk_wait": SLOW}),
+    )
+    survey = Survey(nodes, is_cluster=True)
+    survey = replace(survey, slowdowns=tuple(explain_slowdowns(survey)))
+    assert [line.plain for line in format_summary(survey, 120)[:2]] == shown
