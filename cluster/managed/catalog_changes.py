@@ -222,18 +222,24 @@ class CatalogChanges(Component):
         return self.await_outcome(session, argv, lambda: OK if is_done() else NO_REPLY, OK)
 
     def await_outcome(
-        self, session: Session, argv: list[bytes], find_reply: Callable[[], Reply], early: Reply
+        self,
+        session: Session,
+        argv: list[bytes],
+        find_reply: Callable[[], Reply],
+        early: Reply,
+        late: Error = NOT_CONFIRMED,
     ) -> Reply:
         """Block a client while ``find_reply`` returns NO_REPLY.
 
-        A client that cannot block, as in a transaction, gets the reply ``early`` at once.
+        A client that cannot block, as in a transaction, gets the reply ``early`` at once. After
+        CONFIRMATION_TIMEOUT_MS, a client gets the error ``late``.
         """
         self._cluster.settle()
         reply = early if session.deny_blocking else find_reply()
         if reply is NO_REPLY:
             # A router would automatically resend the command after TRYAGAIN, although the change
             # may still take effect. So a router gets an error that it does not retry.
-            timeout_reply = UNCONFIRMED if session.is_proxy else NOT_CONFIRMED
+            timeout_reply = UNCONFIRMED if session.is_proxy else late
             wait = self.engine.blocking.wait(session, argv, CONFIRMATION_TIMEOUT_MS, timeout_reply)
             wait.unblockable = False
             wait.on_end = self._forget_wait

@@ -13,6 +13,7 @@ import trio
 
 from sentrio.catalog.messages import CatalogRequest, CatalogResponse, NodeReport
 from sentrio.catalog.topology import TopologyDraft, format_node
+from sentrio.cluster.managed import catalog_changes
 from sentrio.cluster.managed.protocol.client import IDLE_POLL_MS
 from sentrio.cluster.protocol.message import PONG
 from sentrio.cluster.protocol.state import ClusterNode
@@ -26,7 +27,7 @@ from sentrio.node.consensus.votes import Vote
 from sentrio.node.protocol.slots import SLOTS
 from tests.simulation.everything import Simulation
 from tests.simulation.routed import Scene
-from tests.simulation.safety.faults import HeldTraffic
+from tests.simulation.safety.faults import HeldTraffic, separate
 from tests.simulation.sparse_bus import OTHER_KEY, SPARSE, await_catalog, drop_links
 from tests.simulation.two_shards import (
     SLOT,
@@ -215,6 +216,24 @@ def test_a_catalog_that_has_its_majority_is_not_rewritten() -> None:
         with pytest.raises(NotYet, match="already has a catalog"):
             await cluster.call(cluster.second[0], *words)
         await cluster.verify()
+
+    run_scenario(scenario)
+
+
+def test_bootstrap_names_the_missing_sentinels_even_if_its_wait_times_out(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """On a node that stalls, the client's wait can end before the attempt to write the catalog."""
+
+    async def scenario(cluster: TwoShards) -> None:
+        await await_catalog(cluster)
+        monkeypatch.setattr(catalog_changes, "CONFIRMATION_TIMEOUT_MS", 100)
+        node = cluster.second[0]
+        myself = get_machine(node).myself
+        separate([node], [cluster.sentinel])
+        words = ("CLUSTER", "BOOTSTRAP", myself.name, myself.shard, f"0-{SLOTS - 1}")
+        with pytest.raises(NotYet, match="all sync-sentinels answer"):
+            await cluster.call(node, *words)
 
     run_scenario(scenario)
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 GROUP: Final = Group("cluster")
 
 EXISTS: Final = b"EXISTS The cluster already has a catalog, and a majority of its sentinels."
-NOT_WRITTEN: Final = (
+NOT_WRITTEN: Final = Error(
     b"TRYAGAIN The catalog cannot be written until all sync-sentinels answer. Start them, or check "
     b"sync-sentinels and the credentials for them."
 )
@@ -84,13 +84,13 @@ class CatalogCommands(ManagedFamily):
             if catalog.layout is not None:
                 return NO_REPLY
             if not catalog.has_quorum:
-                return Error(NOT_WRITTEN)
+                return NOT_WRITTEN
             listed = catalog.view.topology.shards.items()
             owners = {name: entry.slots for name, entry in listed if entry.slots}
             wanted = {name: entry.slots for name, entry in shards.items()}
             return OK if owners == wanted else Error(EXISTS)
 
-        return cluster.changes.await_outcome(ctx, argv, find_reply, Error(NOT_WRITTEN))
+        return cluster.changes.await_outcome(ctx, argv, find_reply, NOT_WRITTEN, late=NOT_WRITTEN)
 
     @GROUP.command(
         "cluster|slot-table",
