@@ -223,6 +223,8 @@ class SystemNetwork:
                 while isinstance(cause, BaseExceptionGroup):
                     cause = cause.exceptions[0]
                 failure = cause if isinstance(cause, OSError) else error
+                # The traceback forms a cycle with trio's list of errors, which may be frozen.
+                failure.__traceback__ = None
             else:
                 watch_descriptor(stream.socket.fileno())
                 return stream

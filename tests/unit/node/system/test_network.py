@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import socket
 from collections import deque
 from contextlib import AsyncExitStack
@@ -30,6 +31,24 @@ def test_retransmit_interval_is_capped() -> None:
             pytest.skip("takes Linux 6.15")
         limit_retransmit_interval(sock)
         assert sock.getsockopt(socket.IPPROTO_TCP, TCP_RTO_MAX_MS) == MIN_RTO_LIMIT_MS
+
+
+async def test_a_failed_connection_attempt_is_freed_without_the_collector() -> None:
+    """An attempt can last for seconds. If it is frozen meanwhile, a cycle would never be freed."""
+
+    def count_nurseries() -> int:
+        return sum(type(each) is trio.Nursery for each in gc.get_objects())
+
+    gc.disable()
+    try:
+        with socket.socket() as unused:
+            unused.bind(("127.0.0.1", 0))
+            before = count_nurseries()
+            with pytest.raises(ConnectionRefusedError):
+                await SystemNetwork().connect(*unused.getsockname())
+            assert count_nurseries() == before
+    finally:
+        gc.enable()
 
 
 def test_other_sockets_stay_as_they_are() -> None:
