@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import statistics
 import sys
 
 import pytest
@@ -94,8 +95,13 @@ def test_purge_defragments_but_not_during_a_script() -> None:
 def test_snapshot_causes_little_copy_on_write(shape: DataShape) -> None:
     """What a child needs for any data at all does not count, since these data are small."""
     with observe(node_command(), *shape.directives) as observed:
+
+        def measure_copied() -> int:
+            # The parent's own work during a snapshot adds up to a megabyte, by chance.
+            return statistics.median_low(observed.save() for _ in range(5))
+
         count = observed.fill(shape, DATA_BYTES // 5)
-        used, copied = observed.read("used_memory"), observed.save()
+        used, copied = observed.read("used_memory"), measure_copied()
         observed.send(map(shape.add, range(count, 2 * count)))
         allowed = (observed.read("used_memory") - used) * MAX_COPIED_SHARE
-        assert observed.save() - copied < allowed + MEGABYTE
+        assert measure_copied() - copied < allowed + MEGABYTE
