@@ -258,10 +258,14 @@ def test_the_workload_finds_a_prepare_without_fsync(monkeypatch: pytest.MonkeyPa
 
 
 def run_cluster(seed: int, plan: list[list[str]]) -> None:
-    """Run these rounds of faults in a cluster with synchronous replication."""
-    run_workload(
-        seed, None, lambda on: SyncWorkload(SyncCluster(on, random.Random(seed), "always")), plan
-    )
+    """Run these rounds of faults in a cluster with synchronous replication and a secret."""
+
+    def make(platform: Simulation) -> SyncWorkload:
+        cluster = SyncCluster(platform, random.Random(seed), "always")
+        cluster.secure("first")
+        return SyncWorkload(cluster)
+
+    run_workload(seed, None, make, plan)
 
 
 @pytest.mark.long
