@@ -301,7 +301,8 @@ def test_bad_lines(folder: Path, lines: list[str]) -> None:
 
 
 def neutral(block: str) -> str:
-    """Remove the program's name and version from an error."""
+    """Remove the program's name and version from an error, and the newer flags of a shutdown."""
+    block = block.removesuffix(", safe, failover")
     return re.sub(r"ERROR \(\w+ [0-9.]+\)", "ERROR (X)", block)
 
 

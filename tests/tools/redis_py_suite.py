@@ -76,7 +76,9 @@ def main() -> int:
         source = options.source or download(folder)
         with ServerProcess(require_oracle(), *DIRECTIVES) as server:
             real = run_suite(source, server.port, folder / "redis.xml", arguments)
-        with make_managed_cluster(3, "--cluster-databases", "16", *DIRECTIVES) as cluster:
+        # As in `sentrio up`, the servers have a secret, so that clients may set a password.
+        directives = ("--cluster-databases", "16", *DIRECTIVES)
+        with make_managed_cluster(3, *directives, secret="of-the-servers") as cluster:
             port = cluster.form(3).router.port
             routed = run_suite(source, port, folder / "router.xml", arguments)
     compared = [test for test in routed if real.get(test, "") is None]
