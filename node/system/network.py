@@ -218,17 +218,14 @@ class SystemNetwork:
             except trio.TooSlowError:
                 failure = TimeoutError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT))
             except OSError as error:
-                # The system's error is more useful than trio's "all attempts to connect failed".
-                cause: BaseException | None = error.__cause__
-                while isinstance(cause, BaseExceptionGroup):
-                    cause = cause.exceptions[0]
-                failure = cause if isinstance(cause, OSError) else error
-                # The traceback forms a cycle with trio's list of errors, which may be frozen.
-                failure.__traceback__ = None
+                failure = _extract_cause(error)
             else:
                 watch_descriptor(stream.socket.fileno())
                 return stream
-        raise failure
+        try:
+            raise failure
+        finally:
+            del failure  # its traceback refers to this frame
 
     def share_socket(self, stream: trio.abc.Stream) -> socket.socket | None:
         if not isinstance(stream, trio.SocketStream):
@@ -337,6 +334,15 @@ class SecureConnector:
 
     def _choose_name(self, context: SSLContext, host: str) -> str:
         return self._name or (host if context.check_hostname else "")
+
+
+def _extract_cause(error: OSError) -> OSError:
+    """Return the system's error, which says more than trio's "all attempts to connect failed"."""
+    cause: BaseException | None = error.__cause__
+    while isinstance(cause, BaseExceptionGroup):
+        cause = cause.exceptions[0]
+    # The traceback forms a cycle with trio's list of errors, which the collector may have frozen.
+    return (cause if isinstance(cause, OSError) else error).with_traceback(None)
 
 
 def socket_of(stream: trio.abc.Stream | None) -> trio.socket.SocketType | None:

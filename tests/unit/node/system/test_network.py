@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import socket
 from collections import deque
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from itertools import count
 from typing import Any
 
@@ -34,21 +34,17 @@ def test_retransmit_interval_is_capped() -> None:
 
 
 async def test_a_failed_connection_attempt_is_freed_without_the_collector() -> None:
-    """An attempt can last for seconds. If it is frozen meanwhile, a cycle would never be freed."""
-
-    def count_nurseries() -> int:
-        return sum(type(each) is trio.Nursery for each in gc.get_objects())
-
-    gc.disable()
-    try:
-        with socket.socket() as unused:
-            unused.bind(("127.0.0.1", 0))
-            before = count_nurseries()
-            with pytest.raises(ConnectionRefusedError):
+    """An attempt and its error can last for seconds. A frozen cycle would never be freed."""
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        gc.collect()
+        gc.disable()
+        try:
+            with suppress(ConnectionRefusedError):
                 await SystemNetwork().connect(*unused.getsockname())
-            assert count_nurseries() == before
-    finally:
-        gc.enable()
+            assert gc.collect() == 0
+        finally:
+            gc.enable()
 
 
 def test_other_sockets_stay_as_they_are() -> None:
