@@ -22,7 +22,7 @@ from bench.results import Measurement, Table, max_difference, max_ratio, max_val
 from bench.sessions import TIMEOUT_SECONDS, Sessions, SteadyWriter
 from sentrio.node.client.info import parse_info
 from sentrio.testing import ServerProcess, wait_until
-from tests.support.clients.wire import Client, Closed
+from tests.support.clients.wire import Client, Closed, Error
 
 PARTS: Final = ("redis", "backup", "replica", "master", "down-up", "lost-folder")
 POLL_SECONDS: Final = 0.2
@@ -43,9 +43,11 @@ class Recovery(NamedTuple):
 
 
 def _read_info(port: int) -> dict[str, str]:
-    """Return a server's INFO, which is empty if the server is down."""
+    """Return a server's INFO, which is empty if the server is down or waits for its users."""
     with suppress(ConnectionError, Closed), Client(port, timeout=TIMEOUT_SECONDS) as client:
         reply = client("INFO", "server", "persistence", "stats", "replication")
+        if isinstance(reply, Error) and reply.text.startswith(b"LOADING"):
+            return {}
         assert isinstance(reply, bytes), reply
         return parse_info(reply)
     return {}
