@@ -171,8 +171,6 @@ def test_restricted_users(
     rights = data.draw(RIGHTS, label="rights")
     # Other checks send further requests, about other keys.
     usable = [each for each in FAMILIES[family] if each.check.__module__ == exact.__module__]
-    # Redis 7.0 differs from later versions here, so a unit test covers this command.
-    usable = [each for each in usable if each.name != "PFMERGE"]
     sequence = data.draw(steps(usable), label=family)
     admin = Pair.connect(*servers, 2)
     pair = Pair.connect(*servers, 2, admin.transcript, name="user ")
