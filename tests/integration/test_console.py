@@ -488,7 +488,7 @@ def test_restarting_the_router_fails_no_order(tmp_path: Path) -> None:
             return int(found[1].replace(",", "")) if found else 0
 
         visitor.wait_for("/playground", f"{router} router up")
-        # A restart closes the console's idle connections in the same way.
+        # Close the console's pooled connections, as a restart would. Actions must still work.
         with redis.Redis(port=up["nodes"][0]["port"]) as node:
             node.client_kill_filter(_type="normal")
         assert visitor.post("/playground/start-shop").status_code < 400

@@ -97,7 +97,7 @@ def test_snapshot_causes_little_copy_on_write(shape: DataShape) -> None:
     with observe(node_command(), *shape.directives) as observed:
 
         def measure_copied() -> int:
-            # The parent's own work during a snapshot adds up to a megabyte, by chance.
+            # Snapshots of the same data differ by a megabyte in what they copy.
             return statistics.median_low(observed.save() for _ in range(5))
 
         count = observed.fill(shape, DATA_BYTES // 5)
