@@ -275,7 +275,10 @@ async def _pause_master(world: ProgressWorld) -> AsyncIterator[Outage]:
 @asynccontextmanager
 async def _pause_cluster(world: ProgressWorld) -> AsyncIterator[Outage]:
     await world.await_commit()
-    await world.call(world.routers[0], "CLIENT", "PAUSE", PAUSE_MS, "WRITE")
+    # `sentrio migrate` pauses the masters, and not the routers.
+    masters = [world.list_roles(shard)[0] for shard in world.shards]
+    for server in world.draw.choice([world.routers[:1], masters]):
+        await world.call(server, "CLIENT", "PAUSE", PAUSE_MS, "WRITE")
     yield Outage(paused=TAGS)
     await world.call(world.draw.choice(world.routers), "CLIENT", "UNPAUSE")
 

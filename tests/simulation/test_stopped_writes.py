@@ -48,9 +48,10 @@ WRITES: Final[list[Pipeline]] = [
     [("WATCH", "{b}watched"), ("MULTI",), ("INCR", "b"), ("EXEC",)],
     [("MULTI",), ("INCR", "a"), ("INCR", "b"), ("EXEC",)],
     [("INCR", "b"), ("INCR", "a"), ("GET", "b"), ("GET", "a")],
+    [("MULTI",), ("GET", "a"), ("INCR", "b"), ("EXEC",)],  # only one of its shards commits
 ]
 GATES: Final = [
-    *("paused node", "paused router", "min-sync-replicas"),
+    *("paused node", "paused nodes", "paused router", "min-sync-replicas"),
     *map(long, ("min-replicas-to-write", "maxmemory", "full disks", "overfull disks")),
 ]
 
@@ -59,7 +60,10 @@ async def stop_writes(scene: Scene, gate: str) -> None:
     """Stop the writes of the first shard, at least."""
     cluster, master = scene.cluster, scene.master
     assert isinstance(master, Node)
-    if gate.startswith("paused"):
+    if gate == "paused nodes":
+        for node in (master, cluster.second[0]):
+            await cluster.call(node, *PAUSE)
+    elif gate.startswith("paused"):
         await cluster.call(master if gate == "paused node" else scene.router, *PAUSE)
     elif gate.endswith("disks"):
         for node in cluster.first:

@@ -40,6 +40,7 @@ class Probe:
     tags: Sequence[bytes] = ()
     is_quiet: bool = False  # it needs no key of another client
     is_write: bool = False
+    read_tags: Sequence[bytes] = ()  # those of ``tags`` whose keys a write only reads
 
     def __str__(self) -> str:
         names = " ".join(dict.fromkeys(str(request[0]) for request in self.requests))
@@ -51,6 +52,10 @@ class Probe:
     def needs(self, tags: Collection[bytes]) -> bool:
         """Return whether it needs the shard of one of these hash tags."""
         return any(tag in tags for tag in self.tags)
+
+    def writes(self, tags: Collection[bytes]) -> bool:
+        """Return whether it writes a key with one of these hash tags."""
+        return self.is_write and self.needs([tag for tag in tags if tag not in self.read_tags])
 
 
 @dataclass(frozen=True)
@@ -71,12 +76,12 @@ class Outage:
             probe.needs(self.down)
             or probe.server is self.stalled
             or (probe.needs(self.locked) and not probe.is_quiet)
-            or (probe.needs(self.read_only) and probe.is_write)
+            or probe.writes(self.read_only)
         )
 
     def holds(self, probe: Probe) -> bool:
         """Return whether a probe may wait until the remedy."""
-        return probe.is_write and probe.needs(self.paused)
+        return probe.writes(self.paused)
 
     def spares(self, probe: Probe) -> bool:
         """Return whether a probe must succeed within the bound."""
@@ -95,6 +100,9 @@ def list_keyed(
     writes: list[Request] = [("INCRBY", key, 0) for key in keys]
     yield make([("MULTI",), *writes, ("EXEC",)] if len(keys) > 1 else writes, is_write=True)
     yield make([("EVAL", WRITE_SCRIPT, len(keys), *keys)], is_write=True)
+    if len(tags) > 1 and not counters:
+        mixed: list[Request] = [("MULTI",), ("GET", keys[0]), *writes[1:], ("EXEC",)]
+        yield make(mixed, is_write=True, read_tags=tags[:1])
 
 
 def list_keyless(server: Process, tags: Sequence[bytes]) -> Iterator[Probe]:
@@ -141,7 +149,7 @@ class Prober:
         self._deployment.platform.note("probe", result)
         if error is not None and not (may_fail and error.code in outage.errors):
             raise Broken(result)
-        if error is None and probe.is_write and probe.needs([*outage.down, *outage.read_only]):
+        if error is None and probe.writes([*outage.down, *outage.read_only]):
             raise Broken(f"{result}, although its shard should refuse writes")
         self.counts[f"probes {error.code if error else 'paused' if may_wait else 'served'}"] += 1
 

@@ -62,9 +62,14 @@ def may_write(table: CommandTable, request: Request) -> bool:
 
 def is_step(request: Request) -> bool:
     """Return whether a request is a step of a distributed transaction, not a PREPARE or COMMIT."""
-    argv = request.argv
     is_awaited = request.pinned and request.is_retryable and request.receiver is not None
-    return is_awaited and len(argv) > 1 and argv[0] == b"CLUSTER" and argv[1] in STEP_NAMES
+    return is_awaited and is_from_coordinator(request)
+
+
+def is_from_coordinator(request: Request) -> bool:
+    """Return whether a request is any message of a distributed transaction to one of its shards."""
+    argv = request.argv
+    return len(argv) > 1 and argv[0] == b"CLUSTER" and argv[1] in STEP_NAMES
 
 
 def is_administrative(table: CommandTable, request: Request) -> bool:

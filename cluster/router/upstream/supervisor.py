@@ -38,6 +38,7 @@ from sentrio.cluster.router.upstream.identity import HELLO
 from sentrio.cluster.router.upstream.overtaking import (
     find_overtaken,
     is_administrative,
+    is_from_coordinator,
     is_step,
     may_write,
 )
@@ -137,6 +138,9 @@ class ConnectionSupervisor:
                     request.answer(TOO_MANY_SLOW_READS)
                 else:
                     parked[sender, request.slot] = self._dispatcher.park(pool, request, False)
+            elif wire == WRITES_PAUSED and is_from_coordinator(request):
+                # A parked COMMIT would keep its locks, and so block reads, until the pause ends.
+                request.answer(wire)
             elif wire == WRITES_PAUSED:
                 # A node that lacks a script cannot tell that it only reads, so the router runs it.
                 if self._dispatcher.engine.table.find_traits(request.argv) & traits.RUNS_DIGEST:
