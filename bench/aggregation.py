@@ -18,6 +18,7 @@ from bench.results import Measurement, Table, max_ratio
 from bench.shards import CACHE
 from sentrio.testing import Cluster, ServerProcess, wait_until
 from tests.support.clients.wire import Client
+from tests.support.deployments.forks import list_forks
 
 DIRECTIVES: Final = ("--search-timeout", "0", "--search-build-timeout", "0")
 SCHEMA: Final = (
@@ -85,7 +86,7 @@ class Shop:
 
     def _read_seconds(self) -> float:
         """Return the processor time of the nodes and their children, once those have exited."""
-        wait_until(lambda: not any(each.children() for each in self._processes), "the children")
+        wait_until(lambda: not any(list_forks(each.pid) for each in self._processes), "the forks")
         return float(sum(sum(each.cpu_times()[:4]) for each in self._processes))
 
     def measure(self, query: str, seconds: float) -> float:

@@ -18,6 +18,7 @@ from bench.results import Measurement, Table
 from sentrio.node.protocol.slots import SLOTS
 from sentrio.testing import Cluster, ClusterNode, wait_until
 from tests.support.clients.wire import Client
+from tests.support.deployments.forks import list_forks
 
 # No limit may end a transfer, which the overwrites hold up.
 DIRECTIVES: Final = (
@@ -63,14 +64,14 @@ def _draw_writes(draw: random.Random, users: int) -> Iterator[list[bytes]]:
 def _measure_family(process: psutil.Process) -> int:
     """Return the bytes of a process and its children. Pages that they share count once."""
     total = 0
-    for each in (process, *process.children()):
+    for each in (process, *list_forks(process.pid)):
         with suppress(psutil.NoSuchProcess):
             total += each.memory_full_info().pss
     return total
 
 
 def _signal_children(process: psutil.Process, number: int) -> None:
-    for child in process.children():
+    for child in list_forks(process.pid):
         with suppress(psutil.NoSuchProcess):
             child.send_signal(number)
 
@@ -78,7 +79,7 @@ def _signal_children(process: psutil.Process, number: int) -> None:
 def _run_shop(client: Client, process: psutil.Process, users: int) -> int:
     """Send the shop's writes until the child exits, and return the peak in bytes."""
     draw, peak, due = random.Random(0), _measure_family(process), time.monotonic()
-    while process.children():
+    while list_forks(process.pid):
         while due < time.monotonic():
             client.pipeline(list(_draw_writes(draw, users)))
             due += 100 / SHOP_RATE
@@ -94,7 +95,7 @@ def _overwrite(client: Client, process: psutil.Process, users: int) -> int:
         peak = _measure_family(process)
     finally:
         _signal_children(process, signal.SIGCONT)
-    while process.children():
+    while list_forks(process.pid):
         peak = max(peak, _measure_family(process))
     return peak
 

@@ -30,6 +30,7 @@ from tests.support.clients.wire import (
     client_id,
     encode,
 )
+from tests.support.deployments.forks import list_forks
 from tests.support.deployments.servers import node_command
 
 # More than the buffers of a socket and a pipe hold, so the child stays until its client reads.
@@ -80,13 +81,13 @@ def wait_for(server: ServerProcess, field: str, value: int) -> None:
 
 
 def find_child(server: ServerProcess) -> psutil.Process:
-    wait_until(lambda: psutil.Process(server.pid).children(), "a child")
-    (child,) = psutil.Process(server.pid).children()
+    wait_until(lambda: list_forks(server.pid), "a child")
+    (child,) = list_forks(server.pid)
     return child
 
 
 def wait_without_children(server: ServerProcess) -> None:
-    wait_until(lambda: not psutil.Process(server.pid).children(), "the end of all children")
+    wait_until(lambda: not list_forks(server.pid), "the end of all children")
 
 
 def freeze(
