@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from bench.results import Result, Run
-from docgen.pages.performance import cluster, shop
+from docgen.pages.performance import cluster, growth, shop
 from docgen.pages.performance.blocks import Block, format_blocks, ours, tabulate, theirs
 
 _GENERATED: Final = re.compile(r"(<!-- Generated .*?-->\n).*?(<!-- End)", re.DOTALL)
@@ -27,9 +27,9 @@ def _summarize(run: Run) -> Iterator[Block]:
 
 def _size(run: Run) -> Iterator[Block]:
     yield f"""
-        [We measured](../performance.md#mixed-traffic) three shards on {run.machine["cores"]} cores
+        [We measured](../performance.md#more-shards) both clusters on {run.machine["cores"]} cores
         of {run.machine["processor"]}:"""
-    yield shop.tabulate_sizing(_get_result(run, "shop"))
+    yield from growth.describe_sizing(_get_result(run, "shop-growth"))
 
 
 # By the path of the page, from `docs/`.

@@ -1,4 +1,4 @@
-"""The section on mixed traffic, and the table for sizing."""
+"""The section on mixed traffic, on clusters of several sizes."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from bench.results import Result, Table
 from bench.shop.points import COST, MEDIAN, OFFERED, SERVED, TAIL, WAKE_UPS
 from docgen.pages.performance.blocks import Block, Chart, ours, tabulate
 from docgen.pages.performance.charts import Curve, draw_curves
+from docgen.pages.performance.growth import describe_growth
 
 # Each of their tables is a point: what one side does at one rate.
 BENCHMARKS_OF_POINTS: Final = ("shop", "shop-delays")
-BENCHMARKS: Final = (*BENCHMARKS_OF_POINTS, "shop-overload")
+BENCHMARKS: Final = (*BENCHMARKS_OF_POINTS, "shop-overload", "shop-growth")
 MIN_SERVED_SHARE: Final = 0.95  # of the offered rate, for a side to count as keeping up
-SIZED_RATE: Final = 100_000
 # The name of each side in the plot, and its color.
 SIDES: Final = {
     "3 shards": ("Sentrio, 3 shards", "ours"),
@@ -25,15 +25,18 @@ SIDES: Final = {
 _LATENCIES: Final = (MEDIAN, TAIL, f"jobs: {MEDIAN}", f"messages: {MEDIAN}")
 
 
-def describe_mixed_traffic(shop: Result, delays: Result, overload: Result) -> Iterator[Block]:
-    """Show the latency against the offered load, also with delays and under overload."""
+def describe_mixed_traffic(
+    shop: Result, delays: Result, overload: Result, growth: Result
+) -> Iterator[Block]:
+    """Show the latency against the offered load, with delays, under overload and on more shards."""
     points_kept_up = [
         each
         for each in _list_points(shop, "3 shards")
         if each[SERVED].ours >= MIN_SERVED_SHARE * each[OFFERED].ours
     ]
     sustained = max((each[OFFERED].ours for each in points_kept_up), default=0)
-    yield _plot(shop)
+    title = "Latency of mixed traffic against offered load (lower is better)"
+    yield _plot(shop, "shop", title, SIDES)
     yield f"""
         A shop's reads, writes, pipelines and transactions arrive at random, on 64 connections.
         {describe_highest_rates(shop)} Latency rises steeply before saturation: of the plotted
@@ -48,6 +51,8 @@ def describe_mixed_traffic(shop: Result, delays: Result, overload: Result) -> It
         few seconds, so its 99th percentile is rough. The rows with a slow network or disk are from
         a separate run, so small differences from the first row are noise."""
     yield from _describe_overload(overload)
+    yield from _describe_clusters(shop)
+    yield from describe_growth(growth)
 
 
 def describe_highest_rates(shop: Result) -> str:
@@ -60,44 +65,40 @@ def describe_highest_rates(shop: Result) -> str:
 
 def tabulate_all_points(result: Result) -> str:
     """Return a table with a row for each side at each rate."""
-    points = {each.title: each for side in SIDES for each in result.tables if each.ours == side}
+    sides = dict.fromkeys(each.ours for each in result.tables)
+    points = {each.title: each for side in sides for each in result.tables if each.ours == side}
     return _tabulate_points("", points, (SERVED, *_LATENCIES, COST, WAKE_UPS))
 
 
-def tabulate_sizing(shop: Result) -> str:
-    """Return the processor time of each role at the highest rate, and at about half of it."""
-    limit = _get_limit(shop, "3 shards")
-    half = limit[SERVED].ours / 2
-    point = min(_list_points(shop, "3 shards"), key=lambda each: abs(each[OFFERED].ours - half))
-    names = {role.capitalize(): f"{COST}: {role}" for role in ("router", "masters", "replicas")}
-    rows = [
-        [
-            label,
-            ours(limit[name]),
-            ours(point[name]),
-            f"{point[name].ours * SIZED_RATE / 1e6:.0f}",
-        ]
-        for label, name in (names | {"All processes": COST}).items()
-    ]
-    headings = [
-        "Per request",
-        f"At the highest rate, {ours(limit[SERVED])}",
-        f"At {ours(point[OFFERED])}",
-        f"Busy cores for {SIZED_RATE:,}/s at that cost",
-    ]
-    return tabulate(headings, rows)
-
-
-def _plot(shop: Result) -> Chart:
+def _plot(shop: Result, name: str, title: str, sides: Mapping[str, tuple[str, str]]) -> Chart:
     def make_curve(side: str, figure: str) -> Curve:
         points = [(each[OFFERED].ours, each[figure].ours) for each in _list_points(shop, side)]
-        return Curve(*SIDES[side], points, _get_limit(shop, side)[SERVED].ours)
+        return Curve(*sides[side], points, _get_limit(shop, side)[SERVED].ours)
 
     panels = {
-        name.capitalize(): [make_curve(side, name) for side in SIDES] for name in (MEDIAN, TAIL)
+        figure.capitalize(): [make_curve(side, figure) for side in sides]
+        for figure in (MEDIAN, TAIL)
     }
-    title = "Latency of mixed traffic against offered load (lower is better)"
-    return Chart("shop", title, draw_curves(title, panels))
+    return Chart(name, title, draw_curves(title, panels))
+
+
+def _describe_clusters(shop: Result) -> Iterator[Block]:
+    """Compare three shards and the largest cluster, each with a Redis Cluster of its size."""
+    largest = max(shop.options["shards"])
+    sides = {
+        "3 shards": SIDES["3 shards"],
+        f"{largest} shards": (f"Sentrio, {largest} shards", "second"),
+        "Redis Cluster of 3": ("Redis Cluster, 3", "third"),
+        f"Redis Cluster of {largest}": (f"Redis Cluster, {largest}", "theirs"),
+    }
+    yield "### More shards"
+    yield _plot(shop, "shop-clusters", "The same traffic on clusters (lower is better)", sides)
+    limits = {side: _get_limit(shop, side) for side in sides}
+    yield _tabulate_points("At the highest rate", limits, (SERVED, COST, WAKE_UPS))
+    yield """
+        Redis Cluster does less: its clients split each request by slot, so nothing is atomic across
+        slots, and no reply waits for a replica. That splitting is not counted in its processor
+        time, but can limit its highest rate."""
 
 
 def _describe_overload(result: Result) -> Iterator[Block]:
