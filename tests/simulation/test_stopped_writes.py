@@ -8,6 +8,7 @@ from typing import Final
 import pytest
 import trio
 
+from sentrio.cluster.router.execution.batch import MAX_QUICK_BYTES
 from sentrio.cluster.transactions.protocol import messages as m
 from sentrio.cluster.transactions.protocol.locks import key_lock
 from sentrio.node.client.codec import Reply
@@ -107,6 +108,34 @@ def test_decided_transactions_end_while_writes_are_stopped(gate: str) -> None:
         with trio.fail_after(3):
             assert await client.call("EXISTS", "{a}told", "{b}told", "{a}asking", "{b}asking") == 4
             assert await client.call("EXISTS", "{b}released", "{b}orphan", "{a}alone") == 0
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("size", [1, MAX_QUICK_BYTES + 1], ids=["quick", "slow"])
+@pytest.mark.parametrize(
+    "last", [("GET", "a"), ("PUBLISH", "news", "text")], ids=["get", "publish"]
+)
+def test_a_routers_commit_passes_a_pause_that_follows_the_prepare(
+    size: int, last: tuple[str, ...]
+) -> None:
+    """With PUBLISH, the client waits for the commits. A slow transaction has a grace period."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        master = scene.master
+        assert isinstance(master, Node)
+        paused = scene.cluster.when(
+            master,
+            lambda: bool(get_participant(master).prepared),
+            lambda: master.command(*map(str, PAUSE)),
+        )
+        with trio.fail_after(MAX_READ_SECONDS):
+            replies = await client.pipeline(
+                [("MULTI",), ("SET", "{a}large", bytes(size)), ("INCR", "b"), last, ("EXEC",)]
+            )
+            assert replies[-1] in ([b"OK", 1, None], [b"OK", 1, 0])
+            assert await client.call("GET", "b") == b"1"
+        assert paused.is_set()
 
     play(scenario)
 

@@ -594,7 +594,9 @@ class Coordinator(Execution):
         if not (self.locks_first or shard.is_skewed) and (shard.steps or shard.missing):
             self._time = self._time or self._sent_at
             add_step(argv, TIME, [b"%d" % self._time, b"%d" % self._sent_at])
-        self._add_grace(argv)
+        # While its writes are stopped, a node accepts a decided COMMIT only if that has no steps.
+        if not shard.is_prepared:
+            self._add_grace(argv)
         if prepares and mode == TRY:
             add_step(argv, TOKEN, [self._driver.tokens[shard.node]])
         if self._is_durable and (prepares or ending == RELEASE):
