@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -28,6 +28,9 @@ REPLY_TIMEOUT_SECONDS: Final = 1.0
 # If a timeout is noticed this late, the router itself was not running, and the reply may be unread.
 MIN_STALL_SECONDS: Final = 0.1
 STALL_GRACE_SECONDS: Final = 10.0  # how much longer such a router waits, until it is quick again
+# How long a connection is kept if its server does not answer as a node of the cluster. A router
+# that waits for its cluster asks so often that a new connection for each query would cost too much.
+RECONNECT_SECONDS: Final = 1.0
 GREETING: Final = ("HELLO", "2", "SETNAME", ROUTER_NAME.decode())
 
 
@@ -68,6 +71,7 @@ class UpstreamProbe:
         self._lock = trio.Lock()
         self.is_script_busy = False  # the node's last reply was BUSY
         self.is_open = False
+        self._opened_at = 0.0
         self.grace_seconds = 0.0  # what the router's own stalls add to the timeouts for this node
         self._process = UNKNOWN  # the identified server behind the open connection
         self._checks = 0  # identity checks started so far
@@ -91,9 +95,10 @@ class UpstreamProbe:
             nodes, slots, about = await self._ask(
                 [["CLUSTER", "NODES"], ["CLUSTER", "SLOTS"], ["CLUSTER", "INFO"]]
             )
-            view = self._read_nodes(nodes)
-            self._raise_if_error(slots)
-            return view, slots, self._check_membership(about)
+            with self._leaving_strangers():
+                view = self._read_nodes(nodes)
+                self._raise_if_error(slots)
+                return view, slots, self._check_membership(about)
 
     async def call(self, request: Sequence[str]) -> Reply:
         """Return the reply to a request, which may be an ErrorReply. Raises Unreachable."""
@@ -159,8 +164,9 @@ class UpstreamProbe:
             if any(isinstance(each, ErrorReply) and each.code == "BUSY" for each in replies):
                 return UNKNOWN  # not an error, because SCRIPT KILL must still get through
             nodes, cluster, about = replies
-            own = self._read_nodes(nodes).own
-            self._check_membership(cluster)
+            with self._leaving_strangers():
+                own = self._read_nodes(nodes).own
+                self._check_membership(cluster)
             fields = parse_info(about)  # empty if the router's user may not send INFO
             self._process = ServerInstance(fields.get("run_id", own.id))
         return self._process
@@ -200,12 +206,28 @@ class UpstreamProbe:
             else:
                 if trio.current_time() < began + REPLY_TIMEOUT_SECONDS:
                     self.grace_seconds = 0.0
-                self.is_open = True
+                if not was_open:
+                    self.is_open, self._opened_at = True, began
                 self.target.has_missed_probe = False
                 self.target.silent_since_ns = 0
                 last = replies[-1]
                 self.is_script_busy = isinstance(last, ErrorReply) and last.code == "BUSY"
                 return replies[len(greeting) :]
+
+    @contextmanager
+    def _leaving_strangers(self) -> Iterator[None]:
+        """Close the connection if the block rejects the server's replies.
+
+        A name can lead to a stranger for a while, such as a pod that has taken over a node's former
+        address. Only a new connection resolves the name again.
+        """
+        try:
+            yield
+        except Unreachable:
+            is_old = trio.current_time() - self._opened_at >= RECONNECT_SECONDS
+            if is_old and not self.is_script_busy:
+                self.close()
+            raise
 
     def _raise_if_error(self, reply: Reply) -> None:
         if isinstance(reply, ErrorReply):

@@ -1,0 +1,49 @@
+"""A router finds its cluster although the name of a seed has at first led to another server."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from sentrio.cluster.router.upstream.node import UpstreamNode
+from sentrio.cluster.router.upstream.probe import RECONNECT_SECONDS, UpstreamProbe
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.errors import Unreachable
+from sentrio.node.client.login import Credentials
+from tests.simulation.everything import Node
+from tests.simulation.routed import Scene, play
+
+
+@pytest.mark.parametrize("query", ["refresh", "identify"])
+def test_a_name_that_has_led_to_a_stranger_is_resolved_again(query: str) -> None:
+    """On Kubernetes, a node's name can still have its former address, which is now a router's."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        async def connect(name: str, port: int, *more: object, **named: object) -> trio.abc.Stream:
+            connected.append(addresses[name])
+            return await platform.connector.connect(addresses[name], port)
+
+        async def has_answered() -> bool:
+            try:
+                await getattr(probe, query)()
+            except Unreachable:
+                return False
+            return True
+
+        platform, master = scene.cluster.platform, scene.master
+        assert isinstance(master, Node)
+        addresses = {"seed": scene.router.host}
+        connected: list[str] = []
+        network = Mock(connect=connect, share_socket=lambda _: None)
+        target = UpstreamNode("seed", platform.port)
+        probe = UpstreamProbe(target, network, Credentials(), master.engine.clock, bool)
+        assert [await has_answered() for _ in range(3)] == [False] * 3
+        addresses["seed"] = master.host
+        await trio.sleep(RECONNECT_SECONDS)
+        assert [await has_answered() for _ in range(2)] == [False, True]
+        assert connected == [scene.router.host, master.host]
+        probe.close()
+
+    play(scenario)
