@@ -34,7 +34,8 @@ def describe_growth(growth: Result) -> Iterator[Block]:
         {_find_sharing_factor(growth):.2f} arises because the added shards bring no cores: each gets
         fewer requests and so smaller batches, and more processes compete for the caches. A factor
         of {growth[MORE_SHARDS][COST].ratio:.2f} remains, as a request's keys are spread over more
-        shards."""
+        shards. The router's share of that is understated, because it has larger batches in the
+        larger cluster than in the control."""
     factors = (LOWER_RATE, BUSY_CORES, MORE_SHARDS, WHOLE_GROWTH)
     yield tabulate(
         ["Processor time per request", *factors],
@@ -72,9 +73,11 @@ def describe_sizing(growth: Result) -> Iterator[Block]:
     )
     yield f"""
         A factor of {_find_sharing_factor(growth):.2f} in the growth of {ratio(whole[COST])} comes
-        from sharing the cores. The last column assumes that the cost keeps growing by the same
-        factor with each doubling of the shards. Its two figures continue the two columns before
-        it, for {SIZED_RATE:,} requests per second."""
+        from sharing the cores. The last column is for {SIZED_RATE:,} requests per second, with and
+        without that factor. It assumes that each doubling of the shards multiplies the cost by the
+        same amount. **Plan with its higher figure:** the growth with own cores is inferred at a low
+        rate per shard, and [understates the
+        router's](../reference/measurements.md#mixed-traffic)."""
     low, high = (
         math.ceil(HEADROOM * cores / SIZED_HOSTS) + SPARE_CORES_PER_HOST
         for cores in _estimate_cores(growth, COST)
