@@ -1,4 +1,4 @@
-"""A router finds its cluster although the name of a seed has at first led to another server."""
+"""A router's probe recovers from a stale DNS record for a seed node."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.simulation.routed import Scene, play
 
 
 @pytest.mark.parametrize("query", ["refresh", "identify"])
-def test_a_name_that_has_led_to_a_stranger_is_resolved_again(query: str) -> None:
+def test_a_host_name_is_resolved_again_after_reaching_the_wrong_server(query: str) -> None:
     """On Kubernetes, a node's name can still have its former address, which is now a router's."""
 
     async def scenario(scene: Scene, client: AsyncConnection) -> None:

@@ -54,7 +54,7 @@ class Probe:
         return any(tag in tags for tag in self.tags)
 
     def writes(self, tags: Collection[bytes]) -> bool:
-        """Return whether it writes a key with one of these hash tags."""
+        """Return whether the probe writes a key with one of these hash tags."""
         return self.is_write and self.needs([tag for tag in tags if tag not in self.read_tags])
 
 

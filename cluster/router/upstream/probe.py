@@ -95,7 +95,7 @@ class UpstreamProbe:
             nodes, slots, about = await self._ask(
                 [["CLUSTER", "NODES"], ["CLUSTER", "SLOTS"], ["CLUSTER", "INFO"]]
             )
-            with self._leaving_strangers():
+            with self._disconnect_if_rejected():
                 view = self._read_nodes(nodes)
                 self._raise_if_error(slots)
                 return view, slots, self._check_membership(about)
@@ -164,7 +164,7 @@ class UpstreamProbe:
             if any(isinstance(each, ErrorReply) and each.code == "BUSY" for each in replies):
                 return UNKNOWN  # not an error, because SCRIPT KILL must still get through
             nodes, cluster, about = replies
-            with self._leaving_strangers():
+            with self._disconnect_if_rejected():
                 own = self._read_nodes(nodes).own
                 self._check_membership(cluster)
             fields = parse_info(about)  # empty if the router's user may not send INFO
@@ -215,11 +215,11 @@ class UpstreamProbe:
                 return replies[len(greeting) :]
 
     @contextmanager
-    def _leaving_strangers(self) -> Iterator[None]:
+    def _disconnect_if_rejected(self) -> Iterator[None]:
         """Close the connection if the block rejects the server's replies.
 
-        A name can lead to a stranger for a while, such as a pod that has taken over a node's former
-        address. Only a new connection resolves the name again.
+        A stale DNS record can point to the wrong server, such as a pod that has taken over a node's
+        former address. Only a new connection resolves the host name again.
         """
         try:
             yield

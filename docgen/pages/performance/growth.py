@@ -11,7 +11,7 @@ from bench.shop.growth import BASE_SHARDS, BUSY_CORES, LOWER_RATE, MORE_SHARDS, 
 from bench.shop.points import COST, OFFERED
 from docgen.pages.performance.blocks import Block, ours, ratio, tabulate, theirs
 
-# The example of docs/how-to/sizing.md.
+# These constants describe the example cluster in docs/how-to/sizing.md.
 SIZED_RATE: Final = 100_000
 SIZED_SHARDS: Final = 24
 SIZED_HOSTS: Final = 16
@@ -93,7 +93,7 @@ def _find_sharing_factor(growth: Result) -> float:
 
 
 def _estimate_cores(growth: Result, name: str) -> list[float]:
-    """Return a role's busy cores, by the growth with and without shared cores, the lower first."""
+    """Return a low and a high estimate of the cores that a role keeps busy in the example."""
     base_us = growth[WHOLE_GROWTH][name].theirs
     assert base_us is not None
     steps = math.log(SIZED_SHARDS / BASE_SHARDS, growth.options["shards"] / BASE_SHARDS)
