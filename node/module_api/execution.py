@@ -162,6 +162,8 @@ class AsyncExecution:
             self.seen = self._metadata.revision.entries
             self._coroutine = self._begin()
             job = self._coroutine.send(None)
+        finally:
+            outcome = None  # an exception would form a cycle with this frame, through its traceback
         if not isinstance(job, AwaitedOperation | RelayedOperation):
             self.close()
             raise TypeError(FOREIGN_AWAIT)

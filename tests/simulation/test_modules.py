@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -9,6 +10,7 @@ from typing import Final
 import pytest
 import trio
 
+from sentrio.cluster.managed.modules.retries import Retries
 from sentrio.node.client.codec import Reply
 from sentrio.node.engine.component import find_component
 from sentrio.node.module_api.component import Modules
@@ -88,6 +90,33 @@ def test_a_result_is_complete_or_an_error() -> None:
         assert str(await cluster.route(coordinator, "SPAN.KEYS")).startswith("CLUSTERDOWN")
 
     play(scenario)
+
+
+def test_failed_commands_are_freed_without_the_collector() -> None:
+    """A command can wait for seconds. If it is frozen meanwhile, a cycle would never be freed."""
+
+    def count_commands() -> int:
+        return sum(type(each) is Retries for each in gc.get_objects())
+
+    async def scenario(cluster: TwoShards) -> None:
+        async def expect_error(code: str, *request: str) -> None:
+            before = count_commands()
+            assert (await cluster.route(cluster.first[0], *request)).code == code
+            await trio.sleep(1)
+            assert count_commands() == before
+
+        await cluster.call(cluster.second[0], "CONFIG", "SET", "min-replicas-to-write", 2)
+        await expect_error("NOREPLICAS", "SPAN.DEFINE", "a", "1")
+        for node in cluster.second:
+            node.crash(power=False)
+        await expect_error("CLUSTERDOWN", "SPAN.KEYS")
+        await expect_error("CLUSTERDOWN", "SPAN.DEFINE", "a", "1")
+
+    gc.disable()
+    try:
+        play(scenario)
+    finally:
+        gc.enable()
 
 
 @pytest.mark.long

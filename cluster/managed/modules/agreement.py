@@ -66,12 +66,10 @@ class Agreement:
     async def _ask(
         self, nodes: Sequence[ClusterNode], request: list[bytes]
     ) -> dict[ClusterNode, Revision]:
-        revisions = {}
-        for node, outcome in (await self._links.call_all(dict.fromkeys(nodes, request))).items():
-            if isinstance(outcome, ShardUnavailable):
-                raise outcome
-            revisions[node] = parse_revision(outcome)
-        return revisions
+        replies, failures = await self._links.call_all(dict.fromkeys(nodes, request))
+        for reason in failures.values():
+            raise ShardUnavailable(reason)
+        return {node: parse_revision(reply) for node, reply in replies.items()}
 
     async def update(self, execution: AsyncExecution, changes: Changes) -> None:
         """Apply changes to the metadata, and return once all shards have them.

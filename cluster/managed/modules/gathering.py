@@ -71,17 +71,13 @@ class Gathering:
 
     async def _run_round(self) -> None:
         """Call the masters of all pending slots. Raises ShardUnavailable if any slots remain."""
-        outcomes = await self._links.call_all(self._make_requests())
-        failures: dict[ClusterNode, ShardUnavailable] = {}
-        for node, outcome in outcomes.items():
-            if isinstance(outcome, ShardUnavailable):
-                failures[node] = outcome
-            else:
-                self._take(node, parse_answer(outcome))
-        if outdated := [node for node, each in failures.items() if str(each).endswith(OUTDATED)]:
+        replies, failures = await self._links.call_all(self._make_requests())
+        for node, reply in replies.items():
+            self._take(node, parse_answer(reply))
+        if outdated := [node for node, reason in failures.items() if reason.endswith(OUTDATED)]:
             await self._update(outdated)
-        for failure in failures.values():
-            raise failure
+        for reason in failures.values():
+            raise ShardUnavailable(reason)
         if self._pending:
             raise ShardUnavailable(f"slot {next(iterate_slots(self._pending))} is not served")
 

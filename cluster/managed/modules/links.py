@@ -52,29 +52,36 @@ class Links:
 
     async def call_all(
         self, requests: Mapping[ClusterNode, Sequence[bytes]]
-    ) -> dict[ClusterNode, bytes | ShardUnavailable]:
-        """Send each node its request, and return the outcomes in the same order.
+    ) -> tuple[dict[ClusterNode, bytes], dict[ClusterNode, str]]:
+        """Send each node its request. Return the replies, and why the other nodes are unavailable.
 
-        Raises ReplyError as soon as a node replies with a permanent error.
+        Both are in the order of the requests. Raises ReplyError as soon as a node replies with a
+        permanent error.
         """
-        outcomes: dict[ClusterNode, bytes | ShardUnavailable] = {}
-        errors: list[ReplyError] = []
+        # Only texts are kept. A stored exception would form a cycle with the frames in its
+        # traceback, and the collector may freeze those while the command waits.
+        replies: dict[ClusterNode, bytes] = {}
+        failures: dict[ClusterNode, str] = {}
+        errors: list[bytes] = []
 
         async def call(node: ClusterNode) -> None:
             try:
-                outcomes[node] = await self.call(node, requests[node])
+                replies[node] = await self.call(node, requests[node])
             except ShardUnavailable as failure:
-                outcomes[node] = failure
+                failures[node] = str(failure)
             except ReplyError as error:
-                errors.append(error)
+                errors.append(error.text)
                 nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
             for node in requests:
                 nursery.start_soon(call, node)
         if errors:
-            raise errors[0]
-        return {node: outcomes[node] for node in requests}
+            raise ReplyError(errors[0])
+        return (
+            {node: replies[node] for node in requests if node in replies},
+            {node: failures[node] for node in requests if node in failures},
+        )
 
     async def call(self, node: ClusterNode, request: Sequence[bytes]) -> bytes:
         """Return a master's reply. Raises ShardUnavailable and ReplyError."""
