@@ -258,8 +258,8 @@ class Peers:
             self._has_warned = True
             self._log.warning(
                 "`sentrio top` and other routers cannot find this router, because its user may not "
-                "announce it. Give that user +cluster|routers and +cluster|router_announce, or "
-                "give the router the nodes' cluster-secret."
+                "announce it. Give the router the nodes' cluster-secret. If they have none, give "
+                "its user +cluster|routers and +cluster|router_announce."
             )
 
     async def list_clients(self, node: UpstreamNode) -> bytes:
