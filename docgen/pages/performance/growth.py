@@ -74,10 +74,13 @@ def describe_sizing(growth: Result) -> Iterator[Block]:
     yield f"""
         A factor of {_find_sharing_factor(growth):.2f} in the growth of {ratio(whole[COST])} comes
         from sharing the cores. The last column is for {SIZED_RATE:,} requests per second, with and
-        without that factor. It assumes that each doubling of the shards multiplies the cost by the
-        same amount. **Plan with its higher figure:** the growth with own cores is inferred at a low
-        rate per shard, and [understates the
+        without that factor. **Buy cores for its higher figure:** the growth with own cores is
+        inferred at a low rate per shard, and [understates the
         router's](../reference/measurements.md#mixed-traffic)."""
+    yield f"""
+        The estimate assumes that each doubling of the shards multiplies the cost by the same
+        amount. For N shards, the growth is therefore raised to the power of log(N/{BASE_SHARDS}) /
+        log({shards}/{BASE_SHARDS}). That is {_find_exponent(growth):.2f} for {SIZED_SHARDS}."""
     low, high = (
         math.ceil(HEADROOM * cores / SIZED_HOSTS) + SPARE_CORES_PER_HOST
         for cores in _estimate_cores(growth, COST)
@@ -86,18 +89,29 @@ def describe_sizing(growth: Result) -> Iterator[Block]:
         Provide twice the cores that the requests keep busy, for peaks and for the loss of a host.
         Add two per host for snapshots, a sentinel and the system. On {SIZED_HOSTS} hosts, that
         makes **{low} to {high} such cores per host.**"""
+    most, least = (
+        round(SIZED_RATE * SIZED_SHARDS / cores, -3)
+        for cores in _estimate_cores(growth, ROLES["Masters"])
+    )
+    yield f"""
+        A master runs its requests on one core, however many its host has. By the same estimates,
+        **{SIZED_SHARDS} masters can serve {least:,.0f} to {most:,.0f} requests per second.**"""
 
 
 def _find_sharing_factor(growth: Result) -> float:
     return growth[LOWER_RATE][COST].ratio * growth[BUSY_CORES][COST].ratio
 
 
+def _find_exponent(growth: Result) -> float:
+    """Return how many times the measured growth applies between the base and the example."""
+    return math.log(SIZED_SHARDS / BASE_SHARDS, growth.options["shards"] / BASE_SHARDS)
+
+
 def _estimate_cores(growth: Result, name: str) -> list[float]:
     """Return a low and a high estimate of the cores that a role keeps busy in the example."""
     base_us = growth[WHOLE_GROWTH][name].theirs
     assert base_us is not None
-    steps = math.log(SIZED_SHARDS / BASE_SHARDS, growth.options["shards"] / BASE_SHARDS)
     return sorted(
-        base_us * growth[factor][name].ratio ** steps * SIZED_RATE / 1e6
+        base_us * growth[factor][name].ratio ** _find_exponent(growth) * SIZED_RATE / 1e6
         for factor in (MORE_SHARDS, WHOLE_GROWTH)
     )
