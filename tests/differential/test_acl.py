@@ -162,12 +162,23 @@ RIGHTS = st.tuples(
 
 
 class DenialPair(Pair):
-    """Compares only errors about rights, since other replies have changed after Redis 7.0."""
+    """Compares only errors about rights, since other replies have changed after Redis 7.0.
+
+    ``admin`` checks that a denied request changes no data on our node.
+    """
+
+    def __init__(self, servers: tuple[ServerProcess, ServerProcess], admin: Pair) -> None:
+        super().__init__(Client(servers[0]), Client(servers[1]), admin.transcript, name="user ")
+        self._admin = admin.ours
 
     def run(self, argv: Argv) -> tuple[Reply, Reply]:
+        before = self._admin("DEBUG", "DIGEST")
         ours, theirs = super().run(argv)
         if list_denials(ours) != list_denials(theirs):
             raise self.fail("the denials differ")
+        is_denied = isinstance(ours, Error) and ours.text.startswith(b"NOPERM")
+        if is_denied and self._admin("DEBUG", "DIGEST") != before:
+            raise self.fail("a denied request has changed the data")
         return ours, ours
 
 
@@ -191,8 +202,7 @@ def test_restricted_users(
     usable = [each for each in FAMILIES[family] if each.check.__module__ == exact.__module__]
     sequence = data.draw(steps(usable), label=family)
     admin = Pair.connect(*newer_servers, 2)
-    ours, theirs = map(Client, newer_servers)
-    pair = DenialPair(ours, theirs, admin.transcript, name="user ")
+    pair = DenialPair(newer_servers, admin)
     try:
         admin.setup(*CLEANING, *PROLOGUE, [b"ACL", b"LOG", b"RESET"])
         exact(admin, [b"ACL", b"SETUSER", b"u", b"reset", b"on", b"nopass", b"+@all", *rights])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from typing import Final
 from unittest.mock import Mock
 
 import pytest
@@ -14,6 +15,9 @@ from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.login import Credentials
 from tests.simulation.everything import Node
 from tests.simulation.routed import Scene, play
+from tests.simulation.safety.faults import attempt
+
+ENDLESS: Final = "while true do redis.call('TIME') end"  # each call advances the virtual time
 
 
 @pytest.mark.parametrize("query", ["refresh", "identify"])
@@ -47,3 +51,22 @@ def test_a_host_name_is_resolved_again_after_reaching_the_wrong_server(query: st
         probe.close()
 
     play(scenario)
+
+
+def test_a_node_that_runs_a_long_script_keeps_its_connection() -> None:
+    """BUSY is a node's own reply, so a new connection would only lead to the same node."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        platform, master = scene.cluster.platform, scene.master
+        assert isinstance(master, Node)
+        target = UpstreamNode(master.host, platform.port)
+        probe = UpstreamProbe(target, platform.connector, Credentials(), master.engine.clock, bool)
+        await probe.refresh()
+        await attempt(master, ("EVAL", ENDLESS, 0), seconds=RECONNECT_SECONDS)
+        with pytest.raises(Unreachable, match="BUSY"):
+            await probe.refresh()
+        assert probe.is_open
+        assert await probe.call(["SCRIPT", "KILL"]) == b"OK"
+        probe.close()
+
+    play(scenario, "busy-reply-threshold 100")

@@ -194,3 +194,24 @@ def test_a_replaced_master_drops_the_messages_that_it_holds() -> None:
 
 def test_a_script_publishes_nothing_after_its_master_has_been_replaced() -> None:
     play(lambda scene, _: replace_master(scene, f"{WRITE} {SPIN} {PUBLISH}", 4))
+
+
+def test_a_master_without_its_lease_publishes_nothing_that_it_has_read() -> None:
+    """The script only reads, and the master does not hear that it has been replaced."""
+    script = f"{SPIN} if redis.call('GET', KEYS[1]) == 'old' then {PUBLISH} end"
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        scene.simulation.set_latency(LATENCY_SECONDS)
+        await client.call("SET", KEY, "old")
+        with scene.connect(scene.cluster.second[1]) as subscriber:
+            await subscriber.call("SUBSCRIBE", CHANNEL)
+            await trio.sleep(1)
+            separate([scene.master], [scene.replica, scene.cluster.sentinel])
+            HeldTraffic(scene.cluster.second, [scene.master])  # or they would report the failover
+            await attempt(scene.master, ("EVAL", script, 1, KEY, 4))
+            await scene.cluster.wait_until(lambda: is_recorded(scene.replica))
+            await scene.cluster.order(scene.replica, "SET", KEY, "new")
+            await scene.cluster.wait_until(lambda: count_calls(scene.master, b"echo") == 1)
+            assert await read_texts(subscriber) == []
+
+    play(scenario)
