@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import html
+import os
 import re
+import signal
 import socket
 import ssl
 import subprocess
@@ -19,7 +21,15 @@ import trustme
 
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.system.parent import is_running
-from sentrio.testing import SENTRIO, Cluster, Sentinels, Server, scale_timeout, wait_until
+from sentrio.testing import (
+    SENTRIO,
+    Cluster,
+    Sentinels,
+    Server,
+    free_port_range,
+    scale_timeout,
+    wait_until,
+)
 from tests.conftest import require_newest, require_oracle, require_valkey
 from tests.support.machines.hosts import Network, find_obstacle
 from tests.support.operator.consoles import Visitor, extract_text, running_console, running_up
@@ -459,9 +469,8 @@ def test_failover_checks_the_users_rights_on_the_affected_master() -> None:
             clerk.wait_for("/actions", "password is wrong")
 
 
-@pytest.mark.long
 def test_the_playground_outlasts_its_faults(tmp_path: Path) -> None:
-    words = ["--shards=1", "--replicas=0", "--port=auto"]
+    words = ["--shards=1", "--replicas=0", f"--port={free_port_range(3)}"]
     with running_up(tmp_path, *words) as up, Visitor(up["console"]) as visitor:
         node, router = up["nodes"][0]["address"], up["router"]["address"]
         visitor.wait_for("/playground", f"{router} router up")
@@ -477,9 +486,32 @@ def test_the_playground_outlasts_its_faults(tmp_path: Path) -> None:
         visitor.wait_for("/", f"{router} router up")
 
 
+def test_a_revoked_right_does_not_return_while_no_node_answers(tmp_path: Path) -> None:
+    words = ["--shards=1", "--replicas=0", f"--port={free_port_range(3)}"]
+    with running_up(tmp_path, *words) as up, Visitor(up["console"]) as visitor:
+        node, router = up["nodes"][0], up["router"]["address"]
+        action = f"/confirm/kill?server={router}"
+        visitor.wait_for(action, f"Kill {router}?")
+        visitor.wait_for("/", "All keys are served")
+        assert "OK" in visitor.run("ACL SETUSER default -shutdown", target=router)[0]
+        visitor.wait_for(action, "needs the right to run SHUTDOWN")
+        # `sentrio up` would end if its last node were killed from outside.
+        os.kill(node["process_id"], signal.SIGSTOP)
+        try:
+            visitor.wait_for(action, "cannot look up your rights. Start a node")
+        finally:
+            os.kill(node["process_id"], signal.SIGCONT)
+
+
 def test_restarting_the_router_fails_no_order(tmp_path: Path) -> None:
     timeout = str(round(scale_timeout(2000)))
-    words = ["--shards=1", "--replicas=0", "--port=auto", "--router-drain-timeout", timeout]
+    words = [
+        "--shards=1",
+        "--replicas=0",
+        f"--port={free_port_range(3)}",
+        "--router-drain-timeout",
+        timeout,
+    ]
     with running_up(tmp_path, *words) as up, Visitor(up["console"]) as visitor:
         router, old_pid = up["router"]["address"], up["router"]["process_id"]
 

@@ -60,6 +60,8 @@ class Account:
         self.verified_at = -math.inf
         self._settings = settings
         self._observer = observer
+        # The commands that the user was allowed when a node last answered, each with its `master`.
+        self._granted: set[tuple[tuple[str, ...], Address | None]] = set()
         self.pool = NodePool(
             settings.network,
             Address("", 0),
@@ -95,9 +97,28 @@ class Account:
         Use this for actions that no node would check against the user's rights. Sentinels may
         monitor unrelated masters, each with its own users. If ``master`` is given, the user is
         therefore checked on that master or one of its replicas.
+
+        If no node answers, the last answer holds. Otherwise a user who has killed the last node in
+        the playground could not start it again. Raises Failed if there is no such answer.
         """
         if self.credentials == self._settings.credentials:
             return
+        try:
+            await self._check_right(words, master)
+        except Refused:
+            self._granted.discard((words, master))
+            raise
+        except (Failed, Unreachable):
+            if (words, master) not in self._granted:
+                raise Failed(
+                    "No node answers, so the console cannot look up your rights. Start a node, and "
+                    "try again."
+                ) from None
+        else:
+            self._granted.add((words, master))
+
+    async def _check_right(self, words: Sequence[str], master: Address | None) -> None:
+        """Ask a node about a right. Raises Refused, or Failed or Unreachable if none answers."""
         node = find_working_node(self._observer, master)
         (login,) = await _try_password(self._settings, node, self.name, self.credentials.password)
         if isinstance(login, ErrorReply):
