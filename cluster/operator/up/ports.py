@@ -22,6 +22,7 @@ PORT_STEP: Final = 100
 """The step between the port ranges that are tried when looking for a free one."""
 CONNECT_TIMEOUT_SECONDS: Final = 0.5
 _LISTENING: Final = "0A"
+_CLAIM_PREFIX: Final = "sentrio-up:"
 
 
 @contextlib.contextmanager
@@ -77,7 +78,7 @@ def _claim(claims: contextlib.ExitStack, port: int) -> bool:
         return True
     claim = claims.enter_context(socket.socket(socket.AF_UNIX))
     try:
-        claim.bind(f"\0sentrio-up:{port}")
+        claim.bind(f"\0{_CLAIM_PREFIX}{port}")
     except OSError:
         return False
     return True
@@ -107,10 +108,16 @@ def _describe(host: str, ports: Sequence[int], port: int, option: str, user: str
 def find_ports(host: str, ports: Sequence[int], min_offset: int = PORT_STEP) -> int:
     """Return the first port of a free range shaped like ``ports``, or 0 if there is none.
 
-    The search starts ``min_offset`` ports above ``ports``.
+    The search starts ``min_offset`` ports above ``ports``. It skips the ports that another
+    `sentrio up` has claimed, even if its servers do not listen yet.
     """
+    names = {fields[-1] for fields in _read_table(Path("/proc/net/unix"))}
+
+    def is_usable(port: int) -> bool:
+        return f"@{_CLAIM_PREFIX}{port}" not in names and is_free(host, port)
+
     for shift in range(min_offset, MAX_PORT - max(ports) + 1, PORT_STEP):
-        if all(is_free(host, port + shift) for port in ports):
+        if all(is_usable(port + shift) for port in ports):
             return ports[0] + shift
     return 0
 
@@ -139,5 +146,7 @@ def find_listener(port: int) -> str:
 def _read_table(path: Path) -> list[list[str]]:
     """Return the fields of all lines but the header."""
     with contextlib.suppress(OSError):
-        return [line.split() for line in path.read_text().splitlines()[1:]]
+        # The name of a Unix socket may contain any bytes, including line breaks.
+        lines = path.read_text(errors="replace").splitlines()[1:]
+        return [fields for line in lines if (fields := line.split())]
     return []

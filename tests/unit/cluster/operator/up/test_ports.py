@@ -61,6 +61,13 @@ def test_ports_are_claimed_before_anything_listens(ports: list[int]) -> None:
         pass
 
 
+@linux
+def test_claimed_ports_are_not_chosen(ports: list[int]) -> None:
+    assert find_ports(HOST, ports, min_offset=0) == ports[0]
+    with claim_ports(HOST, ports[1:]):
+        assert find_ports(HOST, ports, min_offset=0) > ports[0]
+
+
 def test_a_port_whose_last_connection_has_just_closed_is_free(ports: list[int]) -> None:
     with socket.socket() as listener:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
