@@ -70,6 +70,7 @@ from sentrio.node.persistence.lineage import Position
 from sentrio.node.persistence.loading import Loading
 from sentrio.node.persistence.mass_insertion import MassInsertion
 from sentrio.node.persistence.misconf import reject_writes
+from sentrio.node.persistence.progress import SaveProgress
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.server.barriers import BARRIER_AOF, BARRIER_DEBUG_SLEEP
 from sentrio.node.server.server import LoadFailed, ShutdownRequest, ShutdownTooEarly
@@ -626,8 +627,9 @@ class AppendOnlyFile(Component):
     def _run_in_child(self) -> None:
         """Write the AOF's new base file. Runs in the forked child."""
         name = self._temporary_base(os.getpid())
+        progress = SaveProgress(self._server, self._child)
         if not self._write_base(
-            self.directory.path_in_parent(name), self._snapshot_base, self._child.report
+            self.directory.path_in_parent(name), self._snapshot_base, progress.report
         ):
             raise OSError
         self._log.notice(f"Successfully created the temporary AOF base file {name}")

@@ -10,7 +10,7 @@ import socket
 import pytest
 
 from sentrio.node.system.bug_log import BUG_LOG_VARIABLE
-from sentrio.testing import ServerProcess, wait_until
+from sentrio.testing import ServerProcess, scale_timeout, wait_until
 from sentrio.testing.process import STOP_TIMEOUT
 from tests.conftest import StartServer
 from tests.support.clients.wire import OK, Client, Closed, Error, info
@@ -147,7 +147,7 @@ def test_signals(start_node: StartServer, number: signal.Signals) -> None:
 @pytest.mark.long
 def test_a_signal_while_the_first_log_is_written(start_node: StartServer) -> None:
     """Redis ignores it, and a replica that has just been synchronized would have to be killed."""
-    server = start_node("--rdb-key-save-delay", "500000")
+    server = start_node("--rdb-key-save-delay", str(round(scale_timeout(2_000_000))))
     with Client(server) as client:
         assert client("SET", "key", "value") == OK
         assert client("CONFIG", "SET", "appendonly", "yes") == OK
