@@ -28,6 +28,7 @@ _SHORTHANDS: Final = {
     "%R": "%H:%M",
     "%e": "%d",
 }
+_WITH_YEAR: Final = frozenset({"%Y", "%y", "%G", "%c", "%x"})
 
 
 def _make_kernel(part: Callable[[_Times], NDArray[Any]]) -> Callable[[Floats], Floats]:
@@ -109,7 +110,10 @@ def parse_time(text: Value, pattern: Value) -> Value:
     """Parse a time like strptime. As in Redis, an offset from UTC has no effect."""
     text, pattern = require_string("parsetime", text), require_string("parsetime", pattern)
     try:
-        expanded = _expand(pattern, _SHORTHANDS)
-        return datetime.strptime(text.decode(), expanded).replace(tzinfo=UTC).timestamp()
+        date, expanded = text.decode(), _expand(pattern, _SHORTHANDS)
+        if _WITH_YEAR.isdisjoint(_DIRECTIVE.findall(expanded)):
+            # Python 3.13 has deprecated the default year for a format that has a day.
+            date, expanded = f"1900|{date}", f"%Y|{expanded}"
+        return datetime.strptime(date, expanded).replace(tzinfo=UTC).timestamp()
     except (ValueError, re.error):
         return None

@@ -44,6 +44,7 @@ VALUES = {
     "split('a, b;;c', ',;')": (b"a", b"b", b"c"),
     "timefmt(@t)": b"2018-01-31T16:45:44Z",
     "parsetime(timefmt(@t), '%FT%TZ') - @t": 0,
+    "timefmt(parsetime('31 01', '%d %m'))": b"1900-01-31T00:00:00Z",
     "timefmt(month(@t))": b"2018-01-01T00:00:00Z",
     "minute(@t) - hour(@t)": 45 * 60,
     "format('%s %s %s', dayofweek(@t), dayofyear(@t), monthofyear(@t))": b"3 30 0",
