@@ -150,6 +150,7 @@ def test_the_copy_of_a_temporary_index_lives_as_long_as_the_original(
 
 
 @pytest.mark.long
+@needs_phonetics
 def test_a_scan_rebuilds_indexes_from_replies_and_names_what_they_lack(
     target: Cluster, start_node: StartServer, tmp_path: Path
 ) -> None:

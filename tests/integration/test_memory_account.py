@@ -78,7 +78,7 @@ def small_collections() -> Requests:
 
 def tiny_collections() -> Requests:
     """Collections with one element each, to include the overhead of the collections."""
-    for n in range(20_000):
+    for n in range(100_000):
         yield [b"HSET", b"hash:%d" % n, b"f", b"%d" % n]
         yield [b"SADD", b"set:%d" % n, b"%d" % n]
         yield [b"RPUSH", b"list:%d" % n, b"%d" % n]

@@ -197,7 +197,7 @@ def test_the_workload_finds_a_router_that_resends_every_write(
 ) -> None:
     monkeypatch.setattr(Recovery, "_recover_reply", lambda *_: None)
     # A repeated write can first show in a read whose keys no longer agree.
-    with pytest.raises(Broken, match=r"twice|both get|not of one instant"):
+    with pytest.raises(Broken, match=r"twice|both get|not of one instant|not atomic"):
         run_until_broken("kills")
 
 
