@@ -28,7 +28,9 @@ _SHORTHANDS: Final = {
     "%R": "%H:%M",
     "%e": "%d",
 }
-_WITH_YEAR: Final = frozenset({"%Y", "%y", "%G", "%c", "%x"})
+# The letter of a directive, after the flags, width and modifier that newer Pythons accept.
+_CONVERSION: Final = re.compile(r"%[-_^#\d]*[EO]?(.)")
+_WITH_YEAR: Final = frozenset("YyGcx")
 
 
 def _make_kernel(part: Callable[[_Times], NDArray[Any]]) -> Callable[[Floats], Floats]:
@@ -111,7 +113,7 @@ def parse_time(text: Value, pattern: Value) -> Value:
     text, pattern = require_string("parsetime", text), require_string("parsetime", pattern)
     try:
         date, expanded = text.decode(), _expand(pattern, _SHORTHANDS)
-        if _WITH_YEAR.isdisjoint(_DIRECTIVE.findall(expanded)):
+        if _WITH_YEAR.isdisjoint(_CONVERSION.findall(expanded)):
             # Python 3.13 has deprecated the default year for a format that has a day.
             date, expanded = f"1900|{date}", f"%Y|{expanded}"
         return datetime.strptime(date, expanded).replace(tzinfo=UTC).timestamp()
