@@ -476,31 +476,38 @@ def test_the_playground_outlasts_its_faults(tmp_path: Path) -> None:
         visitor.wait_for("/playground", f"{router} router up")
         visitor.confirm(f"/confirm/restart?server={node}")
         visitor.wait_for("/playground", f"Restarting {node} done")
-        visitor.confirm(f"/confirm/kill?server={node}")
-        visitor.wait_for("/", f"{node} master killed")
-        visitor.confirm(f"/confirm/kill?server={router}")
-        visitor.wait_for("/", f"{router} router down")
+        for address, state in ((router, "router down"), (node, "master killed")):
+            visitor.wait_for(f"/confirm/kill?server={address}", f"Kill {address}?")
+            visitor.confirm(f"/confirm/kill?server={address}")
+            visitor.wait_for("/", f"{address} {state}")
         for address in (node, router):
             visitor.post(f"/playground/start?server={address}")
         visitor.wait_for("/", "All keys are served")
         visitor.wait_for("/", f"{router} router up")
 
 
-def test_a_revoked_right_does_not_return_while_no_node_answers(tmp_path: Path) -> None:
+def test_a_revoked_right_stays_revoked_while_a_node_is_silent(tmp_path: Path) -> None:
+    """An earlier answer suffices only to end a fault, and only until a node denies the right."""
     words = ["--shards=1", "--replicas=0", f"--port={free_port_range(3)}"]
     with running_up(tmp_path, *words) as up, Visitor(up["console"]) as visitor:
-        node, router = up["nodes"][0], up["router"]["address"]
-        action = f"/confirm/kill?server={router}"
-        visitor.wait_for(action, f"Kill {router}?")
+        pid, router = up["nodes"][0]["process_id"], up["router"]["address"]
+        kill, resume = f"/confirm/kill?server={router}", f"/playground/resume?server={router}"
+
+        def list_refusals() -> list[bool]:
+            # `sentrio up` would end if its last node were killed from outside.
+            os.kill(pid, signal.SIGSTOP)
+            try:
+                pages = visitor.read(kill), extract_text(visitor.post(resume))
+            finally:
+                os.kill(pid, signal.SIGCONT)
+            return ["cannot look up your rights" in page for page in pages]
+
+        visitor.wait_for(kill, f"Kill {router}?")
         visitor.wait_for("/", "All keys are served")
         assert "OK" in visitor.run("ACL SETUSER default -shutdown", target=router)[0]
-        visitor.wait_for(action, "needs the right to run SHUTDOWN")
-        # `sentrio up` would end if its last node were killed from outside.
-        os.kill(node["process_id"], signal.SIGSTOP)
-        try:
-            visitor.wait_for(action, "cannot look up your rights. Start a node")
-        finally:
-            os.kill(node["process_id"], signal.SIGCONT)
+        assert list_refusals() == [True, False]
+        visitor.wait_for(kill, "needs the right to run SHUTDOWN")
+        assert list_refusals() == [True, True]
 
 
 def test_restarting_the_router_fails_no_order(tmp_path: Path) -> None:

@@ -91,15 +91,17 @@ class Account:
             raise reply
         return reply
 
-    async def require_right(self, *words: str, master: Address | None = None) -> None:
+    async def require_right(
+        self, *words: str, master: Address | None = None, is_harmless: bool = False
+    ) -> None:
         """Raise Refused unless the user's ACL allows the command ``words``.
 
         Use this for actions that no node would check against the user's rights. Sentinels may
         monitor unrelated masters, each with its own users. If ``master`` is given, the user is
         therefore checked on that master or one of its replicas.
 
-        If no node answers, the last answer holds. Otherwise a user who has killed the last node in
-        the playground could not start it again. Raises Failed if there is no such answer.
+        Raises Failed if the node does not answer, unless the action ``is_harmless`` and the last
+        answer allowed the command. A user who has killed the last node can thus start it again.
         """
         if self.credentials == self._settings.credentials:
             return
@@ -109,10 +111,10 @@ class Account:
             self._granted.discard((words, master))
             raise
         except (Failed, Unreachable):
-            if (words, master) not in self._granted:
+            if not (is_harmless and (words, master) in self._granted):
                 raise Failed(
-                    "No node answers, so the console cannot look up your rights. Start a node, and "
-                    "try again."
+                    "The console cannot look up your rights, because a node does not answer. Start "
+                    "or resume the nodes, and try again."
                 ) from None
         else:
             self._granted.add((words, master))

@@ -85,7 +85,7 @@ async def perform(visit: Visit) -> Response:
     """Carry out a harmless :class:`Playground` action, such as ending a fault, without asking."""
     name = visit.request.path_params["action"]
     visit.require_changes_allowed()
-    playground = await within_timeout(_enter_playground(visit))
+    playground = await within_timeout(_enter_playground(visit, is_harmless=True))
     if name == "start-shop":
         await playground.open_shop(visit.account.pool)
     elif name == "stop-shop":
@@ -194,14 +194,14 @@ def _get_playground(visit: Visit) -> Playground:
     return visit.console.playground
 
 
-async def _enter_playground(visit: Visit) -> Playground:
+async def _enter_playground(visit: Visit, *, is_harmless: bool = False) -> Playground:
     """Return the :class:`Playground`, which injects faults into the servers.
 
     Raises Refused unless the user has the right to run SHUTDOWN. A user with that right could stop
     the servers anyway.
     """
     playground = _get_playground(visit)
-    await visit.account.require_right("SHUTDOWN")
+    await visit.account.require_right("SHUTDOWN", is_harmless=is_harmless)
     return playground
 
 
