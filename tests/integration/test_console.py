@@ -526,13 +526,19 @@ def test_restarting_the_router_fails_no_order(tmp_path: Path) -> None:
             found = re.search(r"Acknowledged ([\d,]+)", visitor.read("/playground"))
             return int(found[1].replace(",", "")) if found else 0
 
-        visitor.wait_for("/playground", f"{router} router up")
-        # Close the console's pooled connections, as a restart would. Actions must still work.
-        with redis.Redis(port=up["nodes"][0]["port"]) as node:
-            node.client_kill_filter(_type="normal")
+        def close_pooled_connection() -> bool:
+            """Spare the polls, since a failed poll makes the node look silent for a moment."""
+            visitor.wait_for(restart, f"Restart {router}?")
+            with redis.Redis(port=up["nodes"][0]["port"]) as node:
+                pooled = [each["id"] for each in node.client_list() if each["cmd"] == "acl|dryrun"]
+                return bool(sum(node.client_kill_filter(_id=number) for number in pooled))
+
+        # A node's restart would close the connection too. Actions must still work.
+        restart = f"/confirm/restart?server={router}"
+        wait_until(close_pooled_connection, "the connection that looks up rights")
         assert visitor.post("/playground/start-shop").status_code < 400
         wait_until(count_orders, "the first orders")
-        visitor.confirm(f"/confirm/restart?server={router}")
+        assert f"Restarting {router}" in visitor.confirm(restart)
         visitor.wait_for("/playground", f"Restarting {router} done")
         wait_until(lambda: not is_running(old_pid), "the end of the old router", 60)
         count = count_orders()
