@@ -21,6 +21,7 @@ from typing import Final
 import click
 
 from sentrio import command_line
+from sentrio.cluster.operator.cli.options import DEFAULT_FOLDER
 from sentrio.help import CliCommand
 from sentrio.testing import scale_timeout
 from tests.support.checkout.installation import ROOT
@@ -198,7 +199,8 @@ def run_in_sandbox(
     results.mkdir(parents=True)
     work.mkdir()
     for path in ROOT.iterdir():
-        if not path.name.startswith("."):
+        # The steps must not reach the cluster that a developer has started in the checkout.
+        if not path.name.startswith(".") and path.name != DEFAULT_FOLDER.name:
             (work / path.name).symlink_to(path)
     script = [f"RESULTS={shlex.quote(str(results))}", f". {shlex.quote(str(PRELUDE))}"]
     for number, step in enumerate(steps):
