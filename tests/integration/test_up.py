@@ -524,6 +524,8 @@ def test_up_starts_a_router_on_a_free_port(tmp_path: Path) -> None:
     """At 6379, or at the next free port, as here: another program uses the first one."""
     folder = tmp_path / "cluster"
     with socket.socket() as other:
+        # An earlier test's connections may still be in TIME_WAIT, which the router would ignore.
+        other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         with suppress(OSError):  # in use already
             other.bind(("127.0.0.1", 6379))
             other.listen()
@@ -565,6 +567,15 @@ def test_only_one_of_two_concurrent_ups_gets_the_ports(tmp_path: Path) -> None:
         assert "is in use by" in refused.output
         runs.wait_for("Connect with")
         assert runs.end() == 0
+
+
+def test_a_new_folder_can_take_other_ports_after_a_refusal(tmp_path: Path) -> None:
+    port, folder = free_port_range(2), tmp_path / "cluster"
+    with socket.create_server(("127.0.0.1", port)), up(port, folder, *SMALL) as refused:
+        assert refused.process.wait(scale_timeout(LIMIT)) == 4
+        assert "Try --port" in refused.output
+    with up(free_port_range(2), folder, *SMALL) as running:
+        running.wait_for("Connect with")
 
 
 @contextmanager

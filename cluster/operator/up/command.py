@@ -300,7 +300,7 @@ def up(
             )
         except FolderInUse:
             size = read_size(folder)
-            if "shards" in given and (given["shards"] != size["shards"] or RESIZING in size):
+            if "shards" in given and (given["shards"] != size.get("shards") or RESIZING in size):
                 show(trio.run(resize_running, folder, given, log))
                 return
             if not wait and not is_json:

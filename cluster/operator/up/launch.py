@@ -24,10 +24,17 @@ import trio
 from sentrio.cluster.operator.model.errors import EXIT_DONE, EXIT_PROBLEMS, get_exit_code
 from sentrio.cluster.operator.model.local import certificates
 from sentrio.cluster.operator.model.local.control import ControlServer, listen, remove, wrap
-from sentrio.cluster.operator.model.local.folder import UP_LOG_NAME, claim_folder, node_home
+from sentrio.cluster.operator.model.local.folder import (
+    UP_LOG_NAME,
+    claim_folder,
+    node_home,
+    read_size,
+    write_size,
+)
 from sentrio.cluster.operator.model.local.plan import (
     ANY_PORT,
     CONSOLE_PORT,
+    FIRST_PORT,
     ROUTER_PORT,
     ClusterPlan,
 )
@@ -37,7 +44,12 @@ from sentrio.cluster.operator.model.local.saved_options import (
     write_options,
 )
 from sentrio.cluster.operator.model.renewal import FOLLOW_VARIABLE
-from sentrio.cluster.operator.up.ports import claim_next_port, claim_ports, describe_conflict
+from sentrio.cluster.operator.up.ports import (
+    claim_next_port,
+    claim_next_range,
+    claim_ports,
+    describe_conflict,
+)
 from sentrio.cluster.operator.up.requests import FOLLOWING_REQUESTS, ControlHandlers
 from sentrio.cluster.operator.up.secret import add_cluster_secret
 from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
@@ -68,9 +80,17 @@ def launch(
         claims.enter_context(claim_folder(folder, plan))
         check_protections(folder, plan, unset)
         check_sentinels(folder, plan)
-        claims.enter_context(claim_ports(LOOPBACK, plan.ports))
+        if plan.port:
+            claims.enter_context(claim_ports(LOOPBACK, plan.ports))
         claims.enter_context(claim_ports(LOOPBACK, plan.metrics_ports, "--metrics-port"))
         plan = _claim_optional_ports(claims, plan)
+        if not plan.port:
+            # This range is chosen last, so that it avoids the ports that the options name.
+            lowest = replace(plan, port=FIRST_PORT).ports
+            plan = replace(plan, port=claims.enter_context(claim_next_range(LOOPBACK, lowest)))
+        # A new folder is tied to its ports only now, so that a refused start can try other ports.
+        if not read_size(folder):
+            write_size(folder, plan)
         listener = claims.enter_context(listen(folder))
         plan = add_cluster_secret(plan, folder)
         if plan.tls:

@@ -25,7 +25,6 @@ from sentrio.cluster.operator.model.local.plan import (
     ClusterPlan,
     find_directive,
 )
-from sentrio.cluster.operator.up.ports import find_ports
 from sentrio.cluster.operator.up.sentinels import read_directive
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.config import Config, ConfigFileError, make_config
@@ -128,7 +127,7 @@ def make_plan(
     """Return the plan of the cluster to start.
 
     An existing cluster in the folder keeps its size and its ports, unless options override them.
-    Raises UsageError, Refused.
+    For a new cluster with `--port auto`, the plan's port is 0. Raises UsageError, Refused.
     """
     size = read_size(folder)
     kept = {name: value for name, value in size.items() if name in options and name not in given}
@@ -145,12 +144,9 @@ def make_plan(
         raise click.UsageError("--user needs a password. Set SENTRIO_AUTH, or use --password.")
     if "secret" in given and plan.password != plan.secret:
         raise click.UsageError("--password and --requirepass differ. Use one of them.")
-    if not plan.port:
-        plan = replace(plan, port=FIRST_PORT)
-        plan = replace(plan, port=find_ports(LOOPBACK, plan.ports, min_offset=0) or FIRST_PORT)
     if plan.metrics_port and plan.router:
         plan = replace(plan, router_metrics_port=plan.metrics_port + plan.nodes)
-    check_size(plan)
+    check_size(replace(plan, port=plan.port or FIRST_PORT))
     return plan
 
 

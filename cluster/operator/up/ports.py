@@ -22,7 +22,6 @@ PORT_STEP: Final = 100
 """The step between the port ranges that are tried when looking for a free one."""
 CONNECT_TIMEOUT_SECONDS: Final = 0.5
 _LISTENING: Final = "0A"
-_CLAIM_PREFIX: Final = "sentrio-up:"
 
 
 @contextlib.contextmanager
@@ -52,6 +51,20 @@ def claim_next_port(host: str, port: int) -> Iterator[int]:
     raise Refused(f"No port from {port} on is free.")
 
 
+@contextlib.contextmanager
+def claim_next_range(host: str, ports: Sequence[int], min_offset: int = 0) -> Iterator[int]:
+    """Claim the lowest free range that is shaped like ``ports``, and yield its first port.
+
+    The search starts ``min_offset`` ports above ``ports``. Raises Refused if no range is free.
+    """
+    for shift in range(min_offset, MAX_PORT - max(ports) + 1, PORT_STEP):
+        with contextlib.ExitStack() as claims:
+            if all(_claim(claims, port + shift) and is_free(host, port + shift) for port in ports):
+                yield ports[0] + shift
+                return
+    raise Refused(f"No range of ports from {ports[0]} on is free. Choose a lower one with --port.")
+
+
 def _is_served(host: str, port: int) -> bool:
     """Return whether a port that can be bound still leads clients to another program.
 
@@ -78,7 +91,7 @@ def _claim(claims: contextlib.ExitStack, port: int) -> bool:
         return True
     claim = claims.enter_context(socket.socket(socket.AF_UNIX))
     try:
-        claim.bind(f"\0{_CLAIM_PREFIX}{port}")
+        claim.bind(f"\0sentrio-up:{port}")
     except OSError:
         return False
     return True
@@ -105,20 +118,10 @@ def _describe(host: str, ports: Sequence[int], port: int, option: str, user: str
     return f"{text} {f'Try {option} {first}' if first else f'Choose other ports with {option}'}."
 
 
-def find_ports(host: str, ports: Sequence[int], min_offset: int = PORT_STEP) -> int:
-    """Return the first port of a free range shaped like ``ports``, or 0 if there is none.
-
-    The search starts ``min_offset`` ports above ``ports``. It skips the ports that another
-    `sentrio up` has claimed, even if its servers do not listen yet.
-    """
-    names = {fields[-1] for fields in _read_table(Path("/proc/net/unix"))}
-
-    def is_usable(port: int) -> bool:
-        return f"@{_CLAIM_PREFIX}{port}" not in names and is_free(host, port)
-
-    for shift in range(min_offset, MAX_PORT - max(ports) + 1, PORT_STEP):
-        if all(is_usable(port + shift) for port in ports):
-            return ports[0] + shift
+def find_ports(host: str, ports: Sequence[int]) -> int:
+    """Return the first port of a free range like ``ports`` and above it, or 0 if there is none."""
+    with contextlib.suppress(Refused), claim_next_range(host, ports, PORT_STEP) as first:
+        return first
     return 0
 
 
@@ -146,7 +149,5 @@ def find_listener(port: int) -> str:
 def _read_table(path: Path) -> list[list[str]]:
     """Return the fields of all lines but the header."""
     with contextlib.suppress(OSError):
-        # The name of a Unix socket may contain any bytes, including line breaks.
-        lines = path.read_text(errors="replace").splitlines()[1:]
-        return [fields for line in lines if (fields := line.split())]
+        return [line.split() for line in path.read_text().splitlines()[1:]]
     return []

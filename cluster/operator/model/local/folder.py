@@ -133,9 +133,7 @@ def claim_folder(folder: Path, plan: ClusterPlan) -> Iterator[None]:
         if not ignored.exists():
             replace_file(str(ignored), b"*\n")
         found = read_size(folder)
-        if not found:
-            write_size(folder, plan)
-        elif (found["replicas"], found["port"]) != (plan.replicas, plan.port):
+        if found and (found["replicas"], found["port"]) != (plan.replicas, plan.port):
             raise Refused(
                 f"{folder} has a cluster with other options. Resume it with --replicas "
                 f"{found['replicas']} --port {found['port']}, or use another folder with --dir."

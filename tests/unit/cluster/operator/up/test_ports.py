@@ -10,7 +10,14 @@ from collections.abc import Iterator
 import pytest
 
 from sentrio.cluster.operator.model.errors import Refused
-from sentrio.cluster.operator.up.ports import claim_ports, find_listener, find_ports, is_free
+from sentrio.cluster.operator.up.ports import (
+    claim_next_range,
+    claim_ports,
+    find_listener,
+    find_ports,
+    is_free,
+)
+from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.testing import free_port_range
 
 HOST = "127.0.0.1"
@@ -62,10 +69,20 @@ def test_ports_are_claimed_before_anything_listens(ports: list[int]) -> None:
 
 
 @linux
-def test_claimed_ports_are_not_chosen(ports: list[int]) -> None:
-    assert find_ports(HOST, ports, min_offset=0) == ports[0]
-    with claim_ports(HOST, ports[1:]):
-        assert find_ports(HOST, ports, min_offset=0) > ports[0]
+def test_a_range_is_claimed_as_it_is_chosen(ports: list[int]) -> None:
+    with claim_next_range(HOST, ports) as first, claim_next_range(HOST, ports) as second:
+        assert ports[0] == first < second
+
+
+@linux
+def test_a_rejected_range_is_released(ports: list[int], taken: int) -> None:
+    with claim_next_range(HOST, ports) as first, claim_ports(HOST, ports[:1]):
+        assert first > taken
+
+
+def test_the_search_ends_at_the_last_port(taken: int) -> None:
+    with pytest.raises(Refused, match=rf"^No range of ports from {taken} on is free"):
+        claim_next_range(HOST, [taken, MAX_PORT]).__enter__()
 
 
 def test_a_port_whose_last_connection_has_just_closed_is_free(ports: list[int]) -> None:
