@@ -31,6 +31,7 @@ from sentrio.testing import (
     wait_until,
 )
 from tests.conftest import require_newest, require_oracle, require_valkey
+from tests.support.clients.wire import Client
 from tests.support.machines.hosts import Network, find_obstacle
 from tests.support.operator.consoles import Visitor, extract_text, running_console, running_up
 
@@ -445,11 +446,12 @@ def test_users_log_in_and_have_their_own_rights() -> None:
 @pytest.mark.long
 def test_failover_checks_the_users_rights_on_the_affected_master() -> None:
     create = partial(Sentinels, replicas=1, password=PASSWORD)
-    with create() as group, create() as other:
+    # The console follows the first sentinel that it hears, so each master gets only one group.
+    with create() as group, create(sentinels=0) as other:
         sentinel = group.sentinels[0]
-        sentinel.call("SENTINEL", "MONITOR", "other", *other.master.address, 2)
+        sentinel.call("SENTINEL", "MONITOR", "other", *other.nodes[0].address, 2)
         sentinel.call("SENTINEL", "SET", "other", "auth-pass", PASSWORD)
-        first, second = sorted((group, other), key=lambda each: each.master.port)
+        first, second = sorted((group, other), key=lambda each: each.nodes[0].port)
         for node in first.nodes:
             node.call("ACL", "SETUSER", "clerk", "on", ">pen", "+@all")
         for node in second.nodes:
@@ -459,7 +461,7 @@ def test_failover_checks_the_users_rights_on_the_affected_master() -> None:
             Visitor(url) as clerk,
         ):
             wait_until(lambda: "Log out" in clerk.log_in("clerk", "pen"), "the first survey")
-            action = f"/confirm/failover?server={second.master.endpoint}"
+            action = f"/confirm/failover?server={second.nodes[0].endpoint}"
             clerk.wait_for(action, "The sentinels choose")
             clerk.confirm(action)
             clerk.wait_for("/actions", "clerk needs the right to run FAILOVER")
@@ -484,6 +486,33 @@ def test_the_playground_outlasts_its_faults(tmp_path: Path) -> None:
             visitor.post(f"/playground/start?server={address}")
         visitor.wait_for("/", "All keys are served")
         visitor.wait_for("/", f"{router} router up")
+
+
+def test_the_playground_starts_the_sentinel_that_a_node_waits_for(tmp_path: Path) -> None:
+    words = ["--shards=1", "--replicas=0", "--sentinels=1", f"--port={free_port_range(3)}"]
+    with running_up(tmp_path, *words) as up, Visitor(up["console"]) as visitor:
+        node, sentinel = up["nodes"][0]["address"], up["sentinels"][0]["address"]
+        for address in (sentinel, node):
+            visitor.wait_for(f"/confirm/kill?server={address}", f"Kill {address}?")
+            visitor.confirm(f"/confirm/kill?server={address}")
+        visitor.wait_for("/", f"{node} master killed")
+        visitor.post(f"/playground/start?server={node}")
+        visitor.wait_for("/", f"{node} refuses requests")
+        assert visitor.post(f"/playground/start?server={sentinel}").status_code < 400
+        visitor.wait_for("/", "All keys are served")
+
+
+def test_a_long_script_revokes_no_right(tmp_path: Path) -> None:
+    words = ["--shards=1", "--replicas=0", f"--port={free_port_range(3)}"]
+    with running_up(tmp_path, *words, "--busy-reply-threshold", "1") as up:
+        address, router = ("127.0.0.1", up["nodes"][0]["port"]), up["router"]["address"]
+        with Visitor(up["console"]) as visitor, Client(address) as busy, Client(address) as other:
+            visitor.wait_for(f"/confirm/kill?server={router}", f"Kill {router}?")
+            busy.send("EVAL", "while true do end", 0)
+            wait_until(lambda: "BUSY" in str(other("GET", "key")), "the script")
+            page = extract_text(visitor.post(f"/playground/resume?server={router}"))
+            other("SCRIPT", "KILL")
+        assert "cannot look up your rights" not in page
 
 
 def test_a_revoked_right_stays_revoked_while_a_node_is_silent(tmp_path: Path) -> None:
@@ -536,6 +565,8 @@ def test_restarting_the_router_fails_no_order(tmp_path: Path) -> None:
         # A node's restart would close the connection too. Actions must still work.
         restart = f"/confirm/restart?server={router}"
         wait_until(close_pooled_connection, "the connection that looks up rights")
+        # A harmless action would hide a failed lookup, because the earlier answer suffices for it.
+        assert f"Restart {router}?" in visitor.read(restart)
         assert visitor.post("/playground/start-shop").status_code < 400
         wait_until(count_orders, "the first orders")
         assert f"Restarting {router}" in visitor.confirm(restart)

@@ -60,7 +60,7 @@ class Account:
         self.verified_at = -math.inf
         self._settings = settings
         self._observer = observer
-        # The commands that the user was allowed when a node last answered, each with its `master`.
+        # The pairs of a command and a master that `require_right` has last seen allowed.
         self._granted: set[tuple[tuple[str, ...], Address | None]] = set()
         self.pool = NodePool(
             settings.network,
@@ -100,7 +100,7 @@ class Account:
         monitor unrelated masters, each with its own users. If ``master`` is given, the user is
         therefore checked on that master or one of its replicas.
 
-        Raises Failed if the node does not answer, unless the action ``is_harmless`` and the last
+        Raises Failed if the node cannot tell, unless the action ``is_harmless`` and the last
         answer allowed the command. A user who has killed the last node can thus start it again.
         """
         if self.credentials == self._settings.credentials:
@@ -113,21 +113,25 @@ class Account:
         except (Failed, Unreachable):
             if not (is_harmless and (words, master) in self._granted):
                 raise Failed(
-                    "The console cannot look up your rights, because a node does not answer. Start "
-                    "or resume the nodes, and try again."
+                    "The console cannot look up your rights, because a node is down or not ready. "
+                    "Start or resume the servers, and try again."
                 ) from None
         else:
             self._granted.add((words, master))
 
     async def _check_right(self, words: Sequence[str], master: Address | None) -> None:
-        """Ask a node about a right. Raises Refused, or Failed or Unreachable if none answers."""
+        """Ask a node about a right. Raises Refused, or Failed or Unreachable if none can tell."""
         node = find_working_node(self._observer, master)
         (login,) = await _try_password(self._settings, node, self.name, self.credentials.password)
         if isinstance(login, ErrorReply):
+            if login.code != "WRONGPASS":
+                raise Failed(login.text)
             raise Refused(f"For {node}, the user name or the password is wrong.")
         try:
             verdict = await self._observer.call(node, "ACL", "DRYRUN", self.name, *words)
         except ErrorReply as error:
+            if error.code == "BUSY":
+                raise Failed(error.text) from None
             raise Refused(f"The console cannot look up your rights: {error.text}") from None
         if verdict != b"OK":
             raise Refused(f"The user {self.name} needs the right to run {' '.join(words)}.")
