@@ -114,7 +114,7 @@ def parse_time(text: Value, pattern: Value) -> Value:
     try:
         date, expanded = text.decode(), _expand(pattern, _SHORTHANDS)
         if _WITH_YEAR.isdisjoint(_CONVERSION.findall(expanded)):
-            # Python 3.13 has deprecated the default year for a format that has a day.
+            # Since Python 3.13, parsing a day without a year is deprecated, so supply 1900.
             date, expanded = f"1900|{date}", f"%Y|{expanded}"
         return datetime.strptime(date, expanded).replace(tzinfo=UTC).timestamp()
     except (ValueError, re.error):

@@ -81,6 +81,7 @@ def evaluate(text: str) -> Value:
     return evaluate_rows(text, [ROW])[0]
 
 
+@pytest.mark.filterwarnings("error::DeprecationWarning")
 @pytest.mark.parametrize("text", VALUES)
 def test_values(text: str) -> None:
     assert evaluate(text) == VALUES[text]
