@@ -74,13 +74,14 @@ def describe_sizing(growth: Result) -> Iterator[Block]:
     yield f"""
         A factor of {_find_sharing_factor(growth):.2f} in the growth of {ratio(whole[COST])} comes
         from sharing the cores. The last column is for {SIZED_RATE:,} requests per second, with and
-        without that factor. **Buy cores for its higher figure:** the growth with own cores is
+        without that factor. **Plan with that column's higher figure:** the growth with own cores is
         inferred at a low rate per shard, and [understates the
         router's](../reference/measurements.md#mixed-traffic)."""
     yield f"""
         The estimate assumes that each doubling of the shards multiplies the cost by the same
         amount. For N shards, the growth is therefore raised to the power of log(N/{BASE_SHARDS}) /
-        log({shards}/{BASE_SHARDS}). That is {_find_exponent(growth):.2f} for {SIZED_SHARDS}."""
+        log({shards}/{BASE_SHARDS}). For {SIZED_SHARDS} shards, that exponent is
+        {_find_exponent(growth):.2f}."""
     low, high = (
         math.ceil(HEADROOM * cores / SIZED_HOSTS) + SPARE_CORES_PER_HOST
         for cores in _estimate_cores(growth, COST)
@@ -88,7 +89,7 @@ def describe_sizing(growth: Result) -> Iterator[Block]:
     yield f"""
         Provide twice the cores that the requests keep busy, for peaks and for the loss of a host.
         Add two per host for snapshots, a sentinel and the system. On {SIZED_HOSTS} hosts, that
-        makes **{low} to {high} such cores per host.**"""
+        makes **{low} to {high} cores per host,** if they are as fast as ours."""
     most, least = (
         round(SIZED_RATE * SIZED_SHARDS / cores, -3)
         for cores in _estimate_cores(growth, ROLES["Masters"])
