@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import statistics
 import sys
 
+import psutil
 import pytest
 
 from bench.fragmentation import (
@@ -20,6 +20,8 @@ from sentrio.node.system.heap import CAN_MOVE
 from sentrio.testing import wait_until
 from tests.plugins.suites import long
 from tests.support.clients.wire import OK, Client
+from tests.support.deployments.forks import list_forks
+from tests.support.deployments.replicas import stopped
 from tests.support.deployments.servers import node_command
 
 pytestmark = pytest.mark.skipif(
@@ -43,6 +45,27 @@ def wait_for_memory(observed: ObservedServer) -> None:
         return observed.measure() < observed.read("used_memory") * MAX_RESIDENT_RATIO + SLACK_BYTES
 
     wait_until(is_back, "the memory has come back", timeout=30)
+
+
+def measure_copied_by_child(observed: ObservedServer) -> int:
+    """Return the bytes that a snapshot copies while the server itself is stopped.
+
+    The server's own ticks and replies copy about a megabyte, but only if the child is still running
+    then. The server can also get a tick in before it stops, so the least of three snapshots counts.
+    """
+
+    def has_child_exited() -> bool:
+        forks = list_forks(observed.server.pid)
+        return all(fork.status() == psutil.STATUS_ZOMBIE for fork in forks)
+
+    copied = []
+    for _ in range(3):
+        observed.client("BGSAVE")
+        with stopped(observed.server):
+            wait_until(has_child_exited, "the child has exited")
+        wait_until(lambda: not observed.read("rdb_bgsave_in_progress"), "the snapshot is finished")
+        copied.append(observed.read("rdb_last_cow_size"))
+    return min(copied)
 
 
 @pytest.mark.long_except("strings of 4 kB")
@@ -95,13 +118,8 @@ def test_purge_defragments_but_not_during_a_script() -> None:
 def test_snapshot_causes_little_copy_on_write(shape: DataShape) -> None:
     """What a child needs for any data at all does not count, since these data are small."""
     with observe(node_command(), *shape.directives) as observed:
-
-        def measure_copied() -> int:
-            # Snapshots of the same data differ by a megabyte in what they copy.
-            return statistics.median_low(observed.save() for _ in range(5))
-
         count = observed.fill(shape, DATA_BYTES // 5)
-        used, copied = observed.read("used_memory"), measure_copied()
+        used, copied = observed.read("used_memory"), measure_copied_by_child(observed)
         observed.send(map(shape.add, range(count, 2 * count)))
         allowed = (observed.read("used_memory") - used) * MAX_COPIED_SHARE
-        assert measure_copied() - copied < allowed + MEGABYTE
+        assert measure_copied_by_child(observed) - copied < allowed + MEGABYTE / 2
