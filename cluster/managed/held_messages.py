@@ -62,7 +62,9 @@ class HeldMessages(Component):
         self._sync: SyncReplication = cluster.sync
         self._new: list[_Message] = []  # their commands may not be in the log yet
         self._held: deque[_Message] = deque()
-        self._size = 0  # of both, in bytes
+        # Each message can cost a packet for every node, so the batch's replies are sent first.
+        self._committed: deque[_Message] = deque()
+        self._size = 0  # of all three, in bytes
         self._dropped = 0
         server.loop.barriers.add(BARRIER_PUBLICATIONS, self._end_batch)
         self._sync.replies.on_release.append(self._release)
@@ -84,7 +86,7 @@ class HeldMessages(Component):
             self._loop.schedule_barriers()
 
     def _end_batch(self) -> None:
-        if not self._size:
+        if not self._new and not self._held:
             return
         replies = self._sync.replies
         if self._new and not self.engine.suspension.is_active:
@@ -105,11 +107,19 @@ class HeldMessages(Component):
                 if not in_sync.commit.covers(message.offset, message.time):
                     return
             self._held.popleft()
-            self._size -= message.size
             if is_current or message.term is NO_COMMIT:
-                self._send(message)
+                if not self._committed:
+                    self._loop.call_after_replies(self._send_committed)
+                self._committed.append(message)
             else:
+                self._size -= message.size
                 self._dropped += 1
+
+    def _send_committed(self) -> None:
+        while self._committed:
+            message = self._committed.popleft()
+            self._size -= message.size
+            self._send(message)
 
     def _send(self, message: _Message) -> None:
         cluster = self._cluster

@@ -182,6 +182,7 @@ class EventLoop(ConnectionOwner):
 
         # What runs once per batch, before its replies are sent.
         self.barriers = Barriers()
+        self._after_replies: list[Callable[[], None]] = []  # see `call_after_replies`
         # After the barriers, the confirmer decides whether replies that depend on the data may be
         # sent. Without one, they always may.
         self.confirmer: Confirmer | None = None
@@ -486,6 +487,8 @@ class EventLoop(ConnectionOwner):
             # Without replies to send, `flush` would skip this per-batch work.
             self.barriers.run()
         self.flush()
+        while self._after_replies:
+            self._after_replies.pop(0)()
         self._serving = False
         now_ns = engine.read_clock_ns()
         engine.times.batches.add(now_ns - began_ns, now_ns)
@@ -612,6 +615,11 @@ class EventLoop(ConnectionOwner):
         """Have the barriers run soon, for work that a timer or a task has done outside a batch."""
         if not self._serving:
             self.linger()
+
+    def call_after_replies(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` once, when this batch or else the next has sent its replies."""
+        self._after_replies.append(callback)
+        self.wake()
 
     def _receive(self, connection: Connection) -> None:
         parser = connection.parser

@@ -9,11 +9,13 @@ import trio
 from sentrio.cluster.protocol.interest.updates import LEASE_MS
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
+from tests.simulation.network import End
 from tests.simulation.routed import KEY, Scene, count_calls, play
 from tests.simulation.safety.faults import (
     LATENCY_SECONDS,
     HeldTraffic,
     attempt,
+    get_host,
     separate,
     stall_disks,
 )
@@ -138,6 +140,33 @@ def test_a_message_on_the_bus_waits_for_no_transaction_s_fsync() -> None:
             stream.release()
             with trio.fail_after(0.02):
                 assert (await subscriber.read())[-1] == b"prompt"
+
+    play(scenario)
+
+
+def test_the_reply_to_publish_leaves_before_the_packets_for_the_bus() -> None:
+    """After a quiet spell, a message costs a packet for each node, which would delay the reply."""
+    events: list[str] = []
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        node = scene.cluster.second[1]
+
+        def record(end: End, data: bytes) -> bool:
+            route = (end.host, end.peer.host)
+            if route == (scene.master.host, node.host) and b"lone" in data:
+                events.append("message")
+            elif end.host == scene.master.host and data.startswith(b":"):
+                events.append("reply")
+            return True
+
+        with scene.connect(scene.master) as publisher, scene.connect(node) as subscriber:
+            await subscriber.call("SUBSCRIBE", CHANNEL)
+            await publisher.call("PING")
+            get_host(scene.master).network.taps.append(record)
+            await publisher.call("PUBLISH", CHANNEL, "lone")
+            with trio.fail_after(0.02):
+                assert (await subscriber.read())[-1] == b"lone"
+            assert events == ["reply", "message"]
 
     play(scenario)
 
