@@ -31,7 +31,11 @@ from sentrio.cluster.operator.resharding.data_types import check_moves
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.mover import Mover, execute_moves
 from sentrio.cluster.operator.resharding.repair import Repair, plan_repairs, slots_to_examine
-from sentrio.cluster.operator.resharding.resolution import find_in_doubt, resolve_in_doubt
+from sentrio.cluster.operator.resharding.resolution import (
+    find_in_doubt,
+    resolve_in_doubt,
+    survey_again,
+)
 from sentrio.cluster.placement.balancing import Move
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Request, Word
@@ -48,9 +52,10 @@ async def fix(
 ) -> tuple[dict[str, Any], bool]:
     """Repair the cluster. Return the result for `--json`, and whether no error remains.
 
-    Raises Refused if masters with slots are unreachable, unless ``ignore_unreachable`` is set and
-    no running node has their keys. It must also be set to end the transactions that wait for slots
-    without a master.
+    Raises Refused if masters with slots are unreachable or a shard has no master, unless
+    ``ignore_unreachable`` is set and no running node has their keys. It must also be set to end the
+    transactions that wait for slots without a master. Raises Failed if a master returns or fails
+    while the operator is asked.
     """
     topology = await (settle(pool) if display.dry_run else _settle_moves(pool, display))
     strays = await pool.find_strays(topology)
@@ -61,16 +66,10 @@ async def fix(
     owned = slots - topology.uncovered()
     keys = await pool.count_keys(topology.masters(), owned)
     repairs = plan_repairs(topology, sorted(slots), strays | keys)
-    if topology.absent_masters() and any(repair.claim for repair in repairs):
-        names = ", ".join(topology.name(line.id) for line in topology.absent_masters())
+    takes_slots = any(repair.claim for repair in repairs)
+    if takes_slots:
         _check_no_copy_survives(topology)
-        if not ignore_unreachable:
-            raise Refused(
-                f"Masters with slots cannot be reached: {names}. Start them, or their replicas. To "
-                "assign their slots to other masters and lose their keys, use "
-                "--fix-with-unreachable-masters."
-            )
-        display.warn(f"Other masters will get the slots of {names}. Their keys will be lost.")
+        _check_loss_is_accepted(topology, ignore_unreachable, display)
     in_doubt = await find_in_doubt(pool, topology)
     for transaction in in_doubt:
         display.warn(f"In doubt: the {transaction}")
@@ -103,6 +102,8 @@ async def fix(
     display.confirm("Apply these repairs?")
     if ignore_unreachable:
         document["transactions"] = await resolve_in_doubt(pool, topology, display)
+    if takes_slots:
+        _check_no_copy_survives(await survey_again(pool, topology))
     await apply_repairs(pool, topology, repairs, options, display)
     await _settle_disputes(pool)
     await _settle_epochs(pool)
@@ -133,21 +134,38 @@ async def _settle_moves(pool: NodePool, display: Display) -> Topology:
 
 
 def _check_no_copy_survives(topology: Topology) -> None:
-    """Raise Refused if a running node has the keys of an unreachable master, or is loading them."""
-    for master in topology.absent_masters():
-        copies = [
-            node_id
-            for node_id in topology.find_survivors(master)
-            if node_id in topology.loading
-            or topology.members[node_id].keys
-            or topology.members[node_id].sync.is_member  # its only keys may be in a transaction
-        ]
-        if copies:
+    """Raise Refused if a running node has the keys of a shard without a master, or loads them."""
+    survivors = {
+        node_id: master.id
+        for master in topology.absent_masters()
+        for node_id in topology.find_survivors(master)
+    }
+    for node_id in [*survivors, *topology.find_masterless()]:
+        member = topology.members.get(node_id)
+        # The only keys of an in-sync member may be in a transaction.
+        if node_id in topology.loading or (member and (member.keys or member.sync.is_member)):
             raise Refused(
-                f"The shard of {topology.name(master.id)} is not lost: "
-                f"{topology.name(copies[0])} has its keys. `sentrio status` says how to make it "
+                f"The shard of {topology.name(survivors.get(node_id, node_id))} is not lost: "
+                f"{topology.name(node_id)} has its keys. `sentrio status` says how to make it "
                 "serve them. To give them up instead, stop that node first."
             )
+
+
+def _check_loss_is_accepted(topology: Topology, is_accepted: bool, display: Display) -> None:
+    """Raise Refused if unassigned slots may be a shard's, unless ``is_accepted``. Warn if it is."""
+    if node_ids := [line.id for line in topology.absent_masters()]:
+        problem = "Masters with slots cannot be reached: {}. Start them, or their replicas."
+    elif node_ids := topology.find_masterless():
+        problem = "These nodes have no master: {}. Start all nodes of their shard, and wait."
+    else:
+        return
+    names = ", ".join(map(topology.name, node_ids))
+    if not is_accepted:
+        raise Refused(
+            f"{problem.format(names)} To assign their slots to other masters and lose their keys, "
+            "use --fix-with-unreachable-masters."
+        )
+    display.warn(f"Other masters will get the slots of {names}. Their keys will be lost.")
 
 
 async def settle(pool: NodePool, limit: float = SETTLE_TIMEOUT_SECONDS) -> Topology:

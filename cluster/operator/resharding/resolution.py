@@ -77,9 +77,7 @@ async def resolve_in_doubt(
     """
     resolved = []
     while transactions := await find_in_doubt(pool, topology):
-        # The operator may have taken long to confirm, and a shard that is back knows the outcome.
-        if (await pool.survey()).uncovered() != topology.uncovered():
-            raise Failed("A master has returned or failed meanwhile. Run this command again.")
+        await survey_again(pool, topology)  # A shard that is back knows the outcome.
         for transaction in transactions:
             must_commit = await _must_commit(pool, topology, transaction)
             await _end(pool, transaction, COMMIT if must_commit else RELEASE)
@@ -87,6 +85,17 @@ async def resolve_in_doubt(
             display.say(f"{outcome.capitalize()} the {transaction}")
             resolved.append(transaction.as_json(outcome))
     return resolved
+
+
+async def survey_again(pool: NodePool, topology: Topology) -> Topology:
+    """Return the present topology, since the operator may have taken long to confirm a loss.
+
+    Raises Failed if other slots lack a master than in ``topology``.
+    """
+    present = await pool.survey()
+    if present.uncovered() != topology.uncovered():
+        raise Failed("A master has returned or failed meanwhile. Run this command again.")
+    return present
 
 
 async def _must_commit(pool: NodePool, topology: Topology, transaction: InDoubtTransaction) -> bool:
