@@ -154,9 +154,10 @@ def _group_by_shard(state: State) -> list[list[ClusterNode]]:
     for node in members:
         if node.master is None and (node.slot_count or heads.get(node.shard, node) is node):
             groups[node] = state.shard_of(node)
-    for node in members:
-        if node not in groups and node.master not in groups:
-            groups.setdefault(heads.get(node.shard, node), []).append(node)
+    # The others are found first, because a group that is added below does not include replicas.
+    others = [node for node in members if node not in groups and node.master not in groups]
+    for node in others:
+        groups.setdefault(heads.get(node.shard, node), []).append(node)
     return list(groups.values())
 
 

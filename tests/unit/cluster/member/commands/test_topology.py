@@ -166,6 +166,14 @@ def test_a_replica_is_listed_in_its_shard_whichever_master_it_still_follows() ->
     assert list_shards(state) == [([0, 1], ["heir", "demoted", "orphan", "chained"])]
 
 
+def test_nodes_that_replicate_each_other_are_both_listed() -> None:
+    state, (one, other, _) = make_shard("one", "other", "myself")
+    one.shard = other.shard = "headless"
+    state.set_master(one, other)
+    state.set_master(other, one)
+    assert list_shards(state) == [([], ["myself"]), ([], ["one"]), ([], ["other"])]
+
+
 def test_masters_with_slots_are_never_merged() -> None:
     state, (one, other) = make_shard("one", "other")
     state.move(0b01, one)
