@@ -33,6 +33,7 @@ STATES: Final = {
     slot_moves.WAITING_FOR_ACK: b"syncslots-reply",
     slot_moves.RECEIVING: b"accumulate-buffer",
     slot_moves.WAITING_FOR_PAUSED: b"wait-stream-eof",
+    slot_moves.OBSERVED: b"wait-stream-eof",
     slot_moves.REQUESTED: b"takeover",
     slot_moves.CLEANING: b"failed",
     slot_moves.SUCCESS: b"completed",

@@ -1,0 +1,17 @@
+"""CLUSTER MIGRATION STATUS has a name for each state of a slot move."""
+
+from __future__ import annotations
+
+from sentrio.cluster.member.commands.slot_imports import STATES
+from sentrio.cluster.protocol.slot_moves import (
+    CLEANING,
+    EXPORT_STEPS,
+    FINAL,
+    IMPORT_STEPS,
+    OBSERVED,
+)
+
+
+def test_every_state_has_a_name() -> None:
+    """A master lists an observed import too, if it has replayed the import from its log."""
+    assert STATES.keys() == {*EXPORT_STEPS, *IMPORT_STEPS, *FINAL, CLEANING, OBSERVED}
