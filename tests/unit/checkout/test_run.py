@@ -322,6 +322,15 @@ def test_an_editable_install_is_built_again_only_for_c(checkout: Checkout) -> No
     assert checkout.run() == []
 
 
+def test_an_editable_install_removes_the_folders_that_would_hide_it(checkout: Checkout) -> None:
+    """An installer keeps the bytecode that pytest has written, and so the folders around it."""
+    checkout.run("test")
+    installed = checkout.root / ".venv/lib/python3.11/site-packages/sentrio"
+    (installed / "node/__pycache__").mkdir(parents=True)
+    checkout.run("install", "-e")
+    assert not installed.exists()
+
+
 def test_a_failed_editable_build_is_repeated_after_the_change_is_undone(checkout: Checkout) -> None:
     """The build has removed the previous extensions."""
     checkout.run("install", "-e")
