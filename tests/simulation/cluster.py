@@ -158,6 +158,8 @@ class ClusterWorld(BusWorld):
 
     def _rejoin(self, peer: Peer) -> None:
         """Start a new node at the old address, and introduce it to the cluster."""
+        if peer.alive:  # The end of the faults has started the node already.
+            return
         peer.start()
         self.trace.note("world", f"{peer.port} starts over as {peer.name[:8]}")
         self._introduce(peer)
