@@ -1,12 +1,14 @@
-"""`cluster fix` does not take the slots of a shard that still has its keys."""
+"""The cluster tool does not give up a shard that still has its keys."""
 
 from __future__ import annotations
 
 from contextlib import closing, suppress
+from typing import Final
 from unittest.mock import patch
 
 import pytest
 
+from sentrio.cluster.operator.admin.membership import add_node, del_node
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.cluster.operator.model.node_pool import NodePool
@@ -14,35 +16,51 @@ from sentrio.cluster.operator.model.topology import Topology
 from sentrio.cluster.operator.resharding import fixing
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.node.client.address import Address
-from tests.simulation.two_shards import TwoShards, get_machine, is_recorded, run_scenario
+from tests.simulation.two_shards import (
+    STILL_KEYS,
+    TwoShards,
+    get_machine,
+    is_recorded,
+    run_scenario,
+)
+
+KEY_OF_SLOT_ZERO: Final = b"06S"
+
+
+def open_pool(cluster: TwoShards) -> closing[NodePool]:
+    platform = cluster.platform
+    entry = Address(cluster.second[0].host, platform.port)
+    return closing(NodePool(platform.connector, entry, cluster.credentials, 5))
 
 
 async def run_fix(cluster: TwoShards, *, accepts_loss: bool) -> None:
-    platform = cluster.platform
-    entry = Address(cluster.second[0].host, platform.port)
-    with closing(NodePool(platform.connector, entry, cluster.credentials, 5)) as pool:
+    with open_pool(cluster) as pool:
         await fixing.fix(pool, MoveOptions(), accepts_loss, Display(yes=True))
 
 
-async def cut_power_after_a_failover(cluster: TwoShards) -> None:
-    """Leave the first shard with two replicas of each other, of which only the second one runs.
+async def cut_power_after_a_failover(cluster: TwoShards, *, is_planned: bool = True) -> None:
+    """Leave the first shard without a node that claims its slots. Only the promoted node runs.
 
-    The promoted node loses its last change of `nodes.conf`. No node then claims the shard's slots.
+    That node loses its last change of `nodes.conf`, and so restarts as a replica.
     """
-    promoted = cluster.first[1]
+    former, promoted = cluster.first
     files, folder = promoted.open_disk()
     before = files.read_all(f"{folder}/nodes.conf")
-    await cluster.order(promoted, "CLUSTER", "FAILOVER")
-    await cluster.wait_until(lambda: is_recorded(promoted))
-    await cluster.settle()
-    for node in cluster.first:
-        node.crash(power=True)
+    viewer, heir = get_machine(cluster.second[0]), get_machine(promoted).myself.name
+    if is_planned:
+        await cluster.order(promoted, "CLUSTER", "FAILOVER")
+    else:
+        former.crash(power=True)
+    await cluster.wait_until(lambda: viewer.state.owners[0] is viewer.state.find(heir))
+    if is_planned:
+        await cluster.settle()
+        former.crash(power=True)
+    promoted.crash(power=True)
     files, folder = promoted.open_disk()
     descriptor = files.create(f"{folder}/nodes.conf")
     files.write_all(descriptor, before)
     files.close(descriptor)
     promoted.start()
-    viewer = get_machine(cluster.second[0])
     await cluster.wait_until(lambda: viewer.state.owners[0] is None)
 
 
@@ -84,6 +102,56 @@ def test_a_shard_that_returns_before_the_operator_confirms_keeps_its_slots() -> 
         # This step is the last one that waits before the operator is asked.
         with patch.object(fixing, "find_in_doubt", return_meanwhile), suppress(Failed):
             await run_fix(cluster, accepts_loss=True)
+        await cluster.verify()
+
+    run_scenario(scenario)
+
+
+def test_a_shard_that_has_stopped_after_an_automatic_failover_keeps_its_slots() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        await cut_power_after_a_failover(cluster, is_planned=False)
+        cluster.first[1].crash(power=False)
+        with suppress(Refused):
+            await run_fix(cluster, accepts_loss=False)
+        cluster.repair()
+        await cluster.verify()
+
+    run_scenario(scenario)
+
+
+@pytest.mark.parametrize("request_", ["remove its master", "remove it", "give it another master"])
+def test_the_only_running_copy_of_a_shard_is_not_emptied(request_: str) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        former, promoted, other = [await cluster.identify(node) for node in cluster.nodes[:3]]
+        await cut_power_after_a_failover(cluster)
+        survivor, display = cluster.first[1], Display(yes=True)
+        with open_pool(cluster) as pool, suppress(Refused):
+            if request_ == "give it another master":
+                address = Address(survivor.host, cluster.platform.port)
+                await add_node(pool, address, True, other, display)
+            else:
+                name = promoted if request_ == "remove it" else former
+                await del_node(pool, name, False, MoveOptions(), display)
+        assert await cluster.call(survivor, "DBSIZE") == len(STILL_KEYS)
+        cluster.repair()
+        await cluster.verify()
+
+    run_scenario(scenario)
+
+
+def test_a_replaced_master_that_is_cut_off_does_not_get_a_slot_back() -> None:
+    """Of two masters that claim a slot, `fix` would prefer the one with more of its keys."""
+
+    async def scenario(cluster: TwoShards) -> None:
+        former, promoted = cluster.first
+        await cluster.order(former, "SET", KEY_OF_SLOT_ZERO, 1)
+        cluster.cut_off(former)
+        await cluster.wait_until(lambda: is_recorded(promoted))
+        await cluster.order(promoted, "DEL", KEY_OF_SLOT_ZERO)
+        with suppress(Failed, Refused):
+            await run_fix(cluster, accepts_loss=False)
+        assert await cluster.call(promoted, "GET", KEY_OF_SLOT_ZERO) is None
+        cluster.repair()
         await cluster.verify()
 
     run_scenario(scenario)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from typing import Any, Final
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 import trio
@@ -15,8 +15,10 @@ from sentrio.cluster.operator.admin.membership import add_node, del_node, fail_o
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.resharding import fixing
 from sentrio.cluster.operator.resharding.fixing import fix
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
+from sentrio.cluster.operator.resharding.resolution import resolve_in_doubt
 from sentrio.cluster.transactions.protocol import messages
 from sentrio.cluster.transactions.protocol.locks import key_lock
 from sentrio.node.client.address import Address
@@ -245,6 +247,31 @@ async def replace_both_nodes(outage: Outage) -> None:
     outage.scene.replica.crash(power=False)
     await fail_over(outage.pool, name, "", 10, Display(yes=True))
     await outage.await_doubt(node)
+
+
+def test_fix_ends_no_transaction_if_a_replica_returns_before_the_operator_confirms() -> None:
+    async def scenario(outage: Outage) -> None:
+        cluster, master, replica = outage.cluster, outage.masters["c"], outage.start_node("c2")
+        await cluster.meet(replica, master)
+        cluster.nodes.append(replica)
+        outage.lost.append(replica)
+        await cluster.order(replica, "CLUSTER", "REPLICATE", await cluster.identify(master))
+        await cluster.settle()
+        await cluster.order(master, "SET", "{c}other", 1)
+        await outage.lose("ab")
+        await outage.await_doubt(outage.masters["b"])
+
+        async def resolve_late(*arguments: Any) -> list[dict[str, Any]]:
+            replica.start()
+            await cluster.order(replica, "DBSIZE")
+            return await resolve_in_doubt(*arguments)
+
+        with patch.object(fixing, "resolve_in_doubt", resolve_late), suppress(Refused):
+            await outage.fix()
+        cluster.repair()
+        await outage.expect(None)
+
+    run(scenario)
 
 
 async def move_the_locked_slot(outage: Outage) -> None:

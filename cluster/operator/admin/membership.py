@@ -27,6 +27,7 @@ from sentrio.cluster.operator.model.diagnosis import (
     diagnose_replicas,
 )
 from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.lost_shards import check_no_copy_survives
 from sentrio.cluster.operator.model.names import (
     find_master,
     find_member,
@@ -434,6 +435,7 @@ async def add_node(
                 f"{new.name} is already a member, and has slots. Move them to other masters before "
                 "you make it a replica."
             )
+        check_no_copy_survives(topology, {member.id})
     elif new.view.members().keys() - {new.id, *topology.members}:
         # Refuse the new node only if it knows nodes outside this cluster. It may already know this
         # cluster's nodes, if an earlier handshake succeeded only on its side.
@@ -531,10 +533,11 @@ async def del_node(
     others = [m for m in topology.members.values() if m.id != node_id]
     if not others:
         raise Refused(f"{topology.name(node_id)} is the only node that can be reached")
+    orphans = topology.replicas_of(node_id)
+    check_no_copy_survives(topology, {node_id, *(orphan.id for orphan in orphans)})
     display.say(
         f"{topology.name(node_id)} will be removed from the cluster: {len(others)} nodes forget it"
     )
-    orphans = topology.replicas_of(node_id)
     document = {
         "id": node_id,
         "address": str(_find_line(topology, node_id).address),

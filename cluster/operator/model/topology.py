@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from sentrio.cluster.operator.model.errors import Refused
-from sentrio.cluster.operator.model.guarantees import ACTING_STATES, SyncReport
+from sentrio.cluster.operator.model.guarantees import SyncReport
 from sentrio.node.client.address import Address
 from sentrio.node.client.progress import MAX_LAG_BYTES
 from sentrio.node.client.topology import NodeLine, View
@@ -187,23 +187,6 @@ class Topology:
         shard = {master.id, *self.replica_ids(master.id)}
         shard |= {m.id for m in self.masters() if m.sync.waiting_for and not m.me.slots}
         return sorted(shard & {*self.members, *self.loading})
-
-    def find_masterless(self) -> list[str]:
-        """Return the IDs of the nodes whose shard has no master, and so may claim no slots.
-
-        These are the running nodes of a managed shard without an acting master, and nodes that
-        replicate each other, as they may after a power cut during a failover.
-        """
-        led = {m.sync.shard for m in self.masters() if m.me.slots or m.sync.state in ACTING_STATES}
-        found = {m.id for m in self.members.values() if m.sync.epoch and m.sync.shard not in led}
-        followed = {line.id: line.master for line in self.lines() if not line.is_master}
-        for node_id in followed:
-            ancestor = node_id
-            for _ in followed:  # A chain of replicas that has not ended by then has a cycle.
-                ancestor = followed.get(ancestor, "")
-            if ancestor in followed:
-                found.add(node_id)
-        return sorted(found)
 
     def open_slots(self) -> dict[int, tuple[dict[str, str], dict[str, str]]]:
         """Return the slots that are being migrated or imported, in order.

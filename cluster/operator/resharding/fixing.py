@@ -18,6 +18,11 @@ from sentrio.cluster.operator.model.diagnosis import (
     disputed,
 )
 from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.lost_shards import (
+    check_no_copy_survives,
+    check_still_lost,
+    find_masterless,
+)
 from sentrio.cluster.operator.model.node_pool import (
     POLL_INTERVAL_SECONDS,
     NodePool,
@@ -31,11 +36,7 @@ from sentrio.cluster.operator.resharding.data_types import check_moves
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.mover import Mover, execute_moves
 from sentrio.cluster.operator.resharding.repair import Repair, plan_repairs, slots_to_examine
-from sentrio.cluster.operator.resharding.resolution import (
-    find_in_doubt,
-    resolve_in_doubt,
-    survey_again,
-)
+from sentrio.cluster.operator.resharding.resolution import find_in_doubt, resolve_in_doubt
 from sentrio.cluster.placement.balancing import Move
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Request, Word
@@ -68,7 +69,8 @@ async def fix(
     repairs = plan_repairs(topology, sorted(slots), strays | keys)
     takes_slots = any(repair.claim for repair in repairs)
     if takes_slots:
-        _check_no_copy_survives(topology)
+        _check_one_master_per_shard(topology)
+        check_no_copy_survives(topology)
         _check_loss_is_accepted(topology, ignore_unreachable, display)
     in_doubt = await find_in_doubt(pool, topology)
     for transaction in in_doubt:
@@ -103,7 +105,7 @@ async def fix(
     if ignore_unreachable:
         document["transactions"] = await resolve_in_doubt(pool, topology, display)
     if takes_slots:
-        _check_no_copy_survives(await survey_again(pool, topology))
+        await check_still_lost(pool, topology)
     await apply_repairs(pool, topology, repairs, options, display)
     await _settle_disputes(pool)
     await _settle_epochs(pool)
@@ -133,30 +135,25 @@ async def _settle_moves(pool: NodePool, display: Display) -> Topology:
     return topology
 
 
-def _check_no_copy_survives(topology: Topology) -> None:
-    """Raise Refused if a running node has the keys of a shard without a master, or loads them."""
-    survivors = {
-        node_id: master.id
-        for master in topology.absent_masters()
-        for node_id in topology.find_survivors(master)
-    }
-    for node_id in [*survivors, *topology.find_masterless()]:
-        member = topology.members.get(node_id)
-        # The only keys of an in-sync member may be in a transaction.
-        if node_id in topology.loading or (member and (member.keys or member.sync.is_member)):
-            raise Refused(
-                f"The shard of {topology.name(survivors.get(node_id, node_id))} is not lost: "
-                f"{topology.name(node_id)} has its keys. `sentrio status` says how to make it "
-                "serve them. To give them up instead, stop that node first."
-            )
+def _check_one_master_per_shard(topology: Topology) -> None:
+    """Raise Refused if a replaced master still claims slots. Only the sentinels may settle that."""
+    names: dict[str, str] = {}
+    for master in topology.masters():
+        if master.me.slots and master.sync.shard:
+            other = names.setdefault(master.sync.shard, master.name)
+            if other != master.name:
+                raise Refused(
+                    f"{other} and {master.name} both act as the master of one shard. The replaced "
+                    "one steps down once it reaches the sentinels. Reconnect it, or stop it."
+                )
 
 
 def _check_loss_is_accepted(topology: Topology, is_accepted: bool, display: Display) -> None:
     """Raise Refused if unassigned slots may be a shard's, unless ``is_accepted``. Warn if it is."""
     if node_ids := [line.id for line in topology.absent_masters()]:
         problem = "Masters with slots cannot be reached: {}. Start them, or their replicas."
-    elif node_ids := topology.find_masterless():
-        problem = "These nodes have no master: {}. Start all nodes of their shard, and wait."
+    elif node_ids := find_masterless(topology):
+        problem = "The unassigned slots may belong to {}. Start all nodes of their shard, and wait."
     else:
         return
     names = ", ".join(map(topology.name, node_ids))

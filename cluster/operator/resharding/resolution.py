@@ -15,6 +15,7 @@ from typing import Any
 
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.model.errors import Failed
+from sentrio.cluster.operator.model.lost_shards import check_still_lost
 from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.model.topology import Member, Topology
 from sentrio.cluster.transactions.protocol.messages import (
@@ -73,11 +74,11 @@ async def resolve_in_doubt(
 ) -> list[dict[str, Any]]:
     """End the transactions of :func:`find_in_doubt`, and return their outcomes for `--json`.
 
-    Raises Failed, Unreachable.
+    Raises Failed, Refused, Unreachable.
     """
     resolved = []
     while transactions := await find_in_doubt(pool, topology):
-        await survey_again(pool, topology)  # A shard that is back knows the outcome.
+        await check_still_lost(pool, topology)  # A shard that is back knows the outcome.
         for transaction in transactions:
             must_commit = await _must_commit(pool, topology, transaction)
             await _end(pool, transaction, COMMIT if must_commit else RELEASE)
@@ -85,17 +86,6 @@ async def resolve_in_doubt(
             display.say(f"{outcome.capitalize()} the {transaction}")
             resolved.append(transaction.as_json(outcome))
     return resolved
-
-
-async def survey_again(pool: NodePool, topology: Topology) -> Topology:
-    """Return the present topology, since the operator may have taken long to confirm a loss.
-
-    Raises Failed if other slots lack a master than in ``topology``.
-    """
-    present = await pool.survey()
-    if present.uncovered() != topology.uncovered():
-        raise Failed("A master has returned or failed meanwhile. Run this command again.")
-    return present
 
 
 async def _must_commit(pool: NodePool, topology: Topology, transaction: InDoubtTransaction) -> bool:
