@@ -32,10 +32,10 @@ def test_the_default_clients_need_no_hash_tags(sentrio_cluster: Cluster) -> None
 def test_the_default_client_waits_for_a_slow_reply_without_resending() -> None:
     """After five seconds, redis-py would send the increment again."""
     with Cluster(shards=1, replicas=0, sentinels=1) as cluster:
-        client = cluster.client()
-        client.set("visits", 0)
-        with cluster.router.slowed(6000):
-            assert client.incr("visits") == 1
+        pipeline = cluster.client().pipeline(transaction=False)
+        pipeline.incr("visits")
+        pipeline.blpop(["nothing"], 6)
+        assert pipeline.execute() == [1, None]
 
 
 def test_the_default_clients_of_a_plain_cluster_are_cluster_clients() -> None:
