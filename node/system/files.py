@@ -399,6 +399,10 @@ class FileWriter:
     def __init__(self, files: Files, path: str, sync_bytes: int = 0, mode: int = 0o644) -> None:
         self.size = 0
         self._files = files
+        # A power failure may leave the temporary name of a file that was renamed into another
+        # folder. Truncating that leftover would destroy the finished file.
+        if files.length(path) is not None:
+            files.remove(path)
         self._descriptor = files.create(path, mode)
         self._sync_bytes = sync_bytes
         self._unsynced = 0
