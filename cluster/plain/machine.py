@@ -20,7 +20,7 @@ from sentrio.cluster.protocol import message
 from sentrio.cluster.protocol.driver import ClusterDriver, Settings
 from sentrio.cluster.protocol.machine import Machine
 from sentrio.cluster.protocol.message import Packet
-from sentrio.cluster.protocol.slot_moves import SlotMigrationDriver
+from sentrio.cluster.protocol.slot_moves import GRANTED, SlotMigrationDriver
 from sentrio.cluster.protocol.state import ClusterLink, ClusterNode, State
 
 
@@ -42,9 +42,17 @@ class PlainMachine(Machine):
         manual = self.manual_failover
         self.health = FailureDetector(self)
         self.election = Election(self, manual)
-        self.ownership = Ownership(self, self.election)
+        self.ownership = Ownership(self, self.election, self._find_granted)
         self.peers = Gossip(self, manual, self.health, self.ownership)
         self.slot_moves = PlainMoves(self, migration_driver, self.health, manual, self.ownership)
+
+    def _find_granted(self, target: ClusterNode) -> int:
+        """Return the slots, as bits, that an export allows ``target`` to take."""
+        slots = 0
+        for move in self.slot_moves.all:
+            if move.is_export and move.state == GRANTED and move.target == target.name:
+                slots |= move.slots
+        return slots
 
     def fail_over(self, now: int, *, force: bool = False) -> None:
         self.election.reset()

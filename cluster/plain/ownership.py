@@ -13,6 +13,7 @@ slots that this node is importing: only CLUSTER SETSLOT assigns those.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from sentrio.cluster.plain.election import Election
@@ -28,10 +29,16 @@ COLLISION_TIMEOUT_FACTOR: Final = 2
 
 
 class Ownership:
-    """Resolves conflicting claims to slots, and changes slot owners and config epochs."""
+    """Resolves conflicting claims to slots, and changes slot owners and config epochs.
 
-    def __init__(self, machine: MachineCore, election: Election) -> None:
+    ``find_granted`` returns the slots, as bits, that an atomic migration lets a node take now.
+    """
+
+    def __init__(
+        self, machine: MachineCore, election: Election, find_granted: Callable[[ClusterNode], int]
+    ) -> None:
         self._election = election
+        self._find_granted = find_granted
         self._machine = machine
         self._state = machine.state
         # Masters that claim slots of this node with the same epoch, and since when.
@@ -201,10 +208,14 @@ class Ownership:
             return
         mine = myself if myself.is_master else myself.master
         claims = slot_bits(slots)
+        granted = claims & self._find_granted(claimant)
         if claimant.transferred_slots:
-            claims &= ~self._find_imports(claimant, claims)
+            claims &= ~self._find_imports(claimant, claims & ~granted)
         self._free_unclaimed(claimant, claims, is_new)
         gained = self._find_gains(claims & ~slot_bits(claimant.slots), claimant.config_epoch)
+        if granted and claimant.config_epoch == myself.config_epoch:
+            # Two masters that take slots from each other at the same moment choose the same epoch.
+            gained |= granted & slot_bits(myself.slots)
         lost = gained & slot_bits(mine.slots) if mine is not None else 0
         taken = lost.bit_count()
         dirty_slots = 0

@@ -190,6 +190,21 @@ def test_imported_slot_can_be_moved_back_immediately() -> None:
     assert stage.owner(0) == "a"
 
 
+@pytest.mark.parametrize("epoch", [4, 5], ids=["same epoch", "larger epoch"])
+def test_two_masters_exchange_slots_at_the_same_moment(epoch: int) -> None:
+    """The other master claims its new slot before it has heard that its own slot is taken."""
+    stage = Stage("abm")
+    begin(stage)
+    move = export(stage, LAST, "a")
+    take(stage, 0, "a")
+    assert stage.machine.myself.config_epoch == 4
+    stage.fakes["a"].slots |= 1 << LAST
+    stage.fakes["a"].epoch = epoch
+    stage.hear("a")
+    assert (stage.owner(0), stage.owner(LAST), move.state) == ("m", "a", SUCCESS)
+    assert stage.machine.myself.config_epoch > epoch
+
+
 def test_export_fails_if_a_live_target_never_claims_the_slot() -> None:
     stage = Stage("abm")
     begin(stage)
