@@ -30,6 +30,7 @@ from tests.workload.search_clients import (
     make_query,
     read_hits,
 )
+from tests.workload.shop import Shop
 from tests.workload.sync_rounds import SyncWorkload
 
 ALL_HASHES: Final = b"hashes"
@@ -86,6 +87,11 @@ class SearchWorkload(Workload):
         """Let the master without replicas store definitions. A fault may undo this."""
         if isinstance(cluster := self._deployment, Cluster):
             await cluster.let_voter_write()
+
+    async def _read_shop(self, shop: Shop) -> tuple[dict[bytes, list[bytes]], dict[bytes, int]]:
+        # No shard forgets a transaction while one of its participants refuses writes.
+        await self._let_voter_write()
+        return await super()._read_shop(shop)
 
     async def _create_indexes(self) -> None:
         await self._let_voter_write()
