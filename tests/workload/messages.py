@@ -83,7 +83,7 @@ class Messages:
 
 
 class MessageClient(Client):
-    """Publishes in every way when it acts, or else listens. Nodes must emit `K$x` events."""
+    """Publishes in every way when it acts, or else listens. Nodes must emit `K$xe` events."""
 
     def __init__(
         self, name: str, deployment: Deployment, messages: Messages, router: Process
@@ -109,7 +109,7 @@ class MessageClient(Client):
             while not isinstance(reply := await self._read_or_ping(link), ErrorReply):
                 if reply[0].endswith(b"message"):
                     token = reply[-2].partition(b"=")[2] or reply[-1]
-                    if reply[-1] == b"expired":
+                    if reply[-1] in (b"expired", b"evicted"):  # a memory limit may come first
                         subscription.note_expiry(token)
                     else:
                         self._messages.receive(subscription, token)

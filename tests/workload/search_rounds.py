@@ -88,11 +88,6 @@ class SearchWorkload(Workload):
         if isinstance(cluster := self._deployment, Cluster):
             await cluster.let_voter_write()
 
-    async def _read_shop(self, shop: Shop) -> tuple[dict[bytes, list[bytes]], dict[bytes, int]]:
-        # No shard forgets a transaction while one of its participants refuses writes.
-        await self._let_voter_write()
-        return await super()._read_shop(shop)
-
     async def _create_indexes(self) -> None:
         await self._let_voter_write()
         call, master = self._deployment.call, self._deployment.masters[0]
@@ -151,3 +146,8 @@ class SyncSearchWorkload(SearchWorkload, SyncWorkload):
 
     def _is_linearizable(self) -> bool:
         return self._deployment.router is not None
+
+    async def _read_shop(self, shop: Shop) -> tuple[dict[bytes, list[bytes]], dict[bytes, int]]:
+        # No shard forgets a transaction while one of its participants refuses writes.
+        await self._let_voter_write()
+        return await super()._read_shop(shop)

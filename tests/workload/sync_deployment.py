@@ -33,7 +33,7 @@ class SyncDeployment(Deployment):
         self.is_switched_on = True
         self.replica_count = draw.choice([1, 2])
         self.min_sync_replicas = draw.choice([0, 0, 0, 1, self.replica_count])
-        self.node_lines.append("notify-keyspace-events K$x")
+        self.node_lines.append("notify-keyspace-events K$xe")
         # Decided without a draw, which would give all seeds other faults.
         if hash(draw.getstate()[1]) % 2:
             self.node_lines.append("cluster-transaction-chunk-size 128")
