@@ -69,6 +69,16 @@ VOTED: Final = "voted for another"
 MASTER_CHANGED: Final = "master changed"
 
 
+def _find_retry_time(master: Master) -> int:
+    """Return when another failover may begin, even if the last one's obstacle remains."""
+    retry_at = master.failover_start + master.options.failover_timeout * 2
+    if master.abort_reason == NO_GOOD_REPLICA:
+        # The voters may know a replica that this sentinel does not. They wait up to MAX_DESYNC_MS
+        # longer than their candidate, which would therefore win every election.
+        retry_at += 2 * MAX_DESYNC_MS
+    return retry_at
+
+
 class LeaderElection:
     """Votes for other sentinels, and stands as a candidate."""
 
@@ -210,7 +220,7 @@ class LeaderElection:
         if not start:
             return True
         now = self._context.now
-        if now - start >= master.options.failover_timeout * 2:
+        if now >= _find_retry_time(master):
             return True
         reason = master.abort_reason
         idle = now - max(start, master.failover_state_since)
@@ -232,7 +242,7 @@ class LeaderElection:
     def _log_delay(self, master: Master) -> None:
         if master.failover_delay_logged != master.failover_start:
             master.failover_delay_logged = master.failover_start
-            left = master.failover_start + master.options.failover_timeout * 2 - self._context.now
+            left = _find_retry_time(master) - self._context.now
             self._context.log(
                 "notice",
                 f"Next failover delay: I will not start a failover of {master.name} "

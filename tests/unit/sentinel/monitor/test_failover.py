@@ -6,6 +6,7 @@ import pytest
 
 from sentrio.node.protocol.resp import Error
 from sentrio.sentinel.monitor.driver import InstanceRequest
+from sentrio.sentinel.monitor.election import MAX_DESYNC_MS
 from sentrio.sentinel.monitor.machine import CommandRefused
 from sentrio.sentinel.monitor.selection import select_replica
 from sentrio.sentinel.monitor.state import (
@@ -214,6 +215,20 @@ def test_failover_aborts_without_a_good_replica_and_retries_with_one() -> None:
     stage.infos[1001] = replica_info(1001)
     stage.run(1500)
     assert stage.names_of_events().count("+try-failover") == 2
+
+
+def test_a_leader_without_a_good_replica_lets_its_voters_try_first() -> None:
+    """Another sentinel may know or reach a replica that this one does not."""
+    stage = Stage(1001)
+    stage.master.options.failover_timeout = 3000
+    stage.infos[1001] = replica_info(1001, priority=0)
+    begin(stage)
+    began = stage.master.failover_start
+    while stage.names_of_events().count("+try-failover") == 1:
+        assert stage.now - began < 10_000
+        stage.run(100)
+        stage.agree()
+    assert stage.master.failover_start - began > 2 * 3000 + MAX_DESYNC_MS
 
 
 def test_failover_aborts_if_the_promotion_times_out() -> None:
