@@ -139,6 +139,34 @@ def test_the_only_running_copy_of_a_shard_is_not_emptied(request_: str) -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.parametrize("is_promoted", [False, True])
+@pytest.mark.parametrize("command", ["add-node", "del-node"])
+def test_a_replica_whose_master_fails_meanwhile_is_left(command: str, is_promoted: bool) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        master, replica = cluster.first
+        name, other = [await cluster.identify(node) for node in cluster.nodes[1:3]]
+        address, display = Address(replica.host, cluster.platform.port), Display(yes=True)
+        with open_pool(cluster) as pool, suppress(Failed, Refused):
+            outdated, survey = [await pool.survey()], pool.survey
+
+            async def survey_early() -> Topology:
+                return outdated.pop() if outdated else await survey()
+
+            master.crash(power=True)
+            if is_promoted:
+                await cluster.wait_until(lambda: is_recorded(replica))
+            with patch.object(pool, "survey", survey_early):
+                if command == "add-node":
+                    await add_node(pool, address, True, other, display)
+                else:
+                    await del_node(pool, name, False, MoveOptions(), display)
+        assert await cluster.call(replica, "DBSIZE") == len(STILL_KEYS)
+        cluster.repair()
+        await cluster.verify()
+
+    run_scenario(scenario)
+
+
 def test_a_replaced_master_that_is_cut_off_does_not_get_a_slot_back() -> None:
     """Of two masters that claim a slot, `fix` would prefer the one with more of its keys."""
 

@@ -27,7 +27,11 @@ from sentrio.cluster.operator.model.diagnosis import (
     diagnose_replicas,
 )
 from sentrio.cluster.operator.model.errors import Failed, Refused
-from sentrio.cluster.operator.model.lost_shards import check_no_copy_survives
+from sentrio.cluster.operator.model.lost_shards import (
+    check_spare,
+    check_still_spare,
+    find_masterless,
+)
 from sentrio.cluster.operator.model.names import (
     find_master,
     find_member,
@@ -435,7 +439,7 @@ async def add_node(
                 f"{new.name} is already a member, and has slots. Move them to other masters before "
                 "you make it a replica."
             )
-        check_no_copy_survives(topology, {member.id})
+        check_spare(topology, member.id)
     elif new.view.members().keys() - {new.id, *topology.members}:
         # Refuse the new node only if it knows nodes outside this cluster. It may already know this
         # cluster's nodes, if an earlier handshake succeeded only on its side.
@@ -457,6 +461,8 @@ async def add_node(
         if not wanted:
             await _copy_functions(pool, topology, address, display)
         await _join(pool, topology, address, new)
+    else:
+        await check_still_spare(pool, member.id)
     if wanted:
         await replicate(pool, address, wanted)
     await pool.wait_for(
@@ -534,7 +540,9 @@ async def del_node(
     if not others:
         raise Refused(f"{topology.name(node_id)} is the only node that can be reached")
     orphans = topology.replicas_of(node_id)
-    check_no_copy_survives(topology, {node_id, *(orphan.id for orphan in orphans)})
+    check_spare(topology, node_id)
+    if node_id in find_masterless(topology):
+        display.warn(f"{topology.name(node_id)} may have the keys of slots that have no master")
     display.say(
         f"{topology.name(node_id)} will be removed from the cluster: {len(others)} nodes forget it"
     )
@@ -550,6 +558,8 @@ async def del_node(
     if display.dry_run:
         return document
     display.confirm("Remove it?")
+    if not moves:
+        await check_still_spare(pool, node_id)
     while moves:
         await execute_moves(pool, topology, moves, options, display)
         # Survey again, since the drained master and its replicas may now replicate another master.

@@ -69,3 +69,20 @@ async def check_still_lost(pool: NodePool, topology: Topology) -> None:
     if present.uncovered() != topology.uncovered():
         raise Failed("A master has returned or failed meanwhile. Run this command again.")
     check_no_copy_survives(present)
+
+
+def check_spare(topology: Topology, node_id: str) -> None:
+    """Raise Refused if a node or one of its replicas has the keys of a shard without a master."""
+    replicas = topology.replicas_of(node_id)
+    check_no_copy_survives(topology, {node_id, *(replica.id for replica in replicas)})
+
+
+async def check_still_spare(pool: NodePool, node_id: str) -> None:
+    """Survey the cluster again before a node is emptied, since its master may have failed.
+
+    Raises Failed if the node has been promoted, and Refused as :func:`check_spare` does.
+    """
+    present = await pool.survey()
+    if any(line.id == node_id and line.slots for line in present.lines()):
+        raise Failed(f"{present.name(node_id)} has got slots meanwhile. Run this command again.")
+    check_spare(present, node_id)
