@@ -139,6 +139,25 @@ def test_the_only_running_copy_of_a_shard_is_not_emptied(request_: str) -> None:
     run_scenario(scenario)
 
 
+def test_a_dry_run_tells_the_operator_about_a_shard_without_a_master() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        name, other = [await cluster.identify(node) for node in cluster.nodes[1:3]]
+        await cut_power_after_a_failover(cluster)
+        survivor, display = cluster.first[1], Display(dry_run=True)
+        address = Address(survivor.host, cluster.platform.port)
+        with open_pool(cluster) as pool:
+            with pytest.raises(Refused, match="is not lost"):
+                await add_node(pool, address, True, other, display)
+            with pytest.raises(Refused, match="is not lost"):
+                await del_node(pool, name, False, MoveOptions(), display)
+            survivor.crash(power=False)
+            with patch.object(Display, "warn") as warn:
+                await del_node(pool, name, False, MoveOptions(), display)
+            assert "may have the keys" in warn.call_args.args[0]
+
+    run_scenario(scenario)
+
+
 @pytest.mark.parametrize("is_promoted", [False, True])
 @pytest.mark.parametrize("command", ["add-node", "del-node"])
 def test_a_replica_whose_master_fails_meanwhile_is_left(command: str, is_promoted: bool) -> None:

@@ -13,5 +13,5 @@ from sentrio.cluster.protocol.slot_moves import (
 
 
 def test_every_state_has_a_name() -> None:
-    """A master lists an observed import too, if it has replayed the import from its log."""
+    """OBSERVED is usually a replica's state, but a master has it too after replaying its log."""
     assert STATES.keys() == {*EXPORT_STEPS, *IMPORT_STEPS, *FINAL, CLEANING, OBSERVED}
