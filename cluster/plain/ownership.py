@@ -214,7 +214,8 @@ class Ownership:
         self._free_unclaimed(claimant, claims, is_new)
         gained = self._find_gains(claims & ~slot_bits(claimant.slots), claimant.config_epoch)
         if granted and claimant.config_epoch == myself.config_epoch:
-            # Two masters that take slots from each other at the same moment choose the same epoch.
+            # An equal epoch normally wins nothing. But two masters that take slots from each other
+            # at the same moment choose the same epoch, and both migrations would then stall.
             gained |= granted & slot_bits(myself.slots)
         lost = gained & slot_bits(mine.slots) if mine is not None else 0
         taken = lost.bit_count()

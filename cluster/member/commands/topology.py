@@ -154,7 +154,8 @@ def _group_by_shard(state: State) -> list[list[ClusterNode]]:
     for node in members:
         if node.master is None and (node.slot_count or heads.get(node.shard, node) is node):
             groups[node] = state.shard_of(node)
-    # The others are found first, because a group that is added below does not include replicas.
+    # Select these nodes before the loop adds groups. Such a group does not list its head's
+    # replicas, so a test inside the loop would leave those replicas out of the reply.
     others = [node for node in members if node not in groups and node.master not in groups]
     for node in others:
         groups.setdefault(heads.get(node.shard, node), []).append(node)
