@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from sentrio.cluster.member.authority import Authority
 from sentrio.cluster.member.component import ClusterMode
@@ -12,6 +13,8 @@ from sentrio.cluster.protocol.state import ClusterNode, State
 from sentrio.node.composition import NodeComponents
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.slots import iterate_slots
+
+MESSAGE_OVERHEAD_BYTES: Final = 512
 
 
 class LocalChanges(Authority):
@@ -80,7 +83,13 @@ class PlainCluster(ClusterMode):
         return not self._config.boolean("cluster-replica-no-failover")
 
     def publish(self, channel: bytes, text: bytes, is_sharded: bool) -> None:
-        self.machine.forward(channel, text, is_sharded, self.now())
+        def forward() -> None:
+            self.machine.forward(channel, text, is_sharded, self.now())
+
+        # The message may reveal a write that a power cut could still take back.
+        size = len(channel) + len(text) + MESSAGE_OVERHEAD_BYTES
+        self.sync.local_replies.call_when_durable(forward, size)
+        self._server.loop.schedule_barriers()
 
     def _check_data(self) -> None:
         self.machine.verify_with_data(self.contents.used() & ~self.machine.slot_moves.imported)

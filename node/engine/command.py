@@ -32,7 +32,7 @@ from mypy_extensions import i64
 from sentrio.node.acl.categories import CATEGORIES
 from sentrio.node.engine.blocking_arguments import BlockingArguments
 from sentrio.node.engine.interception import Interception
-from sentrio.node.engine.reply_marks import ACCESS_READ, ACCESS_WRITE
+from sentrio.node.engine.reply_marks import ACCESS_COMMITTED, ACCESS_READ, ACCESS_WRITE
 from sentrio.node.engine.strategy import Strategy
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
@@ -394,6 +394,14 @@ def _find_access(name: str, flags: int) -> int:
     return ACCESS_WRITE if flags & (WRITE | NO_MANDATORY_KEYS) else 0
 
 
+def _reads_only_its_keys(spec: CommandSpec, flags: int) -> bool:
+    if not flags & READONLY or spec.strategy is Strategy.SORT:
+        return False
+    if flags & (MODULE | NO_MANDATORY_KEYS | TOUCHES_ARBITRARY_KEYS | FOLLOWS_LINKS):
+        return False
+    return len(spec.keys) > 0 and all(each.is_key and not each.unknown for each in spec.keys)
+
+
 def _find_only_key(spec: CommandSpec) -> int:
     first, last, _, is_movable = legacy_range(spec.keys)
     return first if first == last and not is_movable and spec.keys and spec.keys[0].is_key else 0
@@ -412,6 +420,7 @@ class Command:
     strategy  how it runs when it needs several shards
     traits    a combination of :mod:`sentrio.node.protocol.traits`, including its container's
     access    ACCESS_READ or ACCESS_WRITE if its reply depends on the data, otherwise 0
+    mark      the same, or ACCESS_COMMITTED if its reply depends only on the keys that it names
     only_key  the index of its key if it always has exactly one, otherwise 0
     handler   called as ``handler(session, argv)``, see :meth:`Group.command`. It is the declared
               function, within this engine's interceptors for ``spec.intercepted_by``
@@ -428,6 +437,7 @@ class Command:
         "strategy",
         "traits",
         "access",
+        "mark",
         "only_key",
         "key_kind",
         "reserved_at",
@@ -451,6 +461,7 @@ class Command:
         self.strategy = spec.strategy
         self.traits = spec.traits
         self.access = _find_access(spec.name, spec.flags)
+        self.mark = ACCESS_COMMITTED if _reads_only_its_keys(spec, self.flags) else self.access
         self.only_key = _find_only_key(spec)
         self.key_kind = -1  # how a node of a cluster finds its keys; -1 until the first request
         self.reserved_at = 0  # the level at which it needs the cluster secret (`acl/control.py`)

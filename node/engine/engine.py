@@ -47,7 +47,7 @@ from sentrio.node.engine.propagation import Propagation
 from sentrio.node.engine.proxies import CROWDED, is_shared
 from sentrio.node.engine.recording import Recorder
 from sentrio.node.engine.redaction import REDACTED
-from sentrio.node.engine.reply_marks import ACCESS_READ
+from sentrio.node.engine.reply_marks import ACCESS_COMMITTED, ACCESS_READ
 from sentrio.node.engine.session import (
     GATE_CACHING,
     GATE_IMPORT,
@@ -67,6 +67,7 @@ from sentrio.node.engine.session import (
 from sentrio.node.engine.statistics import EngineStatistics
 from sentrio.node.engine.suspension import Suspension
 from sentrio.node.engine.tentative import Tentative
+from sentrio.node.engine.uncommitted_keys import UncommittedKeys
 from sentrio.node.engine.undo import keep_written_keys
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX, Keyspace, KeyspaceStatistics
@@ -116,6 +117,7 @@ class Engine:
     times           histograms of waits, and on a router of the clients' latency
     propagation     collects the changes of commands, and appends them to `command_log`
     recorder        logs the replies to a router's writes together with their changes
+    uncommitted     the keys whose reads must wait for a commit, while replies are marked
     output_limits   enforces client-output-buffer-limit
 
     Invariants:
@@ -168,6 +170,7 @@ class Engine:
         self.links = ValueLinks()
         self.recorder = Recorder(self.command_log, stall_watch)
         self.output_limits = OutputLimits(keyspace, log)
+        self.uncommitted = UncommittedKeys()
         self.meter = SizeMeter(self.observers)
 
         # Components and their commands. At run time, only MODULE LOAD and UNLOAD change them.
@@ -198,8 +201,8 @@ class Engine:
         self._refresh_ns = 0  # when the keyspace's time must be updated
         self._next_warning_ns = 0  # when the warning about HTTP requests may be logged again
 
-        # Whether replies that depend on the data are marked, so that synchronous replication can
-        # delay them until the replicas have that data (:mod:`.reply_marks`).
+        # Whether replies that depend on the data are marked, so that they can wait until the
+        # replicas or the disk have that data (:mod:`.reply_marks`). See :meth:`mark_replies`.
         self.marks_replies = False
         # Memory is exhausted, and no more keys can be evicted (maxmemory).
         self.is_full = False
@@ -216,6 +219,15 @@ class Engine:
         self.components.append(component)
         for group in component.groups():
             self.table.install(group, component)
+
+    def mark_replies(self, is_on: bool) -> None:
+        """Start or stop marking replies. At the start, no key is known to be committed."""
+        self.marks_replies = is_on
+        self.keyspace.unobserve(self.uncommitted)
+        self.uncommitted.clear()
+        if is_on:
+            self.keyspace.observe(self.uncommitted)
+            self.uncommitted.add_all()
 
     # Sessions.
 
@@ -248,6 +260,7 @@ class Engine:
         # reference cycles so that the session is freed.
         if session.promises is not None:
             session.promises.abandon()
+        session.late = None
         session.on_drained = None
         session.wake = None
         session.close = None
@@ -437,7 +450,7 @@ class Engine:
         """
         session.running = command
         if self.marks_replies:
-            session.marks.next |= command.access
+            session.marks.next |= command.mark
         if self.keyspace.undo_log is not None:
             keep_written_keys(session.db, command, argv)
         try:
@@ -454,6 +467,8 @@ class Engine:
             reply = self.report_bug(command, bug)
             command.failed += 1
             self.statistics.count_error(reply.text)
+        if session.marks.next == ACCESS_COMMITTED:
+            self._check_read(session, command, argv)
         if self.observers.commands and not session.resumed:
             self.observers.announce(session, command, argv)
         if session.gate and session.gate & GATE_READS and command.flags & READONLY:
@@ -482,6 +497,11 @@ class Engine:
             self.refresh()
         return reply
 
+    def _check_read(self, session: Session, command: Command, argv: list[bytes]) -> None:
+        """Let a read's reply wait if a key is uncommitted, if only by the read's own expiry."""
+        if command.mark == ACCESS_COMMITTED and self.uncommitted.concern(command, argv):
+            session.marks.next = ACCESS_READ
+
     def _offload(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Finish :meth:`call` for a handler that has raised SlowRead. Return the reply.
 
@@ -495,6 +515,8 @@ class Engine:
             reply = self.call(session, command, argv)
             offloading.threshold_ns = threshold_ns
             return reply
+        if session.marks.next == ACCESS_COMMITTED:
+            self._check_read(session, command, argv)
         if reply is not CROWDED and not session.resumed:
             self.observers.announce(session, command, argv)
         if session.gate & GATE_READS and command.flags & READONLY:

@@ -133,6 +133,8 @@ class OutputLimits:
         if is_shared(session):
             size = session.out_size + sum(map(len, session.out))
             held = 0 if promises is None else promises.reply_size
+            if session.late is not None:
+                held += session.late.size
             session.is_congested = size + held > MAX_PROXY_OUTPUT_BYTES
         elif self.find_hard_limit(session):
             if promises is not None and promises.count:
@@ -169,6 +171,8 @@ class OutputLimits:
         size = session.out_size
         if session.promises is not None:
             size += session.promises.reply_size
+        if session.late is not None:
+            size += session.late.size
         if is_shared(session):
             session.is_congested = size > MAX_PROXY_OUTPUT_BYTES
             return False

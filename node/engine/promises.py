@@ -5,7 +5,7 @@ when the reply arrives. Later requests are executed at once, but their replies w
 placeholder. The :class:`EventLoop` calls :meth:`Promises.settle` before sending. That call leaves
 only the replies in ``Session.out`` that are ready to be sent.
 
-Synchronous replication holds replies in the same way, until they are confirmed.
+Replies that wait for replicas or for the disk are held in the same way.
 """
 
 # Compiled by mypyc with -O2.
@@ -248,3 +248,10 @@ class Promises:
             batches.clear()
         elif ready:
             del batches[:ready]
+
+
+def hold_replies(session: Session) -> ReplyBatch:
+    """Hold back a client's queued replies until the returned batch gets ``fulfill(SUPPRESSED)``."""
+    if session.promises is None:
+        session.promises = Promises(session)
+    return session.promises.hold()

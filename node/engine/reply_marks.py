@@ -1,7 +1,7 @@
-"""Marks on the replies that depend on the data, so that they can be held until it is replicated.
+"""Marks on the replies that depend on the data, so that they can be held until it is committed.
 
-Under synchronous replication (``Engine.marks_replies``), the engine marks each reply that has read
-or written data. Before marked replies are sent, replication must confirm them
+Under synchronous replication or ``appendfsync always`` (``Engine.marks_replies``), the engine marks
+each reply that has read or written data. Before marked replies are sent, they must be confirmed
 (:class:`sentrio.node.server.confirmer.Confirmer`). If that fails, the marks tell which replies to
 replace by errors. Replies to PING, INFO and the like are never marked.
 """
@@ -12,11 +12,12 @@ from __future__ import annotations
 from typing import Final
 
 # How a reply depends on the data, as bits.
-ACCESS_READ: Final = 1 << 0
+ACCESS_READ: Final = 1 << 0  # the reply may reveal a change that is not committed
 ACCESS_WRITE: Final = 1 << 1  # the reply's command may have changed data
 ACCESS_MESSAGE: Final = 1 << 2  # a pushed message, which may reveal a change
 ACCESS_UNCONFIRMED: Final = 1 << 3  # the replicas can no longer confirm the reply's data
 ACCESS_DURABLE: Final = 1 << 4  # the data must be on the disks of all in-sync members
+ACCESS_COMMITTED: Final = 1 << 5  # the reply has read keys whose changes are all committed
 
 
 class ReplyMarks:

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.callbacks import ClientCallback
     from sentrio.node.engine.command import Command
     from sentrio.node.engine.engine import Engine
+    from sentrio.node.engine.late_replies import LateReplies
     from sentrio.node.engine.promises import Promises
     from sentrio.node.engine.recording import RecordedStream
     from sentrio.node.engine.tracker import TrackingClient
@@ -125,6 +126,7 @@ class Session:
         "has_large_parts",
         "promises",
         "marks",
+        "late",
         "stream",
         "deferred",
         "defers_messages",
@@ -189,6 +191,7 @@ class Session:
         # reply has to wait.
         self.promises: Promises | None = None
         self.marks = ReplyMarks()
+        self.late: LateReplies | None = None  # set if a router takes replies out of order
         # The replies that are recorded for a router. Not None exactly if GATE_STREAM is set.
         self.stream: RecordedStream | None = None
         # Messages that the running command has caused for this client. They follow its reply.
@@ -323,6 +326,8 @@ class Session:
         A reply that has just arrived or been confirmed is still pending until it is moved to
         ``out``.
         """
+        if self.late is not None and self.late.batches:
+            return False
         return self.promises is None or not (self.promises.count or self.promises.batches)
 
     def propagate(self, argv: list[bytes]) -> None:
@@ -417,6 +422,8 @@ class Session:
             size += self.blocked.size
         if self.promises is not None:
             size += self.promises.request_size + self.promises.reply_size
+        if self.late is not None:
+            size += self.late.size
         if self.stream is not None:
             size += self.stream.memory
         info = self.info

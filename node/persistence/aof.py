@@ -77,7 +77,6 @@ from sentrio.node.server.server import LoadFailed, ShutdownRequest, ShutdownTooE
 from sentrio.node.services.diagnostics.debugging import leading_integer
 from sentrio.node.system.files import explain
 from sentrio.node.system.set_aside import set_aside
-from sentrio.node.system.sync_thread import SyncThread
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -175,7 +174,6 @@ class AppendOnlyFile(Component):
             on_change=self._guard_writes,
             on_recovery=self._rewrite_after_recovery,
         )
-        self._open_path = ""  # the path of the writer's open file, as the manifest names it
         self.writer.on_progress.append(self._record_length)
         self.was_missing = False  # the AOF was enabled at startup, but no AOF existed on disk
         self.engine.command_log.file_buffers.append(lambda: self.writer.buffered)
@@ -205,8 +203,6 @@ class AppendOnlyFile(Component):
         # The command log's callback for each change. Attached only while the AOF is being written.
         self._reader: Reader = self.writer.buffer.append
         self._flush_sleep_seconds = 0.0  # seconds to sleep before each write, for tests
-        self._nursery: trio.Nursery | None = None  # set while `run` runs
-        self._wants_group_commit = False
         self._has_skipped_messages = False  # the log lacks the end of the master's stream
         self._guarding = False  # whether the pre-command check `guard` is installed in the engine
         self._config.on_change(("appendfsync", "no-appendfsync-on-rewrite"), self.configure)
@@ -218,29 +214,27 @@ class AppendOnlyFile(Component):
     def configure(self) -> None:
         """Apply the configuration directives."""
         config = self._config
+        was_always = self.writer.policy == ALWAYS
         self.writer.policy = POLICIES[config.text("appendfsync")]
         self.writer.skip_sync_during_child = config.boolean("no-appendfsync-on-rewrite")
         self.writer.writes_timestamps = any(map(config.boolean, TIMESTAMP_DIRECTIVES))
         self.writer.is_synchronous = config.boolean("sync-replication")
-        if self.state != OFF:
-            self._update_group_commit()
+        if self.writer.policy == ALWAYS and not was_always:
+            self.writer.make_durable()  # from now on, whatever has been acknowledged is on disk
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
 
     async def run(self) -> None:
         try:
-            async with trio.open_nursery() as nursery:
-                self._nursery = nursery
-                await self.writer.run_worker()
+            await self.writer.run_worker(self._server.loop.read_handlers)
         finally:
-            self._nursery = None
             self.directory.lengths.close()
 
     def _record_length(self, is_final: bool = False) -> None:
         if self.state == ON and self.writer.is_open:
             length = self.writer.durable_length
-            self.directory.lengths.note(self._open_path, length, is_final=is_final)
+            self.directory.lengths.note(self.writer.path, length, is_final=is_final)
 
     @property
     def durable_offset(self) -> int:
@@ -255,24 +249,6 @@ class AppendOnlyFile(Component):
     def is_complete(self) -> bool:
         """Return whether the log has a base, and no failed write or sync has left a gap in it."""
         return self.state == ON and self.writer.is_reliable and not self.writer.error
-
-    def request_sync(self) -> None:
-        """Sync all changes so far as soon as possible, unless they are durable already."""
-        writer = self.writer
-        if not self.is_syncing or writer.durable == writer.logged:
-            return
-        if writer.thread is None and self._nursery is not None:
-            # If the system has no thread or descriptor to spare, the worker task does the sync.
-            with contextlib.suppress(OSError, RuntimeError):
-                writer.thread = self._files.open_sync_thread(writer.end_sync)
-                self._nursery.start_soon(self._run_thread, writer.thread)
-        writer.request_sync()
-
-    async def _run_thread(self, thread: SyncThread) -> None:
-        try:
-            await thread.run(self._server.loop.read_handlers)
-        finally:
-            self._nursery = self.writer.thread = None
 
     # The replication stream in the log.
 
@@ -329,28 +305,21 @@ class AppendOnlyFile(Component):
     def _attach(self) -> None:
         if self._reader not in self.engine.command_log.readers:
             self.engine.command_log.attach(self._reader)
-            self._server.loop.barriers.add(BARRIER_AOF, self.writer.end_batch)
+            self._server.loop.barriers.add(BARRIER_AOF, self._end_batch)
         self._guard_writes()
-        self._update_group_commit()
 
-    def set_group_commit(self, is_wanted: bool) -> None:
-        """Set whether group commit is used even if ``appendfsync`` is not ``always``.
-
-        With group commit, the changes of several clients share one sync. Synchronous replication
-        uses this method, because it syncs the AOF itself.
-        """
-        self._wants_group_commit = is_wanted
-        if self.state == ON:
-            self._update_group_commit()
-
-    def _update_group_commit(self) -> None:
-        self._server.loop.group_commit = self._wants_group_commit or self.writer.policy == ALWAYS
+    def _end_batch(self) -> None:
+        # Under synchronous replication, replies ask for their sync. One for a change that no reply
+        # waits for, such as the commit of a prepared transaction, would only delay the next.
+        if self.writer.is_synchronous and self.engine.marks_replies:
+            self.writer.flush()
+        else:
+            self.writer.catch_up()
 
     def _detach(self) -> None:
         if self._reader in self.engine.command_log.readers:
             self.engine.command_log.detach(self._reader)
             self._server.loop.barriers.remove(BARRIER_AOF)
-        self._server.loop.group_commit = False
         self.engine.command_log.file_takes_messages = False
 
     # Loading at start.
@@ -462,8 +431,7 @@ class AppendOnlyFile(Component):
         log.notice(f"{'Opening' if existed else 'Creating'} AOF incr file {name} on server start")
         self.writer.size = sum(directory.file_size(file.name) for file in manifest.files)
         self.state = ON
-        self.writer.open(descriptor, offset)
-        self._open_path = directory.path_of(name)
+        self.writer.open(descriptor, offset, directory.path_of(name))
         self.writer.flush(force=True)
         if offset:
             self.writer.sync_now()  # the previous process may have left unsynced data
@@ -593,9 +561,8 @@ class AppendOnlyFile(Component):
                 files.close(descriptor)
                 return False
         self.engine.command_log.selected = -1  # each file is loaded with database 0 selected
-        self.writer.open(descriptor, 0)
+        self.writer.open(descriptor, 0, self.directory.path_of(name))
         self.writer.flush(force=True)
-        self._open_path = self.directory.path_of(name)
         return True
 
     def _remove_history(self) -> None:
@@ -717,7 +684,7 @@ class AppendOnlyFile(Component):
                 )
                 self.directory.remove(self.directory.path_of(base.name))
                 return False
-            self._open_path = self.directory.path_of(moved)
+            writer.path = self.directory.path_of(moved)
             log.notice(f"Successfully renamed the temporary AOF incr file {temporary} into {moved}")
         else:
             manifest.retire_incremental(keep_last=self.state == ON)
@@ -925,7 +892,7 @@ class AppendOnlyFile(Component):
 
     def keep_alive(self, now_ns: int) -> None:
         if self.state != OFF:
-            self.writer.flush()
+            self.writer.catch_up()
 
     def idle_time(self) -> float:
         return self.writer.measure_idle_ns() / SECOND_NS
@@ -1025,6 +992,7 @@ class AppendOnlyFile(Component):
                 ("aof_base_size", self.base_size),
                 ("aof_pending_rewrite", int(self.state == WAIT_REWRITE)),
                 ("aof_buffer_length", writer.buffered),
+                ("aof_unsynced_length", writer.unsynced_size),
                 ("aof_pending_bio_fsync", writer.pending_syncs),
                 ("aof_delayed_fsync", writer.delayed),
             ]

@@ -1,31 +1,26 @@
 """Appends logged changes to the append-only file, and syncs them.
 
-Changes are buffered and written once per batch, before the batch's replies are sent
-(the event loop calls :meth:`AofWriter.flush` first). Each batch gets a checksum
-(:mod:`.aof_checksums`). When the file is synced depends on the policy (``appendfsync``):
+Changes are buffered, and written in batches that each get a checksum (:mod:`.aof_checksums`). A
+thread syncs the file, one sync at a time. :meth:`AofWriter.request_sync` asks for a sync, and all
+requests that arrive during one sync share the next (group commit). A write during a sync could
+block in the kernel, so writes are postponed for up to two seconds meanwhile.
 
-- always: before the replies. If a write or sync fails the process exits: the data in memory already
-  include the change, and the client must not receive a success reply.
-- everysec: once a second, in a worker thread. A write during a sync would block in the kernel, so
-  writes are postponed for up to two seconds meanwhile.
-- no: when the kernel chooses.
+The policy (``appendfsync``) decides what happens without a request:
 
-:meth:`AofWriter.request_sync` brings the next sync forward. All requests that arrive during one
-sync share the next (group commit).
+- always: changes stay in the buffer. The replies that depend on them ask for a sync, and wait.
+- everysec: changes are written before their batch's replies are sent, and synced once a second.
+- no: they are written likewise, and synced when the kernel chooses.
 
 After a failed write, the file is cut back to its last complete batch, and the write is retried
-every second. Until it succeeds, the server refuses writes. Rules and texts follow
-``flushAppendOnlyFile`` (aof.c) and the background jobs (bio.c) of Redis.
+every second. After a failed sync, the kernel may have dropped the pages that it could not write,
+and does not report that again. So the writer keeps the unsynced bytes, and writes them anew before
+it retries. If it lacks some, nothing counts as durable until a rewrite has installed a new base.
+The server refuses writes until a retry succeeds. Texts follow aof.c and bio.c of Redis.
 
-With synchronous replication, replies wait until their data are durable, so a failed write need not
-end the process. But a change that cannot be written would hold up all later reads. So the writer
-keeps disk space reserved beyond the end of the file. Once it cannot renew that reserve, the server
-refuses writes, and the changes that it has already made still fit.
-
-To know which changes are durable, the writer counts bytes written since the server started,
-across all files of the log. After a failed sync this count stops until a rewrite has put all data
-into a new base, since the kernel may have dropped the pages that it could not write and does not
-report that again.
+With ``always``, either failure ends a server without synchronous replication, as in Redis. One
+with it stays. A change that cannot be written would hold up the reads of its keys, so the writer
+then keeps disk space reserved beyond the end of the file. Once it cannot renew that reserve, the
+server refuses writes, and the changes that it has already made still fit.
 """
 
 # Compiled by mypyc.
@@ -34,6 +29,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
@@ -46,7 +42,7 @@ from sentrio.node.system.assertions import fatal
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.files import Files
 from sentrio.node.system.log import Log
-from sentrio.node.system.sync_thread import SyncThread
+from sentrio.node.system.sync_thread import SyncThread, Watcher
 
 ALWAYS: Final = 0
 EVERY_SECOND: Final = 1
@@ -56,6 +52,8 @@ POLICIES: Final = {"always": ALWAYS, "everysec": EVERY_SECOND, "no": NEVER}
 SECOND_NS: Final = 1_000_000_000
 MAX_POSTPONE_NS: Final = 2 * SECOND_NS
 """For how long writes may be postponed while a sync is in progress."""
+MAX_GROUPING_MS: Final = 100
+"""A sync that has run for this long is not expected to end soon."""
 ERROR_LOG_INTERVAL_NS: Final = 30 * SECOND_NS
 """Shortest time between two log messages about failed writes."""
 RESERVE_BYTES: Final = 1 << 20
@@ -63,6 +61,8 @@ RESERVE_BYTES: Final = 1 << 20
 # The reserve is renewed by the first write after this many bytes, or after this time.
 RESERVE_STEP_BYTES: Final = RESERVE_BYTES // 8
 RESERVE_INTERVAL_NS: Final = SECOND_NS
+MAX_UNSYNCED_BYTES: Final = 64 << 20
+"""How many written bytes are kept in memory until they are synced."""
 
 
 class LogPosition:
@@ -88,7 +88,7 @@ class AofWriter:
     position       the current replication ID and offset
     on_checkpoint  (replication offset, file offset): called for a checkpoint to index
     on_change      called when `refusal` may have changed
-    on_recovery    called when a sync succeeds after a failed one. A rewrite is then needed
+    on_recovery    called when syncs work again, but only a rewrite can replace what was lost
     """
 
     __slots__ = (
@@ -111,6 +111,8 @@ class AofWriter:
         "_on_change",
         "_on_recovery",
         "on_progress",
+        "on_sync",
+        "path",
         "_position",
         "annotations",
         "durable",
@@ -126,7 +128,7 @@ class AofWriter:
         "_postponed_ns",
         "_error_logged_ns",
         "_retry_ns",
-        "_syncing_fd",
+        "_is_syncing",
         "_syncing_to",
         "_sync_began_ns",
         "_wakeup",
@@ -140,10 +142,10 @@ class AofWriter:
         "_durable_offset",
         "_generation",
         "is_reliable",
-        "thread",
-        "is_delayed",
-        "_is_thread_busy",
-        "_requested_offset",
+        "_thread",
+        "_is_requested",
+        "_unsynced",
+        "unsynced_size",
     )
 
     def __init__(
@@ -189,10 +191,12 @@ class AofWriter:
         self._reserved_ns = 0  # the monotonic time of the last attempt to renew the reserve
         # Called when `durable` has grown, and when the log is disabled.
         self.on_progress: list[Callable[[], None]] = []
+        self.on_sync: list[Callable[[], None]] = []  # called when the thread has begun a sync
         self.annotations = annotations
         # Bytes synced since the server started, across all files. Never exceeds `_written`.
         self.durable = 0
         self.descriptor = -1  # the open file; -1: none
+        self.path = ""  # the path of the open file
         self._files = files
         self._clock = clock
         self._log = log
@@ -210,14 +214,14 @@ class AofWriter:
         self._postponed_ns = 0
         self._error_logged_ns = -ERROR_LOG_INTERVAL_NS  # When a failed write was last logged.
         self._retry_ns = 0  # when a failed write may be retried
-        self._syncing_fd = -1  # the file for which a background sync is running; -1: none
+        self._is_syncing = False  # the thread is syncing the open file
         # The position that is durable once that sync succeeds.
         self._syncing_to = LogPosition(0, 0, 0)
-        self._sync_began_ns = 0  # when the worker began its current sync; 0: there is none
-        self._wakeup = trio.Event()  # set when the worker has something to do
-        # File descriptors for the worker task to close. If an entry has a position, the file is
-        # synced first. That sync makes everything up to the position durable.
-        self._retired: list[tuple[int, LogPosition | None]] = []
+        self._sync_began_ns = 0  # when that sync began
+        self._is_requested = False  # someone waits for changes that no sync so far covers
+        self._thread: SyncThread | None = None  # set while `run_worker` runs
+        self._retired: list[int] = []  # file descriptors for the worker task to close
+        self._wakeup = trio.Event()  # set when `_retired` has grown
         # Whether the task `run_worker` is running. Without it, files are closed synchronously.
         self._worker_running = False
         self._written = 0  # bytes written or dropped from the buffer since the server started
@@ -228,14 +232,12 @@ class AofWriter:
         self._durable_offset = 0  # replication offset at `durable`
         # Incremented when a sync fails or the log is closed, which invalidates earlier positions.
         self._generation = 0
-        # False from a failed sync until a rewrite has installed a new base, because the kernel may
-        # have dropped the pages that it could not write.
+        # False from a failed sync until the pages that the kernel may have dropped are written
+        # anew, or a rewrite has installed a new base.
         self.is_reliable = True
-        self.is_delayed = False  # new changes wait for more, and their replies are held
-        # Once there is such a thread, it syncs the open file in place of the worker task.
-        self.thread: SyncThread | None = None
-        self._is_thread_busy = False
-        self._requested_offset = 0  # the replication offset at the last `request_sync`
+        # The last writes to the open file that are not durable, and their total length.
+        self._unsynced: deque[bytes] = deque()
+        self.unsynced_size = 0
 
     @property
     def is_open(self) -> bool:
@@ -244,8 +246,20 @@ class AofWriter:
 
     @property
     def pending_syncs(self) -> int:
-        """The number of background syncs that are queued or running."""
-        return sum(position is not None for _, position in self._retired) + (self._syncing_fd >= 0)
+        """The number of background syncs that are running."""
+        return int(self._is_syncing)
+
+    @property
+    def syncs_each_write(self) -> bool:
+        """Whether the policy is always, and ``no-appendfsync-on-rewrite`` is not in effect."""
+        return self.policy == ALWAYS and not (self.skip_sync_during_child and self._has_child())
+
+    @property
+    def is_grouping(self) -> bool:
+        """Whether buffered changes wait for the next sync, which should begin soon."""
+        if not self.has_changes or not self.syncs_each_write or self.error or not self.is_reliable:
+            return False
+        return self.is_open and self.measure_sync_ms() < MAX_GROUPING_MS
 
     @property
     def syncs_each_second(self) -> bool:
@@ -255,8 +269,9 @@ class AofWriter:
 
     def measure_sync_ms(self) -> int:
         """Return for how many milliseconds the current background sync has been running, or 0."""
-        began = self._sync_began_ns
-        return (self._clock.monotonic_ns() - began) // 1_000_000 if began else 0
+        if not self._is_syncing:
+            return 0
+        return (self._clock.monotonic_ns() - self._sync_began_ns) // 1_000_000
 
     @property
     def buffered(self) -> int:
@@ -272,16 +287,19 @@ class AofWriter:
         """Return how long the next :meth:`flush` may wait, which is at most a second."""
         if self.is_open and self.buffer:
             return 0
-        if self.is_open and self.policy == EVERY_SECOND and self.synced != self.offset:
-            if self.sync_error or self._requested_offset > self._durable_offset:
+        if self.is_open and self.policy != NEVER and self.synced != self.offset:
+            if self.sync_error or self._is_requested:
                 return 0
             return max(0, self._last_sync_ns + SECOND_NS - self._clock.monotonic_ns())
         return SECOND_NS
 
     @property
     def logged(self) -> int:
-        """Bytes logged since the server started, written or not, except for waiting messages."""
-        return self._written + self._partial + (self.buffered if self.has_changes else 0)
+        """A number that ``durable`` reaches exactly when all changes so far are durable.
+
+        The next write takes the whole buffer, so one byte can stand for it.
+        """
+        return self._written + self.has_changes
 
     @property
     def durable_offset(self) -> int:
@@ -305,7 +323,7 @@ class AofWriter:
         """Why the server must refuse writes; empty if it need not."""
         return self.error or self.space_error
 
-    def open(self, descriptor: int, offset: int) -> None:
+    def open(self, descriptor: int, offset: int, path: str) -> None:
         """Switch to another file, which already has ``offset`` bytes.
 
         The previous file is closed. Call :meth:`sync_now` first, if that file is part of the log.
@@ -313,6 +331,7 @@ class AofWriter:
         assert not self._partial, fatal("a batch is divided between two files")
         self._retire()
         self.descriptor = descriptor
+        self.path = path
         self.annotations.is_due = True
         self._timestamp = 0
         self.offset = self.synced = offset
@@ -331,11 +350,13 @@ class AofWriter:
         # Invalidate the positions recorded so far. The next AOF begins with its own base file, and
         # may belong to another replication history.
         self._generation += 1
-        self._durable_offset = self._requested_offset = 0
+        self._durable_offset = 0
+        self._is_requested = False
 
     def drop(self) -> None:
         """Discard the buffered changes, because a new base will include them or the AOF is off."""
         self._written = self.logged
+        self._trim_unsynced(0)
         self.buffer.clear()
         self._messages = self._sealed = self._partial = 0
 
@@ -363,8 +384,13 @@ class AofWriter:
         ):
             self.durable = position.written
             self._durable_offset = position.offset
+            self._trim_unsynced(self._written - self.durable)
             for notify in self.on_progress:
                 notify()
+
+    def _trim_unsynced(self, size: int) -> None:
+        while self.unsynced_size > size:
+            self.unsynced_size -= len(self._unsynced.popleft())
 
     def clear_errors(self) -> None:
         """Clear errors of the previous log when a new one begins."""
@@ -378,7 +404,9 @@ class AofWriter:
         self._on_change()
 
     def _retire(self) -> None:
-        """Close the open file. The worker task, if it is running, first syncs the file again."""
+        """Close the open file."""
+        self._await_thread()
+        self._trim_unsynced(0)
         descriptor = self.descriptor
         self.descriptor = -1
         if descriptor < 0:
@@ -387,8 +415,8 @@ class AofWriter:
             self._reserved_to = 0
             with contextlib.suppress(OSError):
                 self._files.truncate(descriptor, self._files.size_of(descriptor))
-        if self._worker_running or self._syncing_fd == descriptor:
-            self._retired.append((descriptor, self.mark()))
+        if self._worker_running:
+            self._retired.append(descriptor)
             self._wakeup.set()
         else:
             self._files.close(descriptor)
@@ -406,7 +434,7 @@ class AofWriter:
         try:
             self._files.remove(path)
         finally:
-            self._retired.append((descriptor, None))
+            self._retired.append(descriptor)
             self._wakeup.set()
 
     # Writing.
@@ -426,18 +454,15 @@ class AofWriter:
         if self.is_open and (len(self.buffer) > self._sealed or self.annotations.is_outdated):
             self._seal()
 
-    def end_batch(self) -> None:
-        """Flush, unless ``is_delayed`` is set. The event loop calls this before it replies."""
-        if not self.is_delayed:
-            self.flush()
-
     def flush(self, force: bool = False) -> None:
-        """Write what is buffered, and sync as ``appendfsync`` demands.
+        """Write what is buffered, and begin a sync, as far as ``appendfsync`` demands it.
 
-        ``force``: write even if a sync is in progress or a retry is not due yet.
+        ``force``: write even if no sync is requested, one is in progress or a retry is not due yet.
         """
         buffer = self.buffer
         if self._messages and not self.has_changes and not force:
+            return
+        if not force and buffer and self.descriptor >= 0 and self._postpones_write():
             return
         if len(buffer) > self._sealed and self.descriptor >= 0:
             self._seal()
@@ -450,17 +475,6 @@ class AofWriter:
         now = self._clock.monotonic_ns()
         if not self.changed_ns:
             self.changed_ns = now
-        if self._syncing_fd >= 0 and self.policy == EVERY_SECOND and not force:
-            if not self._postponed_ns:
-                self._postponed_ns = now
-                return
-            if now - self._postponed_ns < MAX_POSTPONE_NS:
-                return
-            self.delayed += 1
-            self._log.notice(
-                "Asynchronous AOF fsync is taking too long (disk is busy?). Writing the AOF "
-                "buffer without waiting for fsync to complete, this may slow down Redis."
-            )
         if self.write_error and now < self._retry_ns and not force:
             return
         assert self._sealed == len(buffer), fatal("changes are written without a checksum")
@@ -486,6 +500,12 @@ class AofWriter:
         self.offset += size
         self.size += size
         self._written += self._partial + size
+        if self._partial or self.policy == NEVER:
+            self._trim_unsynced(0)
+        else:
+            self._unsynced.append(data)
+            self.unsynced_size += size
+            self._trim_unsynced(MAX_UNSYNCED_BYTES)
         self._sealed = self._partial = 0
         if self.is_synchronous and not self.space_error:
             end = self.offset + RESERVE_BYTES
@@ -497,6 +517,24 @@ class AofWriter:
             self.write_error = ""
             self._on_change()
         self._sync(ended)
+
+    def _postpones_write(self) -> bool:
+        """Return whether the buffer waits, for a request or for the end of the running sync."""
+        if not self._is_requested and self.syncs_each_write:
+            return True
+        if not self._is_syncing or self.policy == NEVER:
+            return False
+        now = self._clock.monotonic_ns()
+        self.changed_ns = self.changed_ns or now
+        self._postponed_ns = self._postponed_ns or now
+        if now - self._postponed_ns < MAX_POSTPONE_NS:
+            return True
+        self.delayed += 1
+        self._log.notice(
+            "Asynchronous AOF fsync is taking too long (disk is busy?). Writing the AOF "
+            "buffer without waiting for fsync to complete, this may slow down Redis."
+        )
+        return False
 
     def check_space(self) -> None:
         """Find out whether the disk has space beyond the reserve, and update ``space_error``."""
@@ -541,7 +579,7 @@ class AofWriter:
         self._sealed = sealed + 1
 
     def _report_write(self, taken: int) -> None:
-        if self._syncing_fd >= 0:
+        if self._is_syncing:
             self._report_stall(b"aof-write-pending-fsync", taken)
         elif self._has_child():
             self._report_stall(b"aof-write-active-child", taken)
@@ -595,81 +633,100 @@ class AofWriter:
 
     def request_sync(self) -> None:
         """Sync all changes so far as soon as possible. ``on_progress`` reports the result."""
-        self._requested_offset = self._position.offset
+        if self._is_requested and self._is_syncing:
+            return
+        if self.is_open and (self.has_changes or self.synced != self.offset):
+            self._is_requested = True
+            self.flush(force=self._messages > 0 and not self.has_changes)
+
+    def catch_up(self) -> None:
+        """Flush, and with ``always``, sync even the changes that no reply has asked for."""
+        if self.syncs_each_write:
+            self.request_sync()
         self.flush()
 
     def _sync(self, now: int) -> None:
-        """Sync the open file, at once or in the background, if ``appendfsync`` demands it now."""
-        policy = self.policy
-        if policy == NEVER and not self.sync_error:
+        """Begin a sync of the open file, if one is due and none is running."""
+        if self._is_syncing or not self._is_sync_due(now):
             return
-        is_requested = self._requested_offset > self._durable_offset and self.is_reliable
-        if self.skip_sync_during_child and not is_requested and self._has_child():
+        self._is_requested = False
+        self._last_sync_ns = now
+        thread = self._thread
+        if thread is None:
+            self.sync_now()
             return
-        if policy == ALWAYS:
+        self._rewrite_unsynced()
+        thread.start(self.descriptor)
+        self._is_syncing = True
+        self._sync_began_ns = now
+        self._syncing_to = self.mark()
+        self.synced = self.offset
+        for notify in self.on_sync:
+            notify()
+
+    def _is_sync_due(self, now: int) -> bool:
+        if self._is_requested and self.is_reliable and not self.sync_error:
+            return True
+        if now - self._last_sync_ns < SECOND_NS:
+            return False
+        if self.sync_error:
+            return True
+        return self.policy != NEVER and not (self.skip_sync_during_child and self._has_child())
+
+    def _rewrite_unsynced(self) -> None:
+        """After a failed sync, write the unsynced bytes anew if all of them are at hand.
+
+        They are overwritten in place, so that the file has them even if the process ends meanwhile.
+        """
+        size = self.unsynced_size
+        if self.is_reliable or self._partial or size != self._written - self.durable:
+            return
+        with contextlib.suppress(OSError):  # a rewrite of the whole log is then scheduled
+            descriptor = self._files.edit(self.path)
             try:
-                self._files.fdatasync(self.descriptor)
-            except OSError as error:
-                self._log.warning(
-                    "Can't persist AOF for fsync error when the AOF fsync policy is 'always': "
-                    f"{_describe(error)}. Exiting..."
-                )
-                self._exit_process(1)
-                return
-            ended = self._clock.monotonic_ns()
-            self._report_blocking_sync(now, ended)
-            self.synced = self.offset
-            self._last_sync_ns = ended
-            self._succeed_sync(self.mark())
-            return
-        if self._syncing_fd < 0 and (is_requested or now - self._last_sync_ns >= SECOND_NS):
-            # The syncs of earlier files must end first, and the worker task keeps that order.
-            if self.thread is None or (self._retired and self.pending_syncs):
-                self._wakeup.set()
-            else:
-                self.thread.start(self.descriptor)
-                self._is_thread_busy = True
-                self._sync_began_ns = now
-            self._syncing_fd = self.descriptor
-            self._syncing_to = self.mark()
-            self.synced = self.offset
-            self._last_sync_ns = now
+                self._files.overwrite(descriptor, b"".join(self._unsynced), self.offset - size)
+            finally:
+                self._files.close(descriptor)
+            self.is_reliable = True
 
-    def _report_blocking_sync(self, began: int, ended: int) -> None:
-        self._report_stall(b"aof-fsync-always", ended - began)
-        self._times.note_blocking_fsync(ended - began, ended)
+    def _end_sync(self, error: OSError | None) -> None:
+        """Take the result of the thread's sync, and begin the next if one is due."""
+        self._take_result(error)
+        self.flush()
 
-    def _report_background_sync(self, began: int) -> None:
+    def _take_result(self, error: OSError | None) -> None:
+        self._is_syncing = False
         now = self._clock.monotonic_ns()
-        if began:  # a sync of an earlier file may have ended meanwhile, and reset the time
-            self._times.note_fsync(now - began, now)
-        self._sync_began_ns = 0
-
-    def end_sync(self, error: OSError | None) -> None:
-        """Take the result of a sync by ``thread``, and begin the next if one is due."""
-        self._is_thread_busy = False
-        self._syncing_fd = -1
-        self._report_background_sync(self._sync_began_ns)
-        if self._retired:
-            self._wakeup.set()
+        self._times.note_fsync(now - self._sync_began_ns, now)
         if error is None:
             self._succeed_sync(self._syncing_to)
         else:
             self._fail_sync(error)
-        self.flush()
+
+    def _await_thread(self) -> None:
+        if self._is_syncing and self._thread is not None:
+            self._take_result(self._thread.wait())
 
     def sync_now(self) -> None:
-        """Sync the open file now, regardless of ``appendfsync``. A failure sets ``sync_error``."""
+        """Sync the open file on this thread, which blocks the server. May set ``sync_error``."""
         began = self._clock.monotonic_ns()
+        self._rewrite_unsynced()
+        position = self.mark()
+        failure: OSError | None = None
         try:
             self._files.fdatasync(self.descriptor)
         except OSError as error:
-            self._fail_sync(error)
-            return
-        self.synced = self.offset
-        self._last_sync_ns = self._clock.monotonic_ns()
-        self._report_blocking_sync(began, self._last_sync_ns)
-        self._confirm(self.mark())
+            failure = error
+        # The kernel reports a failure only once, so the thread's sync may have got this one's.
+        self._await_thread()
+        self._last_sync_ns = ended = self._clock.monotonic_ns()
+        self._report_stall(b"aof-fsync-always", ended - began)
+        self._times.note_blocking_fsync(ended - began, ended)
+        if failure is not None:
+            self._fail_sync(failure)
+        elif position.generation == self._generation:
+            self.synced = self.offset - (self._written - position.written)
+            self._succeed_sync(position)
 
     def make_durable(self) -> bool:
         """Write and sync all changes now, in any fsync mode. Return whether they are durable.
@@ -691,17 +748,17 @@ class AofWriter:
             return
         self._log.notice("Calling fsync() on the AOF file.")
         self.flush(force=True)
-        for descriptor, position in self._retired:
-            if position is not None:
-                try:
-                    self._files.fdatasync(descriptor)
-                except OSError as error:
-                    self._fail_sync(error)
         self.sync_now()
 
     def _fail_sync(self, error: OSError) -> None:
         """Record a failed sync. The sync is retried within two seconds."""
-        if not self.sync_error:
+        if self.policy == ALWAYS and not self.is_synchronous:
+            self._log.warning(
+                "Can't persist AOF for fsync error when the AOF fsync policy is 'always': "
+                f"{_describe(error)}. Exiting..."
+            )
+            self._exit_process(1)
+        elif not self.sync_error:
             self._log.warning(f"Fail to fsync the AOF file: {_describe(error)}")
         self.sync_error = _describe(error)
         self.synced = -1
@@ -715,49 +772,40 @@ class AofWriter:
             self.sync_error = ""
             self._log.warning("AOF fsync error looks solved, Redis can write again.")
             self._on_change()
-            self._on_recovery()
+            if not self.is_reliable:
+                self._on_recovery()
 
-    async def run_worker(self) -> None:
-        """Run the worker task, which syncs and closes files in threads.
+    async def run_worker(self, watcher: Watcher) -> None:
+        """Run the thread for syncs, and close retired files in other threads.
 
-        When cancelled, it finishes the current operation first.
+        Until this task runs, and if the system has no thread to spare, syncs block the server.
         """
         self._worker_running = True
         try:
-            while True:
-                await self._wakeup.wait()
-                self._wakeup = trio.Event()
-                await self._process_jobs()
+            async with trio.open_nursery() as nursery:
+                try:
+                    self._thread = self._files.open_sync_thread(self._end_sync)
+                    nursery.start_soon(self._thread.run, watcher)
+                except (OSError, RuntimeError) as error:
+                    self._log.warning(
+                        f"Can't start a thread for fsync: {error}. All clients will wait for the "
+                        "disk. Raise the limits on threads and open files, and restart."
+                    )
+                await self._close_retired()
         finally:
+            thread = self._thread
             self._worker_running = False
+            self._await_thread()
+            self._thread = None
+            if thread is not None:
+                thread.close()
 
-    async def _process_jobs(self) -> None:
-        while self._retired or (self._syncing_fd >= 0 and not self._is_thread_busy):
-            if self._retired:
-                descriptor, position = self._retired[0]
-                if self._is_thread_busy and descriptor == self._syncing_fd:
-                    return  # `end_sync` wakes this task again
-                if position is not None:
-                    await self._sync_in_thread(descriptor, position)
-                del self._retired[0]
-                if self._syncing_fd == descriptor:
-                    self._syncing_fd = -1
-                await self._files.run_in_thread(self._files.close, descriptor)
-            else:
-                await self._sync_in_thread(self._syncing_fd, self._syncing_to)
-                self._syncing_fd = -1
-            if self._requested_offset > self._durable_offset:
-                self.flush()
-
-    async def _sync_in_thread(self, descriptor: int, position: LogPosition) -> None:
-        began = self._sync_began_ns = self._clock.monotonic_ns()
-        try:
-            await self._files.run_in_thread(self._files.fdatasync, descriptor)
-        except OSError as error:
-            self._fail_sync(error)
-        else:
-            self._succeed_sync(position)
-        self._report_background_sync(began)
+    async def _close_retired(self) -> None:
+        while True:
+            await self._wakeup.wait()
+            self._wakeup = trio.Event()
+            while self._retired:
+                await self._files.run_in_thread(self._files.close, self._retired.pop(0))
 
 
 def _describe(error: OSError) -> str:

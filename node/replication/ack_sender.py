@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.node.persistence.aof import OFF
-from sentrio.node.persistence.aof_writer import ALWAYS, EVERY_SECOND
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.stream import KEEPALIVE
 from sentrio.node.replication.sync.frames import DISK_FAULT, FSYNC, LEASE, NO_LEASE, UNWRITTEN
@@ -82,7 +81,7 @@ class AckSender:
     def _report_sync(self) -> None:
         """Acknowledge a sync at once, because a client of the master may be waiting for it."""
         reader = self._reader
-        if reader is None or self._aof.writer.policy != EVERY_SECOND:
+        if reader is None:
             return
         if reader.is_executing:
             reader.ack_requested = True
@@ -93,21 +92,21 @@ class AckSender:
         """Return a REPLCONF ACK request with the replica's offset.
 
         The request also has the offset that is synced to the append-only file (FACK). If
-        ``is_complete`` is false, FACK is included only with ``appendfsync always``.
+        ``is_complete`` is false, FACK is included only with ``appendfsync always``. With that
+        policy, a member of the in-sync set acknowledges only what is on its disk.
         """
         has_offset = not self._is_pre_psync and self._reader is not None
         argv = [b"REPLCONF", b"ACK", b"%d" % (self._history.offset if has_offset else -1)]
         aof = self._aof
-        if aof.state != OFF and (is_complete or aof.writer.policy == ALWAYS):
-            aof.writer.flush()
-            logged = aof.durable_offset
-            if logged >= 0:
-                if aof.writer.write_error and aof.writer.policy == ALWAYS:
-                    argv[2] = b"%d" % logged  # the master takes this offset for durable
-                argv += [b"FACK", b"%d" % logged]
+        lease = self._membership.lease
+        is_always = aof.writer.syncs_each_write
+        logged = aof.durable_offset if is_complete or is_always else -1
+        if logged >= 0:
+            if is_always and lease != NO_LEASE:
+                argv[2] = b"%d" % logged
+            argv += [b"FACK", b"%d" % logged]
         if self._history.failures:
             argv += [b"FAILED", b"%d" % self._history.failures]  # Redis and Valkey ignore it
-        lease = self._membership.lease
         if lease != NO_LEASE:
             if aof.is_syncing:
                 argv += [FSYNC, b"%d" % aof.writer.durable_offset]
@@ -143,6 +142,16 @@ class AckSender:
         """
         self._first_ack_due = True
         self._wanted.set()
+
+    def end_chunk(self, sock: socket.socket | None, is_requested: bool) -> None:
+        """Acknowledge a chunk of the stream, unless only the end of its sync is worth reporting."""
+        aof = self._aof
+        writer = aof.writer
+        if writer.syncs_each_write:
+            writer.request_sync()
+            if not is_requested and aof.is_complete() and writer.durable != writer.logged:
+                return
+        self.send_now(sock, is_requested)
 
     def send_now(self, sock: socket.socket | None, is_complete: bool) -> None:
         """Send an acknowledgement at once if possible, or else have the background task send it."""

@@ -14,11 +14,14 @@ from sentrio.node.engine.blocking import Wait
 from sentrio.node.engine.command import WRITE, Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.guards import STAGE_REPLICA
+from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.persistence.aof import OFF, ON
 from sentrio.node.protocol.number import MAX_INTEGER, parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, ReplyError, encode_request
+from sentrio.node.replication.replica import ONLINE, Replica
+from sentrio.node.replication.sync.frames import FOR_CLIENT, FSYNC, encode_frame
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -26,13 +29,13 @@ if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
     from sentrio.node.replication.feed import Feed
     from sentrio.node.replication.history import History
-    from sentrio.node.replication.replica import Replica
     from sentrio.node.replication.role import Role
     from sentrio.node.server.server import Server
 
 GROUP: Final = Group("generic")
 
 GETACK: Final = encode_request([b"REPLCONF", b"GETACK", b"*"])
+FSYNC_FRAME: Final = encode_frame(FSYNC, FOR_CLIENT)
 
 NO_REPLICAS: Final = Error(b"NOREPLICAS Not enough good replicas to write.")
 NOT_ON_REPLICAS: Final = (
@@ -230,7 +233,7 @@ class Acknowledgements(Component):
         """Return whether the local AOF is synced (1 or 0), and how many replicas have synced."""
         return self._wait_for(ctx, argv)
 
-    def parse_condition(self, words: list[bytes]) -> WaitCondition:
+    def parse_condition(self, ctx: Session, words: list[bytes]) -> WaitCondition:
         """Parse the two arguments of WAIT, or the three of WAITAOF. Raises ReplyError."""
         now = self.engine.keyspace.now
         if len(words) == 2:
@@ -250,17 +253,49 @@ class Acknowledgements(Component):
         condition.needs_fsync = True
         condition.local = bool(local)
         condition.logged = aof.writer.logged
+        if self._has_only_durable_writes(ctx):
+            condition.logged = aof.writer.durable
+            condition.position = min(condition.position, aof.writer.durable_offset)
         return condition
 
+    def _has_only_durable_writes(self, ctx: Session) -> bool:
+        """Return whether a client has the replies to all its writes, and those prove a sync.
+
+        Its WAITAOF then need not wait for the writes of others.
+        """
+        aof, marks = self._aof, ctx.marks
+        if not self.engine.marks_replies or (marks.combined | marks.next) & ACCESS_WRITE:
+            return False
+        is_strict = aof.writer.syncs_each_write and not aof.writer.skip_sync_during_child
+        return is_strict and aof.is_complete() and ctx.no_pending_replies and not ctx.in_exec
+
     def _wait_for(self, ctx: Session, argv: list[bytes]) -> Reply:
-        condition = self.parse_condition(argv[1:])
+        condition = self.parse_condition(ctx, argv[1:])
         if self.is_reached(condition) or ctx.deny_blocking:
             return self._describe(condition)
         wait = self.engine.blocking.wait(ctx, argv, condition.timeout_ms, self._describe(condition))
         wait.on_end = self._forget
         self._conditions[wait] = condition
-        self.request_acks()
+        self.hasten(condition)
         return NO_REPLY
+
+    def hasten(self, condition: WaitCondition) -> None:
+        """Ask for the acknowledgements and the syncs that a condition lacks."""
+        if condition.local and not self._is_fsynced_locally(condition):
+            self._aof.writer.request_sync()
+        if self._count(condition) >= condition.replicas:
+            return
+        if not condition.needs_fsync:
+            self.request_acks()
+            return
+        lagging = [each for each in self._feed.online if each.logged < condition.position]
+        if any(not each.capa_scrub for each in lagging):
+            self.request_acks()
+        if any(each.position < condition.position for each in lagging):
+            self._feed.flush()
+        for replica in lagging:
+            if replica.capa_scrub and replica.state == ONLINE:
+                replica.push(FSYNC_FRAME)
 
     def is_caught_up(self, replica: Replica) -> bool:
         """Return whether the replica has acknowledged all changes of the data."""
@@ -278,6 +313,7 @@ class Acknowledgements(Component):
         if history.offset != self._getack_offset:
             self._feed.append_control(GETACK)
             self._getack_offset = history.offset
+            self._aof.writer.catch_up()  # the stream may be waiting for the next sync
 
     def _forget(self, wait: Wait) -> None:
         del self._conditions[wait]

@@ -2,7 +2,8 @@
 
 Each logged request is appended to the backlog at once. Before a batch's replies are sent, the event
 loop calls :meth:`Feed.flush`, which joins what the batch has added, and queues the same bytes
-object for all replicas that are ONLINE.
+object for all replicas that are ONLINE. With ``appendfsync always``, changes leave when the sync
+that covers them begins. The replicas then sync the same group of changes at the same time.
 
 A replica that lags after a resync is sent the backlog in chunks, and gets the next chunk whenever
 its output buffer is empty. So the data that several lagging replicas need are in memory only once.
@@ -53,7 +54,6 @@ class Feed:
         # here until it is passed to :meth:`begin` again.
         self.on_backlog_miss: list[Callable[[Replica], None]] = []
         self.output_bytes = 0  # bytes queued since CONFIG RESETSTAT, snapshots included
-        self.is_delayed = False  # new data wait for more (`sync/commit_delay.py`)
         self._engine = engine
         self._role = role
         self._history = history
@@ -71,6 +71,7 @@ class Feed:
         self._control_start = 0
         self._control_end = -1
         engine.command_log.backlogs.append(self.measure)
+        aof.writer.on_sync.append(self.flush)
 
     def follow_log(self) -> None:
         """Feed the stream from the command log if this is a master with a backlog, or else stop."""
@@ -120,8 +121,8 @@ class Feed:
         return self._control_start if offset == self._control_end else offset
 
     def end_batch(self) -> None:
-        """Flush, unless ``is_delayed`` is set. The event loop calls this before it replies."""
-        if not self.is_delayed:
+        """Flush, unless the changes wait for the next sync. This is a barrier of the event loop."""
+        if self._pending and not self._aof.writer.is_grouping:
             self.flush()
 
     def flush(self) -> None:

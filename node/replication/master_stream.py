@@ -148,7 +148,7 @@ class MasterStream:
             self.input.note_read,
             partial(self.input.pass_on, executor),
             on_halt=self._note_halt,
-            on_getack=self.acks.send_now,
+            on_getack=self.acks.end_chunk,
             on_frame=self._membership.receive,
         )
 

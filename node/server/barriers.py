@@ -1,6 +1,6 @@
 """Barriers: the work that must be done before the replies of a batch are sent.
 
-A barrier does once for a whole batch what would be too slow for each request, such as syncing the
+A barrier does once for a whole batch what would be too slow for each request, such as writing the
 append-only file. Barriers run in the order of their stages, regardless of when they were added.
 """
 
@@ -15,13 +15,12 @@ Barrier = Callable[[], None]
 BARRIER_DEBUG_SLEEP: Final = 0  # DEBUG AOF-FLUSH-SLEEP blocks the server
 BARRIER_SLOT_LOCKS: Final = 5  # released locks go to waiting requests and transactions
 BARRIER_CLIENT_MEMORY: Final = 10  # clients are evicted if they exceed maxmemory-clients
-BARRIER_COMMIT_DELAY: Final = 15  # replication and the append-only file may wait for more changes
 BARRIER_REPLICAS: Final = 20  # the batch's changes are queued for the replicas
 BARRIER_STATE_FILE: Final = 30  # nodes.conf, or a sentinel's config file, is saved
 BARRIER_SUBSCRIPTIONS: Final = 36  # a router queues its changed subscriptions for the nodes
 BARRIER_ROUTER: Final = 40  # a router sends the batch's requests to the nodes
-BARRIER_AOF: Final = 50  # the append-only file is written, and synced if its policy says so
-BARRIER_DURABILITY: Final = 55  # the in-sync members are asked for leases and syncs
+BARRIER_AOF: Final = 50  # the append-only file is written, as its policy demands
+BARRIER_DURABILITY: Final = 55  # the changes get their position, and members are asked for leases
 BARRIER_PUBLICATIONS: Final = 57  # messages for the cluster bus begin to wait for their commit
 BARRIER_SLOT_MIGRATION: Final = 60  # changes of migrating slots are queued for their targets
 BARRIER_INVALIDATIONS: Final = 70  # BCAST tracking clients are sent invalidations

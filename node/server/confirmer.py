@@ -1,4 +1,4 @@
-"""The event loop's interface to synchronous replication."""
+"""The event loop's interface to whatever holds replies until their data are committed."""
 
 # Compiled by mypyc.
 from __future__ import annotations
@@ -7,7 +7,7 @@ from sentrio.node.engine.session import Session
 
 
 class Confirmer:
-    """Decides whether replies that depend on the data may be sent, or must wait for replicas.
+    """Decides whether replies that depend on the data may be sent, or must wait.
 
     The engine marks such replies (:mod:`sentrio.node.engine.reply_marks`).
 

@@ -5,9 +5,9 @@ ready, and then calls :meth:`EventLoop.serve`, which never awaits. As in Redis,
 requests are served in *batches*. A batch has three steps:
 
 1. Read from every ready socket, and execute the requests.
-2. Run the *barriers* (:mod:`.barriers`). They do what must precede the replies, such as syncing the
+2. Run the *barriers* (:mod:`.barriers`). They do what must precede the replies, such as writing the
    append-only file, once for the whole batch.
-3. Send the replies.
+3. Send the replies, except those that must wait for replicas or the disk (:mod:`.confirmer`).
 
 While clients are active, the event loop does not return to the task after each batch. It polls
 again and blocks for up to a few milliseconds, because the next request usually arrives in that
@@ -118,8 +118,8 @@ class EventLoop(ConnectionOwner):
     Invariants:
 
     - A client's requests are executed in order, and its replies are sent in that order.
-    - The barriers run before the replies of a batch are sent. With `appendfsync always`, a write is
-      therefore on disk before it is acknowledged.
+    - The barriers run before the replies of a batch are sent, and a marked reply is sent only once
+      the ``confirmer`` has released it.
     - One client cannot starve the others: requests that exceed its share of a turn go to its
       backlog, and are executed in later turns.
     - An unexpected exception while serving a client disconnects only that client.
@@ -186,11 +186,7 @@ class EventLoop(ConnectionOwner):
         # After the barriers, the confirmer decides whether replies that depend on the data may be
         # sent. Without one, they always may.
         self.confirmer: Confirmer | None = None
-        # Set while each batch waits for an fsync. The event loop then waits briefly for more
-        # requests, so that one fsync covers a larger batch.
-        self.group_commit = False
         self.is_lingering = False
-        self._last_batch_size = 0  # the number of clients in the last group commit
 
         # Pauses between turns, in which the other tasks run. `urgent` holds the components whose
         # tasks must run soon. While `urgent` is not empty, the event loop polls without blocking.
@@ -481,8 +477,6 @@ class EventLoop(ConnectionOwner):
             # here, because the end of the old one would split this batch for nothing.
             self._turn_end = engine.ended_ns + TURN_NS
         self._handle_ready()
-        if self.group_commit and self.pending and not was_lingering:
-            self._fill_batch()
         if was_lingering and not self.pending:
             # Without replies to send, `flush` would skip this per-batch work.
             self.barriers.run()
@@ -558,25 +552,6 @@ class EventLoop(ConnectionOwner):
                 self._receive(connection)
         except Exception:
             self._drop_after_bug(connection)
-
-    def _fill_batch(self) -> None:
-        """Wait briefly for more requests, so that one fsync covers more of them (group commit).
-
-        Stop after MIN_SHARE_NS, or when no socket is ready and the batch has at least half as many
-        clients as the last one.
-        """
-        engine = self.engine
-        until = engine.ended_ns + MIN_SHARE_NS
-        while not self._ready and engine.ended_ns < until:
-            self._ready = self._poll(0)
-            if self._ready:
-                engine.begin_batch()
-                self._handle_ready()
-            elif 2 * len(self.pending) >= self._last_batch_size:
-                break
-            else:
-                engine.begin_batch()
-        self._last_batch_size = len(self.pending)
 
     def _handle_other(self, fileno: int, events: int) -> None:
         """Handle a descriptor that is not a client: a listener, a handler or the wake-up socket."""
@@ -1063,7 +1038,7 @@ class EventLoop(ConnectionOwner):
             self._resume_reading()
 
     def _send_pending(self) -> None:
-        """Run the :mod:`.barriers`, such as the AOF sync, and then send the batch's replies."""
+        """Run the :mod:`.barriers`, such as the AOF write, and then send the batch's replies."""
         self.barriers.run()
         batch = self.pending
         self.pending = []
@@ -1121,6 +1096,8 @@ class EventLoop(ConnectionOwner):
                 self.confirmer.confirm(session)
         if session.promises is not None:
             session.promises.settle()
+        if session.late is not None:
+            session.late.defer_notices()
 
     def _execute_runnable(self) -> None:
         """Execute the clients' leftover requests, client by client, until other tasks must run."""

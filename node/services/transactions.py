@@ -22,6 +22,7 @@ from sentrio.node.engine.command import (
 )
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.meter import OVERSIZED, reply_size
+from sentrio.node.engine.reply_marks import ACCESS_READ
 from sentrio.node.engine.session import GATE_MULTI, GATE_RESTRICTED, Session
 from sentrio.node.engine.transaction import QueuedCommand, Transaction
 from sentrio.node.protocol.resp import NULL_ARRAY, OK, Encoded, Error, Reply, ReplyError, encode
@@ -144,6 +145,8 @@ class Transactions(Component):
         if transaction.has_failed:
             raise ReplyError(b"EXECABORT Transaction discarded because of previous errors.")
         if dirty:
+            if self.engine.marks_replies:
+                ctx.marks.next |= ACCESS_READ  # the reply reveals a change of a watched key
             return NULL_ARRAY
         # Commands that run scripts have the flag SKIP_MONITOR, so the flag serves to detect a
         # transaction with scripts. Such a transaction may run for a long time.

@@ -1,4 +1,4 @@
-"""A thread for the syncs that clients wait for, of which there may be thousands per second.
+"""A thread for the syncs of the append-only file, of which there may be thousands per second.
 
 It reports through a pipe that the event loop polls along with its clients. The result of a trio
 thread would cost more, and would be noticed only after the event loop's turn, some milliseconds
@@ -37,8 +37,14 @@ class SyncThread(Protocol):
     def start(self, descriptor: int) -> None:
         """Begin a sync. The last one must have ended."""
 
+    def wait(self) -> OSError | None:
+        """Block until the running sync ends, and return its error. The listener is not called."""
+
     async def run(self, watcher: Watcher) -> None:
-        """Report results until cancelled, and then end the thread."""
+        """Report results until cancelled."""
+
+    def close(self) -> None:
+        """End the thread."""
 
 
 class SystemSyncThread:
@@ -64,21 +70,34 @@ class SystemSyncThread:
     def start(self, descriptor: int) -> None:
         os.write(self._requests, NUMBER.pack(descriptor))
 
+    def wait(self) -> OSError | None:
+        os.set_blocking(self._results, True)
+        try:
+            return self._read_result()
+        finally:
+            os.set_blocking(self._results, False)
+
     async def run(self, watcher: Watcher) -> None:
         watcher.add(self._results, self._receive)
         try:
             await trio.sleep_forever()
         finally:
             watcher.remove(self._results)
-            os.close(self._requests)
-            os.close(self._results)
+
+    def close(self) -> None:
+        os.close(self._requests)
+        os.close(self._results)
+
+    def _read_result(self) -> OSError | None:
+        (code,) = NUMBER.unpack(os.read(self._results, NUMBER.size))
+        return OSError(code, os.strerror(code)) if code else None
 
     def _receive(self) -> bool:
         try:
-            (code,) = NUMBER.unpack(os.read(self._results, NUMBER.size))
+            error = self._read_result()
         except BlockingIOError:
             return False
-        self._on_end(OSError(code, os.strerror(code)) if code else None)
+        self._on_end(error)
         return False
 
 

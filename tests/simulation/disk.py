@@ -185,23 +185,37 @@ class _SyncThread:
         self._files = files
         self._draw = draw
         self._on_end = on_end
-        self._sender, self._requests = trio.open_memory_channel[int](1)
+        self._descriptor = -1  # of the running sync
+        self._scope = trio.CancelScope()  # is cancelled when a sync begins, or is waited for
 
     def start(self, descriptor: int) -> None:
-        self._sender.send_nowait(descriptor)
+        assert self._descriptor < 0
+        self._descriptor = descriptor
+        self._scope.cancel()
+
+    def wait(self) -> OSError | None:
+        descriptor, self._descriptor = self._descriptor, -1
+        self._scope.cancel()
+        try:
+            self._files.fdatasync(descriptor)
+        except OSError as error:
+            return error
+        return None
 
     async def run(self, watcher: Watcher) -> None:
         disk = self._files.disk
-        async for descriptor in self._requests:
-            await trio.sleep(self._draw.uniform(*disk.sync_seconds))
-            if trio.current_time() < disk.stalled_until:
-                await trio.sleep_until(disk.stalled_until)
-            try:
-                self._files.fdatasync(descriptor)
-            except OSError as error:
-                self._on_end(error)
-            else:
-                self._on_end(None)
+        while True:
+            with trio.CancelScope() as self._scope:
+                if self._descriptor < 0:
+                    await trio.sleep_forever()
+                await trio.sleep(self._draw.uniform(*disk.sync_seconds))
+                if trio.current_time() < disk.stalled_until:
+                    await trio.sleep_until(disk.stalled_until)
+            if not self._scope.cancel_called:
+                self._on_end(self.wait())
+
+    def close(self) -> None:
+        pass
 
 
 class DiskFiles(Files):

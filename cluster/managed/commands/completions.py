@@ -12,6 +12,7 @@ from sentrio.cluster.managed.waits.messages import FIRST_WAIT_INDEX
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.late_replies import LateReplies
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 
@@ -49,7 +50,8 @@ class CompletionCommands(Component):
     def completions(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Run OPEN, ``ACK count [KEEP index ...]``, ``FETCH stream index`` or ``CLAIM ticket``.
 
-        ``AFTER positions`` names published messages that later ones must not overtake.
+        ``AFTER positions`` names published messages that later ones must not overtake. LATE lets
+        replies pass those that wait for a disk.
         """
         log, cluster = self._log, self._cluster
         if log is None or cluster is None:
@@ -64,6 +66,9 @@ class CompletionCommands(Component):
             return OK
         if word == b"AFTER" and len(argv) == 4 and ctx.impersonation is not None:
             return self._add_dependencies(cluster, argv[3])
+        if word == b"LATE" and len(argv) == 3 and ctx.stream is not None:
+            ctx.late = ctx.late or LateReplies(ctx)
+            return OK
         if word == b"OPEN" and len(argv) == 3:
             if log.is_open(ctx):
                 raise ReplyError(b"ERR This connection is a stream already. Open another one.")

@@ -36,8 +36,8 @@ class OptimisticReadCommand(Component):
         since="8.8.0",
         complexity="That of its steps.",
         summary="Reads for a router without locks, and tells whether the keys have changed.",
-        syntax="mode=<READ | VALIDATE> epoch:integer position:integer time:integer "
-        "step:string [step:string ...]",
+        syntax="mode=<READ | READ_COMMITTED | VALIDATE> epoch:integer position:integer "
+        "time:integer step:string [step:string ...]",
         categories="-read",
         doc_flags=("syscmd",),
     )
@@ -45,7 +45,7 @@ class OptimisticReadCommand(Component):
         """Return a status, the epoch, the position, and with READ the steps' replies.
 
         The status is DONE, STALE if a slot has changed since the request's position, UNAVAILABLE if
-        the read needs locks, or REFUSED with a step's error.
+        the read needs locks, UNCOMMITTED, or REFUSED with a step's error.
         """
         if self._reads is None:
             raise refuse_unmanaged(self.engine)

@@ -193,10 +193,11 @@ class WaiterRegistry(Component):
         if len(argv) > 6:
             raise ReplyError(SYNTAX_ERROR)
         name = ctx, integer(argv[2])
-        self._conditions[name] = self._acks.parse_condition(argv[3:]), []
+        condition = self._acks.parse_condition(ctx, argv[3:])
+        self._conditions[name] = condition, []
         self._report(ctx, name[1])
         if name in self._conditions:
-            self._acks.request_acks()
+            self._acks.hasten(condition)
         return OK
 
     def _report_acks(self) -> None:

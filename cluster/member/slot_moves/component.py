@@ -24,6 +24,7 @@ from sentrio.cluster.member.slot_moves.slot_pause import SlotPause
 from sentrio.cluster.member.slot_moves.slot_snapshot import SlotSnapshot
 from sentrio.cluster.protocol.slot_moves import (
     FLUSHED,
+    SUCCESS,
     SlotMigrationDriver,
     SlotMove,
     SlotMoves,
@@ -109,6 +110,7 @@ class SlotMigration(TaskComponent, SlotMigrationDriver):
         self._cluster = cluster
         self._redirector = cluster.redirector
         self._child = node.child
+        self._local_replies = node.replication.sync.local_replies
         self._key_transfers = node.key_transfers
         self._pause = SlotPause(self.engine, cluster.redirector)
         self._grants = GrantGuard(self.engine, cluster.redirector)
@@ -474,6 +476,10 @@ class SlotMigration(TaskComponent, SlotMigrationDriver):
         words = ("FINISH", "STATE", move.state.upper(), "NAME", move.name, "MESSAGE", move.message)
         argv = [b"CLUSTER", b"SYNCSLOTS", *(word.encode() for word in words)]
         self.engine.command_log.append([(0, argv)])
+        if move.state == SUCCESS:
+            # The source deletes the keys once it hears of their new owner, and no reply holds that
+            # news back.
+            self._local_replies.sync_now()
 
     def discard(self, move: SlotMove) -> None:
         self.spawn(self._discard, move)

@@ -64,7 +64,11 @@ from sentrio.cluster.transactions.protocol.messages import (
     make_request,
     split_response,
 )
-from sentrio.cluster.transactions.protocol.optimistic import NeedsLocks, OptimisticRead
+from sentrio.cluster.transactions.protocol.optimistic import (
+    NeedsLocks,
+    NeedsSeparation,
+    OptimisticRead,
+)
 from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 from sentrio.cluster.transactions.protocol.shortcuts import (
     ALL_SHORTCUTS,
@@ -273,6 +277,7 @@ class TransactionBatch(ScheduledBatch):
     def _read(self) -> Rounds:
         """Try an optimistic read, and run the transaction if that has no result."""
         read = OptimisticRead(self.jobs[0].context, self.masters, self.masters.reads)
+        read.has_several_clients = len(self.entries) > 1
         self._known.counted = read.counted
         self._planned = len(self.jobs)
         keys: list[list[bytes]] = []
@@ -281,6 +286,8 @@ class TransactionBatch(ScheduledBatch):
             self._replies = yield from run_reads(read, self.jobs, keys)
         except NeedsLocks:
             pass
+        except NeedsSeparation:
+            return
         except AttemptFailed as outage:
             failure = outage
         except StepRefused as refusal:

@@ -66,6 +66,7 @@ class Masters(CoordinatorDriver):
         super().__init__()
         self.dispatcher = dispatcher
         self.pool = dispatcher.open_pool(on_push=self._grant, on_loss=self._fail_waits)
+        self.pool.takes_late_replies = True
         self.round_trip_ns = MIN_ROUND_TRIP_NS
         self.lock_wait_ns = 0
         self.contention: Contention = Contention() if writes is None else writes.contention
@@ -123,10 +124,7 @@ class Masters(CoordinatorDriver):
         if upstream is None or not upstream.stream:
             return False
         silent_ns = self.dispatcher.engine.ended_ns - upstream.last_read_ns
-        return (
-            upstream.get_running() is None
-            or silent_ns < MAX_SILENT_ROUND_TRIPS * self.round_trip_ns
-        )
+        return not upstream.is_waiting or silent_ns < MAX_SILENT_ROUND_TRIPS * self.round_trip_ns
 
     def complete(self, txid: bytes, commits: Round) -> None:
         self.commits += [message for message in commits if not message.reply]

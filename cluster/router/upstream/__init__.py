@@ -5,6 +5,7 @@ From the bottom up:
 - :mod:`.node`, :mod:`.identity` and :mod:`.request`: a node, a request's user, and a request.
 - :mod:`.errors`: the error replies for requests that no node has answered.
 - :mod:`.receipts`: keeps the order of messages that are published at different nodes.
+- :mod:`.late_replies`: the requests whose replies wait for a disk, and are passed by others.
 - :mod:`.connection`: one pipelined connection. :mod:`.pool`: one of them for each node.
 - :mod:`.sequence`: keeps the order of a client's requests.
 - :mod:`.overtaking`: finds the requests that a retry would reorder.

@@ -2,6 +2,7 @@
 
 Requests are queued, and sent together at the end of the event loop's iteration, or earlier if many
 are queued. Replies come in the order of the requests, and are passed on unchanged.
+The exception are replies that wait for a disk (:mod:`.late_replies`).
 
 After the node has refused a request, the connection is *stopped*: it sends nothing more until all
 requests in flight are answered. Then the dispatcher gets the refused and the queued requests
@@ -26,11 +27,13 @@ from sentrio.cluster.managed.timings import TIMING
 from sentrio.cluster.managed.waits.messages import SERVED
 from sentrio.cluster.router.upstream.errors import DISCARDED
 from sentrio.cluster.router.upstream.identity import ROUTER
+from sentrio.cluster.router.upstream.late_replies import LateRequest, LateRequests
 from sentrio.cluster.router.upstream.node import UNKNOWN, UpstreamNode
 from sentrio.cluster.router.upstream.receipts import Receipts
 from sentrio.cluster.router.upstream.request import DEFERRED, Request, Sender
 from sentrio.cluster.router.upstream.timings import add_timing
 from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.late_replies import DELAYED, LATE
 from sentrio.node.engine.promises import SUPPRESSED
 from sentrio.node.engine.recording import STREAM_ENDED
 from sentrio.node.engine.session import LARGE_REPLY
@@ -126,6 +129,8 @@ class PipelinedConnection:
         "_sent",
         "_answered",
         "_removed",
+        "_late",
+        "_is_late_next",
         "last_read_ns",
         "_release",
         "splitter",
@@ -161,6 +166,9 @@ class PipelinedConnection:
         self._sent: list[Request] = []
         self._answered: i64 = 0
         self._removed = 0  # how many requests have left `_sent`
+        # The requests that count as answered in `_sent`, although their clients have no reply yet.
+        self._late = LateRequests()
+        self._is_late_next = False  # the next reply belongs to the first of these
         # When data last arrived. Also set when requests are sent while no reply is outstanding.
         self.last_read_ns = 0
         # Closes the trio stream that opened the socket.
@@ -190,7 +198,12 @@ class PipelinedConnection:
     @property
     def is_busy(self) -> bool:
         """True if any request has no reply yet."""
-        return len(self.queue) > 0 or self._answered < len(self._sent) or self.is_stopped
+        return len(self.queue) > 0 or self.is_waiting or self.is_stopped
+
+    @property
+    def is_waiting(self) -> bool:
+        """True if a request that was sent has no reply yet."""
+        return self._answered < len(self._sent) or len(self._late.queue) > 0
 
     @property
     def memory(self) -> int:
@@ -198,8 +211,9 @@ class PipelinedConnection:
         return (0 if self._unsent is None else len(self._unsent)) + self.splitter.size
 
     def list_unexecuted(self) -> list[Request]:
-        """Return all requests that have not been executed yet."""
-        return self._sent[self._answered :] + self.queue + [request for request, _ in self.refused]
+        """Return all requests that are not known to have been executed for good."""
+        sent = self._late.list_requests() + self._sent[self._answered :]
+        return sent + self.queue + [request for request, _ in self.refused]
 
     def take_queue(self) -> list[Request]:
         """Remove and return the requests that were not sent."""
@@ -208,22 +222,45 @@ class PipelinedConnection:
         return queue
 
     def get_running(self) -> Request | None:
-        """Return the first request that was sent and not answered."""
+        """Return the first request that was sent, and that the node may be executing."""
         return self._sent[self._answered] if self._answered < len(self._sent) else None
 
-    def take_sent(self) -> list[Request]:
-        """Remove and return the requests that were sent and not answered."""
-        sent = self._sent[self._answered :]
+    def take_sent(self) -> list[tuple[int, Request]]:
+        """Remove and return the result of :meth:`_list_sent`."""
+        sent = self._list_sent()
         self._sent = []
         self._answered = 0
+        self._late = LateRequests()
         return sent
+
+    def _list_sent(self) -> list[tuple[int, Request]]:
+        """Return the unanswered requests that were sent, each with the index of its last reply."""
+        sent = [
+            (each.index + each.request.reply_count - 1, each.request) for each in self._late.queue
+        ]
+        index = self._next_index - 1
+        for request in self._sent[self._answered :]:
+            index += request.reply_count
+            sent.append((index, request))
+        return sent
+
+    @property
+    def _first_unanswered(self) -> int:
+        """The position of the oldest request without a reply, counted over the whole connection."""
+        late = self._late.queue
+        return late[0].position if late else self._removed + self._answered
 
     # Completion records: counting and acknowledging the replies of a stream.
 
     @property
-    def received(self) -> int:
-        """The number of replies to answered requests, counted as the node numbers its records."""
+    def _next_index(self) -> int:
         return self._removed + self._answered + self._extra_replies
+
+    @property
+    def received(self) -> int:
+        """The number of replies before the first unanswered request, as the node counts them."""
+        late = self._late.queue
+        return late[0].index if late else self._next_index
 
     def acknowledge_if_idle(self, now_ns: int) -> None:
         """Acknowledge an idle connection's last replies, so that the node frees their records."""
@@ -238,7 +275,7 @@ class PipelinedConnection:
         argv = [b"CLUSTER", b"COMPLETIONS", b"ACK", b"%d" % self._acknowledged]
         if kept:
             argv += [b"KEEP", *[b"%d" % index for index in kept]]
-        return _make_pinned(argv)
+        return make_pinned(argv)
 
     def _prepare_stream(self) -> None:
         """Put an acknowledgement of the received replies before the queued requests, if it is due.
@@ -258,7 +295,7 @@ class PipelinedConnection:
                 has_pipelined_writes = True
         if has_reads:
             self._reads_end = self._removed + len(self._sent) + len(self.queue) + 1
-        if has_pipelined_writes and self._reads_end > self._removed + self._answered:
+        if has_pipelined_writes and self._reads_end > self._first_unanswered:
             kept = self._keep_exposed_reads()
             if kept:
                 self._prepend(self._make_acknowledgement(kept))
@@ -278,27 +315,25 @@ class PipelinedConnection:
         Such a read could not be repeated after the queued write, so the node must record its reply.
         The indices assume that one more request, the acknowledgement, is inserted before the queue.
         """
-        requests = self._sent[self._answered :] + self.queue
-        first_queued = len(requests) - len(self.queue)
-        index = self.received + 1
-        for request in requests:
+        requests = self._list_sent()
+        first_queued = len(requests)
+        index = requests[-1][0] + 1 if self._answered < len(self._sent) else self._next_index
+        for request in self.queue:
             index += request.reply_count
+            requests.append((index, request))
         kept: list[int] = []
         writers: set[Sender] = set()
         for at in range(len(requests) - 1, -1, -1):
-            request = requests[at]
-            if at == first_queued - 1:
-                index -= 1
+            index, request = requests[at]
             sender = request.sender
             if sender is not None and sender.count > 1:
                 is_followed = sender in writers
                 if is_followed and (request.is_retryable or request.group is not None):
                     if not request.is_kept:
                         request.is_kept = True
-                        kept.append(index - 1)
+                        kept.append(index)
                 elif at >= first_queued and not request.is_retryable and not is_followed:
                     writers.add(sender)
-            index -= request.reply_count
         return kept
 
     # Receipts for published messages (:mod:`.receipts`).
@@ -315,7 +350,7 @@ class PipelinedConnection:
 
     def _pass_receipts_on(self) -> None:
         receipts = self.transport.receipts
-        self._prepend(_make_pinned(receipts.make_request(self._known_receipts)))
+        self._prepend(make_pinned(receipts.make_request(self._known_receipts)))
         self._known_receipts = receipts.count
 
     # Sending and receiving.
@@ -325,7 +360,7 @@ class PipelinedConnection:
         for serial in reversed(notices):
             if serial <= self._last_notice:
                 break
-            self._prepend(_make_pinned(notices[serial]))
+            self._prepend(make_pinned(notices[serial]))
         self._last_notice = self.target.last_notice
 
     def post(self, request: Request) -> None:
@@ -357,7 +392,7 @@ class PipelinedConnection:
             return
         if self.target.arriving_waits and self._yields_to_waits():
             return
-        if self._answered == len(self._sent):
+        if not self.is_waiting:
             self.last_read_ns = self.transport.engine.ended_ns
         if self.stream:
             if self._known_receipts != self.transport.receipts.count:
@@ -441,50 +476,28 @@ class PipelinedConnection:
         chunks = self.splitter.chunks
         if chunks is not None:
             self.splitter.chunks = None
-            if chunks[0][0] in (PUSH, ERROR) or at >= len(sent) or not sent[at].takes_chunks:
+            receiver = self._find_receiver()
+            if chunks[0][0] in (PUSH, ERROR) or receiver is None or not receiver.takes_chunks:
                 replies[0] = b"".join(chunks)
                 chunks = None
         for wire in replies:
             kind = wire[0]
-            if kind == PUSH:
-                if not wire.startswith(TIMING):
+            if kind == PUSH and wire != DELAYED:
+                if wire == LATE:
+                    self._is_late_next = True
+                elif not wire.startswith(TIMING):
                     self._sort_push(wire)
                 elif at < len(sent):
                     add_timing(sent[at].list_calls(), wire)
                 continue
-            if at >= len(sent):
+            if self._is_late_next:
+                self._take_late(wire, chunks)
+            elif at >= len(sent):
                 raise MalformedReply("a reply without a request")
-            request = sent[at]
-            if request.group is not None:
-                wire = request.group.add(wire)
-                if not wire:
-                    continue
-                kind = wire[0]
-            if kind == ERROR and self.stream and wire.startswith(NOT_REPLICATED):
-                self.fail()  # find out from the shard's recorded replies whether the write survived
-                return
-            if request.group is not None:
-                self._extra_replies += len(request.group.replies) - 1
-            at += 1
-            self._answered = at
-            if kind == ERROR and (
-                wire.startswith(NOT_EXECUTED)
-                or (request.is_retryable and wire.startswith(UNCONFIRMED))
-            ):
-                self.is_stopped = True
-                self.is_outdated = self.is_outdated or wire == ROLE_CHANGED
-                if request.is_repeatable(self.transport.engine.table, wire):
-                    self.refused.append((request, wire))
-                    continue
-            elif self.is_stopped:
-                self.executed_while_stopped.append(request)
-            if chunks is not None:
-                request.answer_in_chunks(chunks)
-                chunks = None
-            elif kind == ERROR and request.is_ticket(self.transport.engine.table, wire):
-                self.take_ticket(request, wire[len(DEFERRED) : -2], sent[at:] + self.queue)
             else:
-                request.answer(wire)
+                self._take_next(sent[at], wire, chunks)
+                at = self._answered
+            chunks = None
             if self.is_closed:
                 return
         if 8 * at >= len(sent) or at > MAX_ANSWERED:
@@ -495,12 +508,76 @@ class PipelinedConnection:
             self._limit_reply()
         self._after_replies()
 
+    def _find_receiver(self) -> Request | None:
+        """Return the request to which the next reply belongs."""
+        if self._is_late_next:
+            return self._late.queue[0].request if self._late.queue else None
+        return self.get_running()
+
+    def _take_next(self, request: Request, wire: bytes, chunks: list[bytes] | None) -> None:
+        """Take a reply that comes in its request's turn, or the message DELAYED."""
+        is_delayed = wire[0] == PUSH
+        if request.group is not None:
+            if is_delayed and not request.takes_chunks:
+                raise MalformedReply("a late reply within a transaction")
+            if not is_delayed:
+                wire = request.group.add(wire)
+                if not wire:
+                    return
+        is_error = wire[0] == ERROR
+        if is_error and self.stream and wire.startswith(NOT_REPLICATED):
+            self.fail()  # find out from the shard's recorded replies whether the write survived
+            return
+        position, index = self._removed + self._answered, self._next_index
+        self._answered += 1
+        if request.group is not None:
+            self._extra_replies += request.reply_count - 1
+        if is_error and (
+            wire.startswith(NOT_EXECUTED) or (request.is_retryable and wire.startswith(UNCONFIRMED))
+        ):
+            self.is_stopped = True
+            self.is_outdated = self.is_outdated or wire == ROLE_CHANGED
+            if request.is_repeatable(self.transport.engine.table, wire):
+                self.refused.append((request, wire))
+                return
+        elif self.is_stopped:
+            self.executed_while_stopped.append(request)
+        if is_delayed:
+            self._late.add(LateRequest(request, position, index, []))
+        elif self._late.holds_back(request):
+            self._late.add(LateRequest(request, position, index, chunks or [wire]))
+        else:
+            self._answer(request, wire, chunks)
+
+    def _take_late(self, wire: bytes, chunks: list[bytes] | None) -> None:
+        """Take a late reply, and pass on the replies that have waited for it."""
+        self._is_late_next = False
+        late = self._late
+        if wire.startswith(NOT_REPLICATED):
+            self.fail()
+            return
+        if not late.queue or wire[0] == PUSH:
+            raise MalformedReply("a late reply without a request")
+        request = late.pop().request
+        self._answer(request, wire if request.group is None else request.group.add(wire), chunks)
+        while late.queue and late.queue[0].chunks and not self.is_closed:
+            held = late.pop()
+            self._answer(held.request, held.chunks[0], held.chunks if held.chunks[1:] else None)
+
+    def _answer(self, request: Request, wire: bytes, chunks: list[bytes] | None) -> None:
+        if chunks is not None:
+            request.answer_in_chunks(chunks)
+        elif wire[0] == ERROR and request.is_ticket(self.transport.engine.table, wire):
+            self.take_ticket(request, wire[len(DEFERRED) : -2], self.list_unexecuted())
+        else:
+            request.answer(wire)
+
     def _limit_reply(self) -> None:
         """Discard a large, partly received reply if it is suppressed or exceeds a size limit."""
         splitter = self.splitter
-        if splitter.is_push or self._answered == len(self._sent):
+        request = self._find_receiver()
+        if splitter.is_push or request is None:
             return
-        request = self._sent[self._answered]
         sender, receiver = request.sender, request.receiver
         if (
             request.index == SUPPRESSED
@@ -547,7 +624,7 @@ class PipelinedConnection:
         raise NotImplementedError
 
 
-def _make_pinned(argv: list[bytes]) -> Request:
+def make_pinned(argv: list[bytes]) -> Request:
     """Return a request of the connection itself, whose reply is ignored."""
     request = Request(argv, 0, True, 0)
     request.pinned = True

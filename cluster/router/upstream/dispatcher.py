@@ -89,6 +89,7 @@ class Dispatcher(PoolDriver):
         self.timeout_ns = 0  # the value of `router-timeout`
         self.pools: dict[Pool, None] = {}  # all open pools
         self.shared = self.open_pool()  # for the requests of all clients
+        self.shared.takes_late_replies = True
         # For requests that must not wait behind a long script, such as AUTH and SCRIPT KILL.
         self.control = self.open_pool()
         self.control.is_recorded = False

@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable
+from typing import Final
 
-from sentrio.cluster.router.upstream.connection import PipelinedConnection, Transport
+from sentrio.cluster.router.upstream.connection import PipelinedConnection, Transport, make_pinned
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.request import Request
 from sentrio.cluster.transactions.protocol.messages import CALLED
@@ -14,6 +15,8 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.server.event_loop import EventLoop
 from sentrio.node.services.tracking.invalidations import REPORT
 from sentrio.node.system.wire import Wire
+
+ALLOW_LATE: Final = [b"CLUSTER", b"COMPLETIONS", b"LATE"]
 
 
 class PoolDriver(Transport):
@@ -74,6 +77,7 @@ class Pool:
 
     - ``is_recorded``: its connections ask the nodes to record the replies to writes
       (:mod:`.recovery`).
+    - ``takes_late_replies``: its nodes let replies pass those that wait for a disk.
     - ``carries_waits``: it registers blocked commands, which go to a new master first.
     - ``on_push``: called with each push message.
     - ``awaits_pushes``: its nodes are probed while they are silent, even without a request.
@@ -85,6 +89,7 @@ class Pool:
         "upstreams",
         "holds",
         "is_recorded",
+        "takes_late_replies",
         "carries_waits",
         "on_push",
         "awaits_pushes",
@@ -101,6 +106,7 @@ class Pool:
         self.upstreams: dict[UpstreamNode, Upstream] = {}
         self.holds: dict[int, Hold] = {}  # by slot
         self.is_recorded = True
+        self.takes_late_replies = False
         self.carries_waits = False
         self.on_push = on_push
         self.awaits_pushes = False
@@ -159,6 +165,8 @@ class Upstream(PipelinedConnection):
     def begin(self, sock: socket.socket, wire: Wire, release: Callable[[], None]) -> None:
         super().begin(sock, wire, release)
         self.pool.driver.drop_abandoned(self)
+        if self.stream and self.pool.takes_late_replies:
+            self._prepend(make_pinned(ALLOW_LATE))
         self.flush()
 
     def close(self) -> None:
@@ -188,7 +196,7 @@ class Upstream(PipelinedConnection):
         return holds
 
     def _release_answered(self) -> None:
-        answered = self._removed + self._answered
+        answered = self._first_unanswered
         ended = [hold for count, hold in self._holds if count <= answered]
         if ended:
             self._holds = [entry for entry in self._holds if entry[0] > answered]
@@ -228,7 +236,8 @@ class Upstream(PipelinedConnection):
 
     def _after_replies(self) -> None:
         if self.is_stopped:
-            if not self._sent:
+            # An outdated connection is closed next, so its late replies must arrive first.
+            if not self._sent and not (self.is_outdated and self.is_waiting):
                 for notify in self.pool.driver.on_stop:
                     notify(self)
         elif self._holds:

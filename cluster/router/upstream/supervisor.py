@@ -167,6 +167,8 @@ class ConnectionSupervisor:
                 if request.sender is not None:
                     paused.add(request.sender)
         for hold in holds:
+            if upstream.is_waiting:
+                upstream.hold_slot(hold.slot)  # a request with a late reply may have to run again
             self._dispatcher.release(hold)
 
     def _should_wait_alone(self, request: Request) -> bool:
@@ -270,13 +272,11 @@ class ConnectionSupervisor:
             for request in upstream.list_unexecuted():
                 request.note_stall()
         must_ask = False
-        index = upstream.received - 1
         uncertain: list[Request] = []
         # The requests that can be resent or whose outcome can be recovered, each with the index of
         # its last reply.
         sent: list[tuple[int, Request]] = []
-        for request in upstream.take_sent():
-            index += request.reply_count
+        for index, request in upstream.take_sent():
             if not (upstream.stream or upstream.is_outdated):
                 is_uncertain = not request.is_retryable
             elif may_write(table, request) or (has_suspect_steps and is_step(request)):

@@ -31,6 +31,8 @@ TRY: Final = b"TRY"  # takes the transaction's first locks at a shard; fails if 
 # only reply is the highest ticket that the shard has seen.
 WAIT: Final = b"WAIT"
 MORE: Final = b"MORE"  # a later request; fails if an additional lock is not free
+# The first round of an optimistic read for several clients, which must not wait for a commit.
+READ_COMMITTED: Final = b"READ_COMMITTED"
 VALIDATE: Final = b"VALIDATE"  # the second round of an optimistic read (:mod:`.optimistic`)
 
 # A request's ending, which says what happens to the transaction after the request's steps.
@@ -160,6 +162,7 @@ DONE: Final = b"+DONE\r\n"
 NEEDS_COMMIT: Final = b"+NEEDS_COMMIT\r\n"
 UNCHANGED: Final = b"+UNCHANGED\r\n"  # PREPARE_IF_CHANGED has not prepared the part
 STALE: Final = b"+STALE\r\n"  # the request's fencing token or time is out of date
+UNCOMMITTED: Final = b"+UNCOMMITTED\r\n"  # READ_COMMITTED has met a change that is not committed
 READY: Final = b"+READY\r\n"  # the transaction is queued, and its turn has come
 QUEUED: Final = b"+QUEUED\r\n"
 LOCKED: Final = b"+LOCKED\r\n"  # a lock is not free

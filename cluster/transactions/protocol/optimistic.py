@@ -12,10 +12,13 @@ steps, and says whether their slots have changed since that position.
 
 `tests/models/reads.pml` checks these rules. The request is::
 
-    CLUSTER TRANSACTION_READ <READ | VALIDATE> <epoch> <position> <time> <step> ...
+    CLUSTER TRANSACTION_READ <READ | READ_COMMITTED | VALIDATE> <epoch> <position> <time> <step> ...
 
 Its reply has the form of :mod:`.messages`, with the position in place of the clock. The fencing
 token serves as the epoch, because it changes with the process, its role and its slots.
+
+A reply waits if a key's last change is not committed. READ_COMMITTED is declined instead, so that
+one client's hot key does not make the others of its batch wait for a disk.
 """
 
 # Compiled by mypyc with -O2.
@@ -35,9 +38,11 @@ from sentrio.cluster.transactions.protocol.messages import (
     FIRST_REPLY,
     QUICK,
     READ,
+    READ_COMMITTED,
     REFUSED,
     STALE,
     STEP_CROWDED,
+    UNCOMMITTED,
     VALIDATE,
     StepRefused,
     add_step,
@@ -64,6 +69,10 @@ SKIPS_PER_FAILURE: Final = 8
 
 class NeedsLocks(Exception):
     """An optimistic read has no result, and must be repeated as a transaction."""
+
+
+class NeedsSeparation(Exception):
+    """The read of several clients has met an uncommitted key, and each must read alone."""
 
 
 class ReadHistory:
@@ -119,7 +128,8 @@ class _ShardRead:
 class OptimisticRead(Execution):
     """Executes plans that only defer READ steps with keys. Raises NeedsLocks if one needs a reply.
 
-    ``counted`` has the nodes whose statistics have counted the steps.
+    ``counted`` has the nodes whose statistics have counted the steps. ``has_several_clients`` makes
+    :meth:`commit` raise NeedsSeparation where it would wait for a disk.
     """
 
     def __init__(
@@ -127,6 +137,7 @@ class OptimisticRead(Execution):
     ) -> None:
         super().__init__(context)
         self.counted: list[object] = []
+        self.has_several_clients = False
         self._driver = driver
         self._history = history
 
@@ -152,7 +163,8 @@ class OptimisticRead(Execution):
         """Give the steps their replies. Raises NeedsLocks, AttemptFailed or StepRefused."""
         shards = self._divide()
         time = b"%d" % self._driver.read_clock()
-        changed = yield from self._exchange(shards, READ, time)
+        mode = READ_COMMITTED if self.has_several_clients else READ
+        changed = yield from self._exchange(shards, mode, time)
         if len(changed) == 1:
             shards.remove(changed[0])
         if changed and shards:
@@ -183,13 +195,15 @@ class OptimisticRead(Execution):
         messages = [shard.make_message(mode, time) for shard in shards]
         yield messages
         changed: list[_ShardRead] = []
-        is_declined = is_lost = False
+        is_declined = is_lost = is_uncommitted = False
         for at, shard in enumerate(shards):
             wire = messages[at].reply
             if wire[0] != ERROR:
                 status = self._take_reply(shard, split_response(wire))
                 if status == STALE:
                     changed.append(shard)
+                elif status == UNCOMMITTED:
+                    is_uncommitted = True
                 elif status != DONE:
                     is_declined = True
             elif wire.startswith(b"-" + refusals.REFUSED):
@@ -200,6 +214,8 @@ class OptimisticRead(Execution):
                 is_lost = True
         if is_lost:
             raise AttemptFailed(False)
+        if is_uncommitted:
+            raise NeedsSeparation
         if is_declined:
             self._history.note_failure(self.deferred)
             raise NeedsLocks

@@ -46,12 +46,14 @@ from sentrio.cluster.transactions.shard.long_scripts import LongScripts
 from sentrio.cluster.transactions.shard.ownership import owns_all
 from sentrio.cluster.transactions.shard.publications import list_publications
 from sentrio.cluster.transactions.shard.reads import ShardReads
+from sentrio.cluster.transactions.shard.visibility import covers_only_committed, note_writes
 from sentrio.cluster.transactions.shard.workspace import LOG_NAME, Workspace
 from sentrio.node.composition import DATA_GROUPS, NodeComponents
 from sentrio.node.engine.command import WRITE, Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.engine.guards import STAGE_ROUTE, STAGE_SHUTDOWN
 from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.reply_marks import ACCESS_COMMITTED, ACCESS_READ
 from sentrio.node.keyspace.database import LOADING_DATA
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.protocol import traits
@@ -123,6 +125,7 @@ class ShardTransactions(TaskComponent):
             self.workspace,
             expirations=self._expirations,
             may_lock=self.may_lock,
+            replies=cluster.sync.replies,
         )
         runner, in_place = node.scripts.runner, self.workspace.in_place
         self._delegated = DelegatedScripts(runner, in_place, self._try_to_lock)
@@ -226,11 +229,14 @@ class ShardTransactions(TaskComponent):
         self._delegated.begin_request()
         self._expirations.follow_clock()
         replies: list[bytes] = []
+        locks = self._list_read_locks(request) if link.marks.next == ACCESS_READ else None
         self._may_be_committing = True
         try:
             status = self.participant.receive(request, link.id, self._now(), replies)
         finally:
             self._may_be_committing = False
+        if locks is not None and covers_only_committed(self.engine, locks):
+            link.marks.next = ACCESS_COMMITTED
         if status == QUEUED and (busy := self._long_scripts.find_refusal(request.locks)):
             return encode_error(busy.text)
         if status == UNAVAILABLE:
@@ -241,6 +247,12 @@ class ShardTransactions(TaskComponent):
             # The time spent on the request's steps does not count as the coordinator's silence.
             part.heard = self._now()
         return encode_response(status, self.participant.token, self.read_clock(), replies)
+
+    def _list_read_locks(self, request: TransactionRequest) -> Locks | None:
+        """Return all locks of a part that a request releases unprepared, and otherwise None."""
+        if request.ending != RELEASE or request.txid in self.participant.prepared:
+            return None
+        return self.participant.locks.held.get(request.txid, {}) | request.locks
 
     def answer(self, session: Session, slot: int, txid: bytes) -> str:
         """Return a transaction's state to a node that believes this node owns ``slot``.
@@ -453,6 +465,9 @@ class ShardTransactions(TaskComponent):
         self._guard.is_due = True
         if part.slots:
             self._routed.finish(part.txid, True)
+        is_safe = part.slots and (part.needs_sync or self._cluster.sync.replies.syncs_each_write)
+        if not is_safe and self.engine.marks_replies:
+            note_writes(self.engine, self._cluster.redirector, part)
         return self.workspace.commit(part, make_entry)
 
     def discard(self, part: TransactionPart) -> None:

@@ -2,8 +2,8 @@
 
 The master keeps nothing for such a read. It declines it wherever the stamps would not show that a
 reply is wrong: at a key that is locked for writing, a slot that is leaving, or a deadline on which
-the router's time and its own disagree. Like any read, the reply waits for the lease and for the
-replicas' acknowledgements.
+the router's time and its own disagree. Like any read, the reply waits for the lease, and for the
+commit of its keys' last changes.
 """
 
 # Compiled by mypyc with -O2.
@@ -20,8 +20,10 @@ from sentrio.cluster.transactions.protocol.messages import (
     MAX_CLOCK_SKEW_MS,
     QUICK,
     READ,
+    READ_COMMITTED,
     REFUSED,
     UNAVAILABLE,
+    UNCOMMITTED,
     VALIDATE,
     StepRefused,
     encode_response,
@@ -32,11 +34,13 @@ from sentrio.cluster.transactions.shard.expirations import Expirations
 from sentrio.cluster.transactions.shard.workspace import Workspace
 from sentrio.node.engine.command import READONLY, Command
 from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.reply_marks import ACCESS_COMMITTED, ACCESS_READ
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_KEY_MISS, Database
 from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.slots import key_slot
+from sentrio.node.replication.sync.replies import ReplyQueue
 from sentrio.node.types.hash.expiry import has_expired_fields
 
 FIRST_READ_STEP: Final = 6
@@ -80,6 +84,7 @@ class ShardReads:
         *,
         expirations: Expirations,
         may_lock: Callable[[Locks], bool],
+        replies: ReplyQueue,
     ) -> None:
         self._engine = engine
         self._state = state
@@ -87,6 +92,7 @@ class ShardReads:
         self._workspace = workspace
         self._expirations = expirations
         self._may_lock = may_lock
+        self._replies = replies
         self._is_stamping = False  # writes pay for stamps only once a router has a position
 
     def receive(self, link: Session, argv: list[bytes]) -> bytes:
@@ -97,6 +103,8 @@ class ShardReads:
             self._engine.keyspace.observe(_Stamper(participant.stamps))
         self._expirations.follow_clock()
         replies: list[bytes] = []
+        if link.marks.next:
+            link.marks.next = ACCESS_COMMITTED  # until it has read an uncommitted key
         try:
             status = self._answer(link, argv, replies)
         except StepRefused as refusal:
@@ -106,22 +114,33 @@ class ShardReads:
 
     def _answer(self, link: Session, argv: list[bytes], replies: list[bytes]) -> bytes:
         mode = argv[2]
-        if mode not in (READ, VALIDATE):
+        if mode not in (READ, READ_COMMITTED, VALIDATE):
             raise ValueError("the mode is invalid")
         epoch, position, time = _parse(argv[3]), _parse(argv[4]), _parse(argv[5])
         steps = _parse_steps(argv)
         keys = self._list_keys(steps, time)
-        if keys is None or (mode == READ and not self._may_read(keys, time)):
+        if keys is None or (mode != VALIDATE and not self._may_read(keys, time)):
             return UNAVAILABLE
         slots = {key_slot(key): False for key in keys}
         # While `moved` is set, the epoch has yet to change for the slots that have arrived.
         if self._state.moved or not self._may_lock(slots):
             return UNAVAILABLE
         status = validate_read(self._participant, keys, slots, epoch, position)
-        if mode == READ and status != UNAVAILABLE:
-            self._workspace.use_link(link)
+        if mode == VALIDATE or status == UNAVAILABLE:
+            return status
+        if mode == READ_COMMITTED and self._replies.needs_disk and self._has_uncommitted(keys):
+            return UNCOMMITTED
+        self._workspace.use_link(link)
+        try:
             self._workspace.read(steps, time, replies)
+        finally:
+            if link.marks.next and self._has_uncommitted(keys):  # a read may have expired its key
+                link.marks.next = ACCESS_READ
         return status
+
+    def _has_uncommitted(self, keys: list[bytes]) -> bool:
+        uncommitted = self._engine.uncommitted
+        return not uncommitted.is_empty and any(uncommitted.has(key) for key in keys)
 
     def _list_keys(self, steps: list[tuple[bytes, list[bytes]]], time: int) -> list[bytes] | None:
         """Return the steps' keys, or None if one expires just now, or a step is not a read."""

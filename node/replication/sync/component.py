@@ -21,6 +21,7 @@ from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.persistence.aof import ON
 from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.persistence.damage import DamagedFile
+from sentrio.node.persistence.durable_replies import DurableReplies
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 from sentrio.node.replication.sync.availability import Availability, SyncState
@@ -130,7 +131,8 @@ class SyncReplication(Component):
         self.is_enabled = server.config.boolean("sync-replication")
         # The shard's in-sync set, once this node has taken over as the master.
         self.in_sync: InSyncSet | None = None
-        self.replies = ReplyQueue(server.loop, role, feed, aof)
+        self.local_replies = DurableReplies(self.engine, aof.writer)  # while this is not enabled
+        self.replies = ReplyQueue(server.loop, role, feed, aof, self.local_replies)
         self.availability = Availability(self.engine, role)
         self.handover = Handover(self.engine, feed, aof.writer)
         self.stalls = StallReports(server, CONNECTION_DIRECTIVES)
@@ -195,6 +197,8 @@ class SyncReplication(Component):
         self._config.on_change(CONNECTION_DIRECTIVES, self._sentinels.close)
         self._config.on_change(DIRECTIVES, self._configure)
         pause.on_change.append(self.poke)
+        role.on_change.append(self._update_marking)
+        aof.writer.on_progress.append(self._update_marking)
         self.engine.guards.on_add.append(self._note_guard)
         if self.is_enabled:
             self.availability.update(SyncState.LOADING, "", False)
@@ -270,6 +274,7 @@ class SyncReplication(Component):
 
     def _begin(self) -> None:
         self._is_loaded = True
+        self._update_marking()
         self.poke()
 
     def _read_settings(self) -> SyncSettings:
@@ -315,6 +320,7 @@ class SyncReplication(Component):
                 if is_switched:
                     self._control.drop_master()  # a replica must repeat its handshake
                 self._apply_settings(self.machine)
+        self._update_marking()
 
     def _apply_settings(self, machine: SyncMachine) -> None:
         settings = self._read_settings()
@@ -562,7 +568,9 @@ class SyncReplication(Component):
         if self.in_sync is not None:
             self._settle_replies(machine, self.in_sync, now)
             self.handover.begin_if_needed(machine, self.in_sync, now)
-            owes_replies = bool(self.replies.held) or self.engine.suspension.is_active
+            owes_replies = (
+                bool(self.replies.held or self.replies.reading) or self.engine.suspension.is_active
+            )
             self.handover.advance(self.in_sync, owes_replies, now)
         self._update_availability(machine, now)
         self._has_joined = self._has_joined or machine.has_joined
@@ -589,7 +597,7 @@ class SyncReplication(Component):
         self._control.begin_history(is_forked=was_replica)
         self.in_sync = in_sync
         self.replies.commit = in_sync.commit
-        self.engine.marks_replies = True
+        self.engine.mark_replies(True)
         self._was_writable = machine.is_writable
         self._stalled_at = 0
         self._taken_over_at = self.now()
@@ -609,21 +617,27 @@ class SyncReplication(Component):
         # The engine marks the replies that must wait for the replicas. Keep that on until the
         # running transaction or script ends, because it may still write or publish.
         self.engine.propagation.call_after_unit(self._end_marking)
-        self._aof.set_group_commit(False)
-        self.replies.allow_delay(False)
 
     def _end_marking(self) -> None:
-        self.engine.marks_replies = self.in_sync is not None
+        if self.in_sync is None:
+            self.engine.mark_replies(self.local_replies.is_active)
+
+    def _update_marking(self) -> None:
+        """Let a master without synchronous replication hold its replies, if its policy says so."""
+        local = self.local_replies
+        is_always = self._aof.state == ON and self._aof.writer.policy == ALWAYS
+        is_wanted = is_always and not self.is_enabled and not self._role.is_replica
+        if is_wanted != local.is_active:
+            local.is_active = is_wanted
+            self.engine.propagation.call_after_unit(self._end_marking)
 
     def _settle_replies(self, machine: SyncMachine, in_sync: InSyncSet, now: int) -> None:
         replies = self.replies
         commit = in_sync.commit
-        self._aof.set_group_commit(commit.needs_disk)
-        replies.allow_delay(machine.settings.syncs_always and not in_sync.may_be_alone)
         if self._was_writable and not machine.is_writable:
             replies.fail(ACCESS_WRITE)
         self._was_writable = machine.is_writable
-        if replies.held or self._stalled_at:
+        if replies.held or replies.reading or self._stalled_at:
             replies.probe()
         replies.release()
         # Do not time out replies right after a stall of this process, because the acknowledgements
@@ -631,7 +645,9 @@ class SyncReplication(Component):
         is_running = now - machine.resumed_at > machine.settings.replica_timeout
         if is_running and now - in_sync.replaying_until > machine.settings.replica_timeout:
             timeout = machine.settings.replica_timeout + REMOVAL_TIMEOUT_MS
-            if replies.fail_older(now - timeout) and not self._stalled_at:
+            # While the disk fails, writes get MISCONF anyway, and committed keys can still be read.
+            is_stalled = replies.fail_older(now - timeout) and not self._aof.writer.error
+            if is_stalled and not self._stalled_at:
                 self._stalled_at = now
                 self._stalled_offset = self._feed.written
                 self._server.log.warning(f"This master refuses requests: {STALLED}")
@@ -703,7 +719,7 @@ class SyncReplication(Component):
 
     def _is_steady(self, machine: SyncMachine, now: int) -> bool:
         """Return whether the shard is settled, and its replicas and disks answer promptly."""
-        for queue in (self.replies.held, self.replies.syncing):
+        for queue in (self.replies.held, self.replies.syncing, self.replies.reading):
             if queue and now - queue[0].time > MAX_PROMPT_MS:
                 return False
         availability, writer = self.availability, self._aof.writer

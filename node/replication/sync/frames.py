@@ -11,10 +11,12 @@ frames::
     SYNCFRAME ACK ""              the replica is to acknowledge that chunk now after all
     SYNCFRAME TAKEOVER ""         the replica is to replace the master
 
-Any Sentrio replica also gets ``SYNCFRAME SCRUB`` (:mod:`sentrio.node.scrub.comparison`).
+Any Sentrio replica also gets ``SYNCFRAME SCRUB`` (:mod:`sentrio.node.scrub.comparison`), and
+``SYNCFRAME FSYNC WAITAOF``, which asks for a sync whatever the replica's policy.
 
-An in-sync replica acknowledges each chunk of the stream, and names the last lease that it has
-granted, or 0. It leaves LEASE out while it is not fit to be in the in-sync set, and adds DISK-FAULT
+An in-sync replica acknowledges each chunk of the stream, with ``appendfsync always`` only once it
+is on its disk. It names the last lease that it has granted, or 0.
+It leaves LEASE out while it is not fit to be in the in-sync set, and adds DISK-FAULT
 while it should not take over (:mod:`.handover`). FSYNC is the offset that is on its disk. If that
 is left out, as with ``appendfsync no``, nothing waits for that disk::
 
@@ -32,6 +34,7 @@ FRAME: Final = b"SYNCFRAME"
 LEASE: Final = b"LEASE"
 RECORD: Final = b"RECORD"
 FSYNC: Final = b"FSYNC"
+FOR_CLIENT: Final = b"WAITAOF"
 ACK: Final = b"ACK"
 TAKEOVER: Final = b"TAKEOVER"
 SCRUB: Final = b"SCRUB"

@@ -120,6 +120,7 @@ class Handover:
         elif self.successor is None and (not owes_replies or age >= DRAIN_TIMEOUT_MS):
             if successors := self._list_successors(in_sync):
                 self.successor, self._successor_run = successors[self._attempts % len(successors)]
+                self._feed.flush()
                 self.successor.push(encode_frame(TAKEOVER, b""))
                 self._attempts += 1
 

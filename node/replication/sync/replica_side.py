@@ -7,10 +7,16 @@ from typing import TYPE_CHECKING
 
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.persistence.aof import ON
-from sentrio.node.persistence.aof_writer import EVERY_SECOND
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.replication.stream import StreamError
-from sentrio.node.replication.sync.frames import FSYNC, LEASE, NO_LEASE, RECORD, TAKEOVER
+from sentrio.node.replication.sync.frames import (
+    FOR_CLIENT,
+    FSYNC,
+    LEASE,
+    NO_LEASE,
+    RECORD,
+    TAKEOVER,
+)
 from sentrio.node.replication.sync.introduction import Introduction
 from sentrio.node.replication.sync.protocol.record import Record
 
@@ -125,6 +131,11 @@ class SyncReplicaSide:
         Return whether to acknowledge now, rather than at the end of a sync.
         """
         machine = self.sync.machine if self.sync.is_enabled else None
+        if len(frame) == 3 and frame[1] == FSYNC:
+            is_waived = parse_integer(frame[2]) == self._history.offset
+            if self._aof.is_syncing or frame[2] == FOR_CLIENT:
+                self._aof.writer.request_sync()
+            return not (is_waived and self._will_report_sync())
         if machine is None or not machine.is_linked or len(frame) != 3:
             return True
         if frame[1] == LEASE:
@@ -132,10 +143,6 @@ class SyncReplicaSide:
             self._granted = parse_integer(frame[2]) or 0
             if self.lease != NO_LEASE:
                 self.lease = self._granted
-        elif frame[1] == FSYNC:
-            self._aof.request_sync()
-            is_waived = parse_integer(frame[2]) == self._history.offset
-            return not (is_waived and self._will_report_sync())
         elif frame[1] == RECORD:
             try:
                 record = decode(Record, frame[2])
@@ -149,7 +156,7 @@ class SyncReplicaSide:
 
     def _will_report_sync(self) -> bool:
         writer = self._aof.writer
-        is_unsynced = writer.policy == EVERY_SECOND and writer.durable != writer.logged
+        is_unsynced = self._aof.is_syncing and writer.durable != writer.logged
         return is_unsynced and self._aof.is_complete()
 
     def _take_over(self) -> None:

@@ -3,7 +3,11 @@
 Requests are executed at once, and only their replies wait. A client's replies of one batch wait
 together, until the offset at the end of the batch is committed and the replicas have granted the
 master a lease. So no client reads a value that may still be rolled back, whichever keys and
-commands are involved.
+commands are involved. Replies that have read only committed keys wait for the lease alone. On a
+router's connection, they pass the others (:mod:`sentrio.node.engine.late_replies`).
+
+With ``appendfsync always``, and on a sole member, a change is committed only once it is on the
+disks. The first reply that waits for it asks for the sync.
 
 Replies that must be *durable* then wait in a second queue, until that offset is also on the disks
 of all in-sync members. The request to sync travels with the changes, so it costs no round trip.
@@ -14,29 +18,31 @@ UNCONFIRMED, which no client library takes as a reason to send a request again. 
 become the error that makes clients look for another master (:mod:`.refusals`).
 """
 
-# Compiled by mypyc.
+# Compiled by mypyc with -O2.
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.engine.promises import SUPPRESSED, Promises, ReplyBatch
+from sentrio.node.engine.late_replies import LateBatch, count_items
+from sentrio.node.engine.promises import SUPPRESSED, ReplyBatch, hold_replies
 from sentrio.node.engine.proxies import note_refusal
 from sentrio.node.engine.reply_marks import (
+    ACCESS_COMMITTED,
     ACCESS_DURABLE,
     ACCESS_MESSAGE,
     ACCESS_READ,
     ACCESS_UNCONFIRMED,
     ACCESS_WRITE,
 )
-from sentrio.node.engine.session import Session
+from sentrio.node.engine.session import LARGE_REPLY, Session
+from sentrio.node.persistence.durable_replies import DurableReplies
 from sentrio.node.protocol import retries
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Error, encode_error
 from sentrio.node.replication.feed import Feed
 from sentrio.node.replication.replica import ONLINE, Replica
-from sentrio.node.replication.sync.commit_delay import CommitDelay
 from sentrio.node.replication.sync.frames import (
     ACK,
     DISK_FAULT,
@@ -52,7 +58,7 @@ from sentrio.node.replication.sync.protocol.commit import (
     Progress,
 )
 from sentrio.node.replication.sync.refusals import UNCONFIRMED, refuse
-from sentrio.node.server.barriers import BARRIER_COMMIT_DELAY, BARRIER_DURABILITY
+from sentrio.node.server.barriers import BARRIER_DURABILITY
 from sentrio.node.server.confirmer import Confirmer
 from sentrio.node.server.event_loop import EventLoop
 
@@ -67,6 +73,7 @@ REDIRECTIONS: Final = (retries.MOVED, b"-REDIRECT ", retries.CLUSTER_DOWN, retri
 NOT_CONFIRMED: Final = "its in-sync replicas have not confirmed the request."
 ACK_FRAME: Final = encode_frame(ACK, b"")
 FSYNC_FRAME: Final = encode_frame(FSYNC, b"")
+ACCESS_ANY: Final = ACCESS_COMMITTED | ACCESS_READ | ACCESS_WRITE | ACCESS_MESSAGE
 SMOOTHING: Final = 16  # `usual_wait_ms` is an average over about this many waits
 MAX_SAMPLE_NS: Final = 8_000_000  # a longer wait counts as this long, because it is not usual
 
@@ -75,24 +82,39 @@ class HeldReplies:
     """One client's replies from one batch, which are held until they are committed.
 
     They wait until the in-sync replicas have ``offset``, and have granted the master a lease that
-    is valid at ``time`` (see :class:`CommitPoint`).
+    is valid at ``time`` (see :class:`CommitPoint`). They are either in the ``late`` batch, or in
+    ``batch`` with the marks in ``runs``.
     """
 
-    __slots__ = ("batch", "runs", "access", "offset", "time", "since_ns", "awaits_disk")
+    __slots__ = (
+        *("session", "batch", "runs", "late", "access"),
+        *("offset", "time", "since_ns", "awaits_disk"),
+    )
 
-    def __init__(self, session: Session, offset: int, time: int) -> None:
+    def __init__(self, session: Session, offset: int, time: int, is_late: bool = False) -> None:
+        self.session = session
         self.access = session.marks.combined
-        self.runs = session.marks.take()
         self.offset = offset
         self.time = time
         # For the histograms of waits: whether the replies wait for the master's own disk, or else
         # for the replicas, and since when.
         self.awaits_disk = False
         self.since_ns = session.engine.read_clock_ns()
-        promises = session.promises
-        if promises is None:
-            promises = session.promises = Promises(session)
-        self.batch: ReplyBatch = promises.hold()
+        self.late: LateBatch | None = None
+        self.batch: ReplyBatch | None = None
+        if is_late and session.late is not None:
+            self.runs: list[tuple[int, int, int]] = []
+            self.late = session.late.take_marked()
+        else:
+            self.runs = session.marks.take()
+            self.batch = hold_replies(session)
+
+    def send(self) -> None:
+        """Let the replies go."""
+        if self.batch is not None:
+            self.batch.fulfill(SUPPRESSED, b"")
+        elif self.late is not None:
+            self.late.release()
 
 
 class ReplyQueue(Confirmer):
@@ -108,13 +130,13 @@ class ReplyQueue(Confirmer):
         "usual_wait_ms",
         "held",
         "syncing",
+        "reading",
         "_is_sync_due",
         "_batch_offset",
         "_waived_offset",
         "is_importing",
         "_aof",
-        "_loop",
-        "_delay",
+        "_local",
         "waiters",
         "on_release",
         "_behind_script",
@@ -125,14 +147,17 @@ class ReplyQueue(Confirmer):
         "_writer",
     )
 
-    def __init__(self, loop: EventLoop, role: Role, feed: Feed, aof: AppendOnlyFile) -> None:
+    def __init__(
+        self, loop: EventLoop, role: Role, feed: Feed, aof: AppendOnlyFile, local: DurableReplies
+    ) -> None:
         engine = loop.engine
         self.commit: CommitPoint | None = None  # None unless this node is its shard's master
-        self.is_enabled = False  # `sync-replication`; when off, all replies count as confirmed
+        self.is_enabled = False  # `sync-replication`; when off, `local` confirms the replies
         self.unconfirmed = 0  # the number of replies that have been replaced by UNCONFIRMED
         self.usual_wait_ms = 0.0  # a moving average of the waits of replies that ask for no fsync
         self.held: deque[HeldReplies] = deque()
         self.syncing: deque[HeldReplies] = deque()  # committed, but not yet durable
+        self.reading: deque[HeldReplies] = deque()  # of committed keys, without a lease yet
         self._is_sync_due = False  # a reply of the current batch must be durable
         self._batch_offset = 0  # the offset after the previous batch's changes
         # The offset that the replicas acknowledge only after their sync, or -1.
@@ -150,15 +175,15 @@ class ReplyQueue(Confirmer):
         self._role = role
         self._feed = feed
         self._aof = aof
-        self._loop = loop
-        self._delay: CommitDelay | None = None
+        self._local = local
         self._writer = aof.writer
         aof.writer.on_progress.append(self._note_disk)
+        aof.writer.on_sync.append(self._request_replica_syncs)
         loop.barriers.add(BARRIER_DURABILITY, self._end_batch)
 
     def count_waiting(self) -> int:
         """Return how many batches of replies wait for replicas or disks."""
-        return len(self.held) + len(self.syncing)
+        return len(self.held) + len(self.syncing) + len(self.reading)
 
     def now(self) -> int:
         """Return the current time in milliseconds, which is always greater than 0."""
@@ -170,7 +195,7 @@ class ReplyQueue(Confirmer):
         marks = session.marks
         commit = self.commit
         if not self.is_enabled:
-            marks.clear()
+            self._local.confirm(session)
             return
         if commit is None or marks.combined & ACCESS_UNCONFIRMED:
             self._fail_all([HeldReplies(session, 0, 0)])
@@ -182,33 +207,60 @@ class ReplyQueue(Confirmer):
                 self._hold_behind_script(session)
                 return
         now = self.now()
-        offset = self._feed.written
         if marks.combined != ACCESS_MESSAGE and commit.renew(now):
             self._request_leases(commit)
-        if commit.needs_disk and offset > commit.offset:
-            self._sync_disk(commit)
+        if marks.combined != ACCESS_COMMITTED:
+            self._await_commit(session, commit, now)
+        if marks.combined and not commit.covers(0, now):
+            self.reading.append(HeldReplies(session, 0, now))
+        marks.clear()
+
+    def _await_commit(self, session: Session, commit: CommitPoint, now: int) -> None:
+        """Hold the replies that need all changes so far. Reads of committed keys may be left."""
+        marks, late = session.marks, session.late
+        offset = self._feed.written
+        if commit.needs_disk:
+            if offset > commit.synced:
+                self._sync_disk(commit)
+        elif self._writer.syncs_each_write:
+            marks.combined |= ACCESS_DURABLE  # the commit point cannot rely on a suspended policy
         if self.is_importing and marks.combined & ACCESS_WRITE:
             marks.combined |= ACCESS_DURABLE
-        if marks.combined & ACCESS_DURABLE:
+        is_durable = marks.combined & ACCESS_DURABLE != 0
+        if is_durable:
             self.request_sync()
-        if not commit.covers_reply(marks.combined, offset, now):
-            if not marks.combined & ACCESS_DURABLE:
-                self._request_receipts()
-            self.held.append(self._hold(session, commit, offset, now))
-        elif marks.combined & ACCESS_DURABLE and not self.is_durable(offset):
-            self.syncing.append(self._hold(session, commit, offset, now))
-        else:
+        is_covered = commit.covers_reply(marks.combined, offset, now)
+        is_behind = late is not None and len(late.batches) > 0
+        if is_covered and not is_behind and (not is_durable or self.is_durable(offset)):
             marks.clear()
+            return
+        if not is_covered and not is_durable and not commit.needs_disk:
+            self._request_receipts()
+        if late is not None and (is_behind or is_durable or commit.needs_disk):
+            self._hold(HeldReplies(session, offset, now, True), commit)
+            if late.size > LARGE_REPLY:
+                self._engine.output_limits.check_after_reply(session)
+            if marks.combined & ~ACCESS_COMMITTED:
+                self._hold(HeldReplies(session, offset, now), commit)
+        else:
+            self._hold(HeldReplies(session, offset, now), commit)
+        if is_covered:
+            self._send_committed(commit, None)
 
-    def _hold(self, session: Session, commit: CommitPoint, offset: int, now: int) -> HeldReplies:
-        replies = HeldReplies(session, offset, now)
-        if replies.access & ACCESS_DURABLE and offset > commit.synced:
-            replies.awaits_disk = self._aof.is_syncing
-        return replies
+    def _hold(self, replies: HeldReplies, commit: CommitPoint) -> None:
+        if replies.offset > commit.synced and (
+            commit.needs_disk or replies.access & ACCESS_DURABLE
+        ):
+            replies.awaits_disk = self._aof.is_syncing or commit.needs_disk
+        self.held.append(replies)
 
     def _hold_behind_script(self, session: Session) -> None:
         engine = self._engine
-        self._behind_script.append(HeldReplies(session, 0, 0))
+        is_late = session.late is not None and len(session.late.batches) > 0
+        if is_late:
+            self._behind_script.append(HeldReplies(session, 0, 0, True))
+        if session.marks.combined:
+            self._behind_script.append(HeldReplies(session, 0, 0))
         engine.suspension.defer_if_active(self._end_script)
         if engine.output_limits.check_exceeded(session):
             session.killed = True
@@ -227,9 +279,11 @@ class ReplyQueue(Confirmer):
         """Ask the replicas and the disk to confirm the data, even if no reply is waiting."""
         commit = self.commit
         self.renew_leases()
-        self._request_receipts()
-        if commit is not None and commit.needs_disk and self._feed.written > commit.offset:
+        if commit is None or not commit.needs_disk:
+            self._request_receipts()
+        elif self._feed.written > commit.synced:
             self._sync_disk(commit)
+            self._feed.end_batch()  # the replicas must not wait for a disk that has stalled
 
     def renew_leases(self) -> None:
         """Ask the replicas for new leases if that is due, so that a later reply need not wait."""
@@ -237,33 +291,18 @@ class ReplyQueue(Confirmer):
             self._request_leases(self.commit)
 
     def _sync_disk(self, commit: CommitPoint) -> None:
-        if not self._writer.is_delayed and self._writer.make_durable():
-            commit.note_synced(self._writer.durable_offset)
+        self._writer.request_sync()
+        commit.note_synced(self._writer.durable_offset)
 
-    def allow_delay(self, is_allowed: bool) -> None:
-        """Set whether changes may wait for more. The commit point must then need the disk."""
-        if is_allowed and self._delay is None:
-            self._delay = CommitDelay()
-            self._loop.barriers.add(BARRIER_COMMIT_DELAY, self._apply_delay)
-        elif self._delay is not None and not is_allowed:
-            self._delay = None
-            self._loop.barriers.remove(BARRIER_COMMIT_DELAY)
-            self._feed.is_delayed = self._writer.is_delayed = False
+    @property
+    def needs_disk(self) -> bool:
+        """Whether no change is committed before it is on this master's disk."""
+        return self.commit is not None and self.commit.needs_disk
 
-    def _apply_delay(self) -> None:
-        delay, commit = self._delay, self.commit
-        if delay is None or commit is None:
-            return
-        feed, loop = self._feed, self._loop
-        if feed.is_delayed and not loop.is_lingering:
-            delay.note_silence()
-        waits = delay.hold_back(feed.written, commit.offset, self._engine.ended_ns)
-        feed.is_delayed = self._writer.is_delayed = loop.is_lingering = waits
-        if waits:
-            loop.wake()
-        elif feed.written > commit.synced:
-            self._sync_disk(commit)
-            self.release()
+    @property
+    def syncs_each_write(self) -> bool:
+        """Whether the policy, and not only a lack of replicas, makes all writes wait for disks."""
+        return self.needs_disk and self._writer.syncs_each_write
 
     @property
     def can_sync(self) -> bool:
@@ -287,7 +326,13 @@ class ReplyQueue(Confirmer):
     def _end_batch(self) -> None:
         """Add the requests for a lease and a sync to the message that has the batch's changes."""
         commit = self.commit
-        if commit is not None and self._feed.written != self._batch_offset:
+        if commit is None:
+            self._local.end_batch()
+            return
+        if not self._engine.suspension.is_active:
+            self._engine.uncommitted.seal(self._feed.written)
+            self._engine.uncommitted.commit(commit.offset)
+        if self._feed.written != self._batch_offset:
             self._batch_offset = self._feed.written
             if commit.renew(self.now(), EARLY_RENEWAL_INTERVAL_MS):
                 self._request_leases(commit)
@@ -306,19 +351,33 @@ class ReplyQueue(Confirmer):
         if commit is None or offset <= commit.sync_wanted or not self._aof.is_syncing:
             return
         commit.sync_wanted = offset
+        if commit.needs_disk:
+            # All replies wait for the disks, so the request can leave with its group of changes.
+            self._sync_disk(commit)
+            self._feed.end_batch()
+            self._request_replica_syncs()
+            return
         self._waived_offset = -1 if needs_receipt else offset
         frame = FSYNC_FRAME if needs_receipt else encode_frame(FSYNC, b"%d" % offset)
         self._feed.flush()
         for replica in self._feed.online:
             self._request_replica_sync(commit, replica, frame)
-        self._aof.request_sync()
-        commit.note_synced(self._writer.durable_offset)
+        self._sync_disk(commit)
+
+    def _request_replica_syncs(self) -> None:
+        commit = self.commit
+        if commit is None or not commit.needs_disk:
+            return
+        for replica in self._feed.online:
+            if replica.progress is not None and replica.progress.sync_asked < commit.sync_wanted:
+                frame = encode_frame(FSYNC, b"%d" % replica.position)
+                self._request_replica_sync(commit, replica, frame)
 
     def _request_replica_sync(self, commit: CommitPoint, replica: Replica, frame: bytes) -> None:
-        progress = replica.progress
-        if progress is not None and replica.state == ONLINE:
-            if progress.sync_asked < commit.sync_wanted and progress.synced < commit.sync_wanted:
-                progress.sync_asked = commit.sync_wanted
+        progress, wanted = replica.progress, commit.sync_wanted
+        if progress is not None and replica.state == ONLINE and replica.position >= wanted:
+            if progress.sync_asked < wanted and progress.synced < wanted:
+                progress.sync_asked = wanted
                 replica.push(frame)
 
     def _request_receipts(self) -> None:
@@ -408,10 +467,17 @@ class ReplyQueue(Confirmer):
             notify()
         while self.syncing and self.is_durable(self.syncing[0].offset):
             self._send(self.syncing.popleft(), acknowledger)
-        if commit is None or not self.held:
+        if commit is None:
             return
-        for replica in self._feed.online:
-            self._request_lease(commit, replica)  # in case it has just joined the in-sync set
+        self._engine.uncommitted.commit(commit.offset)
+        if self.held or self.reading:
+            for replica in self._feed.online:
+                self._request_lease(commit, replica)  # in case it has just joined the in-sync set
+            self._send_committed(commit, acknowledger)
+
+    def _send_committed(self, commit: CommitPoint, acknowledger: Progress | None) -> None:
+        while self.reading and commit.covers(0, self.reading[0].time):
+            self._send(self.reading.popleft(), acknowledger)
         while self.held:
             first = self.held[0]
             if not commit.covers_reply(first.access, first.offset, first.time):
@@ -423,7 +489,7 @@ class ReplyQueue(Confirmer):
                 self._send(first, acknowledger)
 
     def _send(self, replies: HeldReplies, acknowledger: Progress | None) -> None:
-        replies.batch.fulfill(SUPPRESSED, b"")
+        replies.send()
         now_ns = self._engine.read_clock_ns()
         waited_ns = now_ns - replies.since_ns
         if not replies.access & ACCESS_DURABLE:
@@ -445,11 +511,18 @@ class ReplyQueue(Confirmer):
 
     def release_all(self) -> None:
         """Send all replies, because synchronous replication has been switched off."""
-        self.held.extend([*self.syncing, *self._behind_script])
-        self.syncing.clear()
-        self._behind_script = []
-        while self.held:
-            self.held.popleft().batch.fulfill(SUPPRESSED, b"")
+        self._writer.make_durable()
+        for replies in self._take_waiting(ACCESS_ANY):
+            replies.send()
+
+    def _take_waiting(self, access: int) -> list[HeldReplies]:
+        """Remove and return the waiting replies that have any of the ``access`` flags."""
+        waiting = [*self.reading, *self.syncing, *self.held, *self._behind_script]
+        self.reading = deque([each for each in self.reading if not each.access & access])
+        self.syncing = deque([each for each in self.syncing if not each.access & access])
+        self.held = deque([each for each in self.held if not each.access & access])
+        self._behind_script = [each for each in self._behind_script if not each.access & access]
+        return [each for each in waiting if each.access & access]
 
     # Replacing replies that cannot be confirmed with errors.
 
@@ -461,6 +534,8 @@ class ReplyQueue(Confirmer):
         expired: list[HeldReplies] = []
         while self.held and self.held[0].time < time:
             expired.append(self.held.popleft())
+        while self.reading and self.reading[0].time < time:
+            expired.append(self.reading.popleft())
         is_stalled = bool(expired)
         while self.syncing and self.syncing[0].time < time:
             expired.append(self.syncing.popleft())
@@ -473,7 +548,7 @@ class ReplyQueue(Confirmer):
             if session.marks.combined:
                 self.confirm(session)
         self.release()
-        self.fail(ACCESS_READ | ACCESS_WRITE | ACCESS_MESSAGE)
+        self.fail(ACCESS_ANY)
 
     def fail(self, access: int) -> None:
         """Replace unsent replies with errors if they have any of the ``access`` flags.
@@ -487,28 +562,29 @@ class ReplyQueue(Confirmer):
             wait = session.blocked
             if marks.next & access and (wait is None or not wait.unblockable):
                 marks.next |= ACCESS_UNCONFIRMED  # a script or a transaction is running
-        waiting = [*self.syncing, *self.held, *self._behind_script]
-        self.syncing = deque([each for each in self.syncing if not each.access & access])
-        self.held = deque([each for each in self.held if not each.access & access])
-        self._behind_script = [each for each in self._behind_script if not each.access & access]
-        self._fail_all([each for each in waiting if each.access & access])
+        self._fail_all(self._take_waiting(access))
 
     def _fail_all(self, failing: list[HeldReplies]) -> None:
         if failing:
             # Look for each client's writes in all of its batches of replies that await their
             # commit, because a pipeline may span several batches.
             waiting = [*failing, *self.syncing, *self.held]
-            writers = {each.batch.promises for each in waiting if each.access & ACCESS_WRITE}
+            writers = {each.session for each in waiting if each.access & ACCESS_WRITE}
             for held in failing:
-                self._fail(held, held.batch.promises in writers)
+                self._fail(held, held.session in writers)
 
     def _fail(self, held: HeldReplies, has_written: bool) -> None:
-        session = held.batch.promises.session
+        session = held.session
+        if held.batch is None:
+            if held.late is not None:
+                self.unconfirmed += has_written
+                held.late.fail(encode_error(UNCONFIRMED.text))
+            return
         replies = held.batch.replies
         for access, start, end in held.runs:
             at = start
             while at < min(end, len(replies)):
-                length = 3 if _is_large_header(replies[at]) else 1
+                length = count_items(replies[at])
                 if access & ACCESS_MESSAGE:
                     # Drop a pushed message and disconnect, because a client that uses client-side
                     # caching must notice that it has missed an invalidation.
@@ -519,7 +595,7 @@ class ReplyQueue(Confirmer):
                     replies[at : at + length] = [encode_error(error.text), b"", b""][:length]
                     self._engine.statistics.count_error(error.text)
                 at += length
-        held.batch.fulfill(SUPPRESSED, b"")
+        held.send()
 
     def _choose_error(self, session: Session, has_written: bool) -> Error:
         if has_written:
@@ -530,8 +606,3 @@ class ReplyQueue(Confirmer):
         error = refuse(session, self._role.clustered, NOT_CONFIRMED)
         note_refusal(session, error)
         return error
-
-
-def _is_large_header(item: bytes) -> bool:
-    """Return whether an item is the header of a large string, which is queued as three items."""
-    return item.startswith(b"$") and item != b"$-1\r\n" and item.find(b"\n") == len(item) - 1

@@ -189,9 +189,11 @@ class InSyncSet:
             progress.join_offset = offset
             progress.must_leave = False
         progress.is_lagging = False
-        progress.target_offset = offset
         progress.target_lease = self.commit.asked
         # A replica's disk counts as late only if the master's is faster, since they may share one.
+        progress.target_offset = (
+            min(offset, self.commit.synced) if self.commit.needs_disk else offset
+        )
         progress.target_synced = min(self.commit.sync_wanted, self.commit.synced)
         progress.target_at = now
         progress.uncounted_delay = 0

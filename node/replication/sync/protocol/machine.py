@@ -695,8 +695,7 @@ class SyncMachine(SyncMachineState):
     def _update_commit(self, in_sync: InSyncSet) -> None:
         is_open = self._has_taken_over and self._now >= in_sync.open_at
         # Replies also wait for fsync during a slot import. The imported keys may have been on the
-        # source node's disk for a long time, and must not become less durable. With `appendfsync
-        # always`, the fsync may come later than the batch (:mod:`..commit_delay`).
+        # source node's disk for a long time, and must not become less durable.
         settings = self.settings
         needs_disk = settings.syncs_always or (
             settings.has_aof and (in_sync.may_be_alone or settings.is_importing)

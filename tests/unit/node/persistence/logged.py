@@ -28,6 +28,30 @@ class Ended(BaseException):
     """Raised where the process would exit."""
 
 
+class IdleThread:
+    """Stands in for the thread that syncs the log. A sync lasts until someone waits for it."""
+
+    def __init__(self, files: FaultyFiles) -> None:
+        self._files = files
+        self._descriptor = -1
+
+    def start(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+
+    def wait(self) -> OSError | None:
+        try:
+            self._files.fdatasync(self._descriptor)
+        except OSError as error:
+            return error
+        return None
+
+    async def run(self, watcher: object) -> None:
+        await trio.sleep_forever()
+
+    def close(self) -> None:
+        pass
+
+
 class LoggedNode:
     """A node that has loaded its append-only file from the current folder. Its tasks do not run."""
 
@@ -47,6 +71,7 @@ class LoggedNode:
         self.child = next(part for part in parts if isinstance(part, ForkChild))
         self.aof = next(part for part in parts if isinstance(part, AppendOnlyFile))
         self.writer = self.aof.writer
+        self.thread = self.writer._thread = IdleThread(self.files)
         self.client = self.node.connect()
         if load:
             self.load()
@@ -72,10 +97,15 @@ class LoggedNode:
         trio.run(self.server.load)
 
     def batch(self, *requests: str, client: LocalClient | None = None) -> list[object]:
-        """Execute requests as one batch, run all barriers, and return the replies."""
+        """Execute requests as one batch, run all barriers, and return the replies.
+
+        With ``appendfsync always``, also complete the sync for which the replies would wait.
+        """
         client = client or self.client
         replies: list[object] = [client(*request.split()) for request in requests]
         self.server.loop.barriers.run()
+        if self.writer.syncs_each_write:
+            self.sync()
         return replies
 
     def settle(self) -> None:
@@ -90,8 +120,9 @@ class LoggedNode:
         return self.files.calls.get("fdatasync", 0)
 
     def sync(self) -> None:
-        """Complete the syncs that the worker would do in the background."""
-        trio.run(self.writer._process_jobs)
+        """Complete the syncs that the thread would do in the background."""
+        while self.writer.pending_syncs:
+            self.writer._end_sync(self.thread.wait())
 
     def advance(self, seconds: float) -> None:
         """Advance the clock, and complete the pending syncs."""

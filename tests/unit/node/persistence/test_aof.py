@@ -137,12 +137,10 @@ def test_everysec_syncs_once_a_second_and_waits_two_for_a_slow_disk(fixture: Log
     assert writer.buffered == 0
     assert writer.delayed == 1
     assert "Asynchronous AOF fsync is taking too long (disk is busy?)" in fixture.log
-    fixture.sync()
-    assert writer.pending_syncs == 0
     # Data written in the meantime are synced even if no more writes follow.
-    fixture.node.advance(1.1)
-    assert writer.pending_syncs == 1
+    before = fixture.syncs()
     fixture.sync()
+    assert fixture.syncs() == before + 2
     fixture.node.advance(1.1)
     assert writer.pending_syncs == 0
 
@@ -267,17 +265,18 @@ def test_a_sync_that_fails_refuses_writes_until_one_succeeds(fixture: LoggedNode
     fixture.node.advance(1.1)
     fixture.sync()
     assert fixture.batch("SET a 2") == [OK]
-    # The file may lack what the kernel could not write. The data in memory are complete.
-    assert fixture.aof.scheduled
-    fixture.node.advance(0.1)
-    assert fixture.busy()
-    fixture.settle()
-    assert fixture.aof.directory.manifest.base_sequence == 2
+    assert not fixture.aof.scheduled
+
+
+def write_without_copy(fixture: LoggedNode, request: str) -> None:
+    """Write something that only a rewrite can restore after a failed sync."""
+    fixture.batch("CONFIG SET appendfsync no", request)
+    fixture.batch("CONFIG SET appendfsync everysec")
 
 
 def test_the_rewrite_after_a_failed_sync_is_repeated_if_it_fails(fixture: LoggedNode) -> None:
     """Otherwise nothing would ever count as durable again."""
-    fixture.batch("SET a 1")
+    write_without_copy(fixture, "SET a 1")
     fixture.files.fail("fdatasync", errno.EIO)
     assert not fixture.writer.make_durable()
     fixture.files.heal()
@@ -296,7 +295,7 @@ def test_the_rewrite_after_a_failed_sync_is_repeated_if_it_fails(fixture: Logged
 
 
 def test_a_disk_that_works_again_ends_the_delay_after_failed_rewrites(fixture: LoggedNode) -> None:
-    fixture.batch("SET a 1")
+    write_without_copy(fixture, "SET a 1")
     fixture.files.fail("fdatasync", errno.EIO)
     assert not fixture.writer.make_durable()
     fixture.aof.failures = 3
@@ -336,7 +335,7 @@ def test_waitaof_waits_for_a_new_rewrite_after_a_failed_sync(fixture: LoggedNode
     assert fixture.client.read() == [1, 0]
     assert fixture.client("BGREWRITEAOF") == STARTED
     fixture.sync()
-    fixture.batch("SET a 2")
+    write_without_copy(fixture, "SET a 2")
     fixture.node.advance(1.1)
     fixture.files.fail("fdatasync", errno.EIO)
     fixture.sync()

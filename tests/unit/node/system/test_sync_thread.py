@@ -44,8 +44,11 @@ def test_each_sync_is_reported_once_with_its_error(tmp_path: Path, files: Files)
                 await trio.lowlevel.wait_readable(fd)
                 receive()
             nursery.cancel_scope.cancel()
+        thread.start(CLOSED)
+        results.append(thread.wait())
+        thread.close()
 
     with (tmp_path / "log").open("wb") as file:
         trio.run(sync_twice, file.fileno())
-    assert [error and error.errno for error in results] == [errno.EBADF, None]
+    assert [error and error.errno for error in results] == [errno.EBADF, None, errno.EBADF]
     assert not handlers

@@ -1,0 +1,131 @@
+"""Holds the replies of a master with ``appendfsync always`` until their data are on its disk.
+
+This is for a node without synchronous replication, whose own queue of replies also waits for the
+disk (:mod:`sentrio.node.replication.sync.replies`). No reply fails here, because a failed write or
+sync ends such a node.
+"""
+
+# Compiled by mypyc with -O2.
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from sentrio.node.engine.engine import Engine
+from sentrio.node.engine.promises import SUPPRESSED, ReplyBatch, hold_replies
+from sentrio.node.engine.reply_marks import ACCESS_COMMITTED, ACCESS_MESSAGE
+from sentrio.node.engine.session import Session
+from sentrio.node.persistence.aof_writer import AofWriter
+from sentrio.node.server.confirmer import Confirmer
+
+UNKNOWN: Final = 1 << 62  # the position of changes that are not logged yet
+MAX_CALLBACK_BYTES: Final = 64 << 20
+
+
+class _Waiter:
+    """A ``batch`` of replies, or a ``callback``, that waits until ``position`` is durable."""
+
+    __slots__ = ("position", "since_ns", "batch", "callback", "size")
+
+    def __init__(self, position: int, since_ns: int) -> None:
+        self.position = position
+        self.since_ns = since_ns
+        self.batch: ReplyBatch | None = None
+        self.callback: Callable[[], None] | None = None
+        self.size = 0
+
+
+class DurableReplies(Confirmer):
+    """The replies that wait for the disk. Positions are those of ``AofWriter.logged``.
+
+    Replies wait only while ``is_active`` is set, and the engine must then mark them.
+    """
+
+    __slots__ = ("is_active", "_engine", "_writer", "_waiters", "_is_incomplete", "_callback_bytes")
+
+    def __init__(self, engine: Engine, writer: AofWriter) -> None:
+        self.is_active = False
+        self._engine = engine
+        self._writer = writer
+        self._waiters: deque[_Waiter] = deque()  # the oldest first
+        self._is_incomplete = False  # the position of a waiter is UNKNOWN
+        self._callback_bytes = 0
+        writer.on_progress.append(self._release)
+
+    def confirm(self, session: Session) -> None:
+        access = session.marks.combined
+        session.marks.clear()
+        if access != ACCESS_COMMITTED:
+            # MONITOR shows requests, and operators need it to find an endless script.
+            waiter = self._wait(access & ACCESS_MESSAGE != 0 and not session.monitor)
+            if waiter is not None:
+                waiter.batch = hold_replies(session)
+
+    def call_when_durable(self, callback: Callable[[], None], size: int) -> None:
+        """Call a function once the changes so far, and those of the running command, are synced.
+
+        ``size`` is the bytes that it keeps in memory. With too many, the server waits for the disk.
+        """
+        if not self.is_active and not self._waiters:
+            callback()
+            return
+        if self._callback_bytes > MAX_CALLBACK_BYTES:
+            self.sync_now()
+        waiter = _Waiter(UNKNOWN, 0)
+        waiter.callback, waiter.size = callback, size
+        self._callback_bytes += size
+        self._waiters.append(waiter)
+        self._is_incomplete = True
+
+    def sync_now(self) -> None:
+        """Block the server until the changes so far are on disk, if replies would wait for that."""
+        if self.is_active:
+            self._writer.make_durable()
+
+    def _wait(self, follows_script: bool) -> _Waiter | None:
+        """Return a new waiter for the changes so far, or None if nothing needs to wait for them."""
+        engine, writer = self._engine, self._writer
+        if not self.is_active or not writer.syncs_each_write:
+            return None
+        if follows_script and engine.suspension.is_active:
+            position = UNKNOWN
+            self._is_incomplete = True
+            engine.suspension.defer_if_active(self.end_batch)
+        else:
+            writer.request_sync()
+            position = writer.logged
+            if position <= writer.durable:
+                return None
+        waiter = _Waiter(position, engine.ended_ns)
+        self._waiters.append(waiter)
+        return waiter
+
+    def end_batch(self) -> None:
+        """Note that the changes so far are logged, unless a script is still running."""
+        engine, writer = self._engine, self._writer
+        if engine.suspension.is_active:
+            return
+        if self.is_active:
+            engine.uncommitted.seal(writer.logged)
+            engine.uncommitted.commit(writer.durable)
+        if self._is_incomplete:
+            self._is_incomplete = False
+            writer.request_sync()
+            for waiter in self._waiters:
+                waiter.position = min(waiter.position, writer.logged)
+            self._release()
+
+    def _release(self) -> None:
+        engine, writer, waiters = self._engine, self._writer, self._waiters
+        if self.is_active:
+            engine.uncommitted.commit(writer.durable)
+        while waiters and waiters[0].position <= writer.durable:
+            waiter = waiters.popleft()
+            if waiter.batch is not None:
+                waiter.batch.fulfill(SUPPRESSED, b"")
+                now_ns = engine.read_clock_ns()
+                engine.times.note_disk_wait(now_ns - waiter.since_ns, now_ns)
+            if waiter.callback is not None:
+                self._callback_bytes -= waiter.size
+                waiter.callback()
