@@ -44,7 +44,6 @@ from sentrio.cluster.transactions.shard.in_place import (
     WAITS,
     InPlaceWrites,
     add_change,
-    add_marker,
 )
 from sentrio.cluster.transactions.shard.observer import PartObserver
 from sentrio.cluster.transactions.shard.publications import has_subscribed_events
@@ -160,7 +159,7 @@ class TransactionWaits(PartObserver):
         if forecast.has_boundary:
             self._in_place.undo(part.txid)  # the commit applies the changes again
         part.needs_commit |= any(len(waiter.arguments.keys) > 1 for waiter in forecast.waiters)
-        add_marker(part, WAITS, format_numbers([waiter.id for waiter in forecast.waiters]))
+        add_change(part, WAITS, 0, 2, [format_numbers([waiter.id for waiter in forecast.waiters])])
         self._serving.add(part.txid)
 
     def _begin_request(self, part: TransactionPart, request: int) -> Forecast:
@@ -174,7 +173,7 @@ class TransactionWaits(PartObserver):
             self._end_request(part, forecast)
             if forecast.waiters:
                 forecast.has_boundary = True
-                add_marker(part, BOUNDARY, b"")
+                add_change(part, BOUNDARY, 0, 2, [])
         return forecast
 
     def _end_request(self, part: TransactionPart, forecast: Forecast) -> None:

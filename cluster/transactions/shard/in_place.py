@@ -63,11 +63,6 @@ def add_change(
     part.changes.append([kind, b"%d" % db if db else b"0", b"3" if protocol == 3 else b"2", *words])
 
 
-def add_marker(part: TransactionPart, kind: bytes, text: bytes) -> None:
-    """Append a marker to a part. It is an ECHO, because older builds execute unknown kinds."""
-    add_change(part, kind, 0, 2, [b"ECHO", text])
-
-
 def add_event(part: TransactionPart, event: KeyspaceEvent) -> None:
     """Append a keyspace event to this shard's part of a transaction."""
     add_change(part, EVENT, event.db.index, 2, [event.key, *encode_event(event)])

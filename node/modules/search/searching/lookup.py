@@ -25,7 +25,7 @@ from sentrio.node.modules.search.searching.request import SearchRequest
 async def try_lookup(gather: GatherPages, query: Query, request: SearchRequest) -> Page | None:
     """Return the page of a search whose scores decide only the order, if it needs no ranking.
 
-    Otherwise return None, and usually set the request's ``statistics``. Raises ReplyError.
+    Otherwise return None, and set the request's ``statistics``. Raises ReplyError.
     """
     if query.knn is not None or request.options.scorer == b"BM25STD.NORM":
         return None
@@ -33,9 +33,7 @@ async def try_lookup(gather: GatherPages, query: Query, request: SearchRequest) 
     pages = await gather(replace(request, options=unscored, is_lookup=True))
     if sum(page.total for page in pages) <= 1:
         return merge_pages(pages, query, request)
-    parts = [page.statistics for page in pages if page.statistics is not None]
-    if len(parts) == len(pages):  # a node of an earlier release sends none
-        request.statistics = add_up(parts)
+    request.statistics = add_up([page.statistics for page in pages if page.statistics is not None])
     return None
 
 
