@@ -98,7 +98,7 @@ def compose(
         driver = SentinelDriver(server, pubsub, scrub)
         telemetry.sources.append(lambda: collect_master_samples(driver.machine))
         commands = SentinelCommands(driver)
-        votes = VoteCommands(driver)
+        votes = VoteCommands(driver, server.versions)
         telemetry.checks.append(SentinelReadiness(driver.state, votes).find_unready_reason)
         rotation = SentinelRotation(server, driver)
         add_sealed_file(scrub, rotation.path, COMMENT_SEAL, rotation.save, rotation.has_record)

@@ -1,9 +1,9 @@
 """The connections that a sentinel opens to masters, replicas and other sentinels.
 
 A link has up to two connections, each with a reader task and a writer task. While the sentinel has
-unsaved state, requests wait at a barrier until the state is on disk. PING, INFO, AUTH and CLIENT
-SETNAME reveal nothing of the state and are sent at once. So a sentinel whose disk is full keeps
-monitoring, although it neither votes nor leads a failover. Urgent requests
+unsaved state, requests wait at a barrier until the state is on disk. PING, INFO, AUTH, HELLO and
+CLIENT SETNAME reveal nothing of the state and are sent at once. So a sentinel whose disk is full
+keeps monitoring, although it neither votes nor leads a failover. Urgent requests
 (``InstanceRequest.is_urgent``) do not wait either. With synchronous replication, these include the
 requests that promote a node or point it to its master.
 """
@@ -42,7 +42,9 @@ CLOSED: Final = "closed"
 MAX_REPLY_BYTES: Final = 16 * 1024 * 1024
 UNEXPECTED: Final = "unexpected error"
 # Requests that reveal nothing of the sentinel's state, by their first word or first two words.
-STATELESS_COMMANDS: Final = frozenset(((b"PING",), (b"INFO",), (b"AUTH",), (b"CLIENT", b"SETNAME")))
+STATELESS_COMMANDS: Final = frozenset(
+    ((b"PING",), (b"INFO",), (b"AUTH",), (b"HELLO",), (b"CLIENT", b"SETNAME"))
+)
 
 
 class LinkConnection:

@@ -26,6 +26,7 @@ from sentrio.node.replication.sync.protocol.state import generate_id
 from sentrio.sentinel.commands import ADMIN, NOT_SAVED, save
 
 if TYPE_CHECKING:
+    from sentrio.node.server.version_check import VersionCheck
     from sentrio.sentinel.driver import SentinelDriver
 
 GROUP: Final = Group("sentinel")
@@ -34,9 +35,10 @@ GROUP: Final = Group("sentinel")
 class VoteCommands(Component):
     """SENTINEL SYNC-VOTE, SYNC-CATALOG, SYNC-STALL, SYNC-SETS and SYNC-FORGET."""
 
-    def __init__(self, driver: SentinelDriver) -> None:
+    def __init__(self, driver: SentinelDriver, versions: VersionCheck) -> None:
         super().__init__(driver.engine)
         self._driver = driver
+        self._versions = versions
         self._acceptor = driver.state.acceptor
         # The connected nodes by session ID: the run IDs from SYNC-VOTE, and the node IDs from
         # SYNC-CATALOG.
@@ -69,11 +71,13 @@ class VoteCommands(Component):
         try:
             request = decode(VoteRequest, argv[2])
         except ValueError as error:
+            self._versions.require(ctx)  # another version is the likeliest cause
             raise ReplyError(f"ERR SENTINEL SYNC-VOTE is malformed: {error}".encode()) from None
         driver = self._driver
         # The nodes would send the secret to the addresses in a record.
         if ctx.lacks_secret(SERVERS) and self._may_be_in_cluster(request.shard):
             raise ReplyError(NEEDS_CLUSTER_SECRET % b"SENTINEL SYNC-VOTE")
+        self._versions.require(ctx)
         acceptor = self._acceptor
         self._become_voter(request.refuted, request.shard)
         is_new_client = ctx.id not in self.runs
@@ -113,6 +117,7 @@ class VoteCommands(Component):
     )
     def stall(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Record a master's report of a long request. Return OK, even if the run ID is unknown."""
+        self._versions.require(ctx)
         kind = argv[3].lower()
         if (kind, len(argv)) not in ((b"executing", 4), (b"runaway", 6)):
             raise ReplyError(SYNTAX_ERROR)
@@ -149,6 +154,7 @@ class VoteCommands(Component):
         A catalog lists a cluster's nodes and slots. The reply also contains the changes that the
         requesting node lacks.
         """
+        self._versions.require(ctx)
         try:
             request = decode(CatalogRequest, argv[2])
         except ValueError as error:

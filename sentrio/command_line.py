@@ -14,6 +14,7 @@ from typing import ClassVar, Final, NoReturn
 import click
 
 from sentrio.help import CliCommand, CliGroup
+from sentrio.node.protocol.peer_version import PROTOCOL_VERSION
 from sentrio.node.system.compilation import BUILD, explain_fallback
 from sentrio.node.system.version import SENTRIO_VERSION
 
@@ -149,7 +150,7 @@ class _Programs(CliGroup):
 def show_version(context: click.Context, _: click.Parameter, wanted: bool) -> None:
     """Print the version and which code is in use, with the reason for a fallback, and exit."""
     if wanted:
-        click.echo(f"sentrio, version {SENTRIO_VERSION} ({BUILD})")
+        click.echo(f"sentrio, version {SENTRIO_VERSION} protocol={PROTOCOL_VERSION} ({BUILD})")
         if warning := explain_fallback():
             click.echo(warning, err=True)
         context.exit()

@@ -21,6 +21,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.composition import NodeComponents
 from sentrio.node.engine.proxies import HELLO_CHANNEL
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
+from sentrio.node.engine.session import Session
 from sentrio.node.server.server import Server
 
 
@@ -59,6 +60,9 @@ class ManagedCluster(ClusterMode):
         self.on_slots_moved.append(self.transactions.note_new_slots)
         self.sharing = Sharing(server, self, self.changes, self.transactions)
         self.shard_log.on_catalog_response += [self.sharing.review, self.changes.review]
+
+    def check_slot_source(self, session: Session) -> None:
+        self.versions.require(session)
 
     def _has_locks(self) -> bool:
         return self.transactions.participant.locks.has_holders()

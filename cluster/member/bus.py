@@ -9,6 +9,9 @@ that state is on disk. Later packets wait behind them, which preserves the order
 
 With `cluster-secret`, the machine learns of a link only once it is authenticated
 (:mod:`.bus_auth`), and packets are encrypted as they enter the link's queue.
+
+Every link begins with a ping. If that shows another protocol version, the link is closed, and the
+machine never sees the packet.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ import trio
 from sentrio.cluster.member.bus_auth import HANDSHAKE_SIGNATURE, BusAuthenticator
 from sentrio.cluster.protocol.message import Malformed, PacketSplitter, decode
 from sentrio.cluster.protocol.state import ClusterLink, ClusterNode
+from sentrio.node.protocol.peer_version import is_other_version
 from sentrio.node.system.network import (
     CONNECT_TIMEOUT_SECONDS,
     describe_failure,
@@ -96,6 +100,8 @@ class Bus:
         self.limit = 0  # cluster-link-sendbuf-limit: queued bytes for a link; 0: unlimited
         self.limit_exceeded = 0  # how many links were closed for exceeding `limit`
         self.source_address = ""  # bind-source-addr
+        # Called with the host and the protocol version of a node whose link is refused for it.
+        self.on_other_version: list[Callable[[str, int], None]] = []
         self.authenticator = BusAuthenticator(log, now)
         self.barrier: SaveBarrier[tuple[BusLink, bytes]] = SaveBarrier(self._queue)
 
@@ -324,6 +330,10 @@ class Bus:
                 except Malformed as error:
                     self._log.verbose(f"Dropped a cluster bus packet: {error}")
                     continue
+                if is_other_version(version := packet.sender_version):
+                    for notify in self.on_other_version:
+                        notify(link.peer, version)
+                    return
                 try:
                     machine.receive(link, packet, self._now())
                     if machine.must_settle(link, packet):

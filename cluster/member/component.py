@@ -44,6 +44,7 @@ from sentrio.node.config import ConfigFileError
 from sentrio.node.config.logins import SECRET_DIRECTIVES
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.information import Fields, Section
+from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.listing import index_keys
 from sentrio.node.protocol.client_addresses import ClientAddresses, parse_routes
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET, MAX_PORT
@@ -139,6 +140,8 @@ class ClusterMode(Component, ClusterDriver):
             is_granted=self._is_granted,
         )
         self.bus = Bus(server.tls.to_nodes, server.tls.admit_node, self._log, self.now, self.settle)
+        self.versions = server.versions
+        self.bus.on_other_version.append(self.versions.note_refusal)
         self.slot_migration = SlotMigration(server, self, node)
         self._create_machine(node)
         self.bus.serve(self.machine)
@@ -185,6 +188,9 @@ class ClusterMode(Component, ClusterDriver):
         return []
 
     # Queries.
+
+    def check_slot_source(self, session: Session) -> None:
+        """Raise ReplyError if this connection may not send slots. By default, Valkey's may."""
 
     def _is_granted(self, slot: int) -> bool:
         return bool(self.machine.slot_moves.withheld >> slot & 1)

@@ -1,7 +1,8 @@
 """The packets of the cluster bus: Redis's binary protocol, version 1 (``cluster.h``).
 
 A packet is a header of 2,256 bytes, the same for all types, and a body that depends on the type.
-All numbers are big-endian. Texts of fixed width are padded with zero bytes.
+All numbers are big-endian. Texts of fixed width are padded with zero bytes. Sentrio's pings have
+its protocol version in the last two of the header's 30 unused bytes.
 
 - PING, PONG, MEET: ``count`` gossip entries of 104 bytes, then ``extensions`` extensions. An
   extension begins with 8 bytes that hold its length (a multiple of 8 that includes them) and its
@@ -81,7 +82,7 @@ NO_NAME: Final = bytes(NAME_LENGTH)
 BITMAP_SIZE: Final = SLOTS // 8
 NO_SLOTS: Final = bytes(BITMAP_SIZE)
 
-_HEADER: Final = struct.Struct(">4sIHHHHQQQ40s2048s40s46sH30xHHHB3s")
+_HEADER: Final = struct.Struct(">4sIHHHHQQQ40s2048s40s46sH28xHHHHB3s")
 _GOSSIP: Final = struct.Struct(">40sII46sHHHH2x")
 _EXTENSION: Final = struct.Struct(">IHxx")
 _FORGOTTEN: Final = struct.Struct(">40sQ")
@@ -186,6 +187,7 @@ class Packet:
         "flags",
         "down",
         "mflags",
+        "protocol_version",
         "gossip",
         "hostname",
         "human_name",
@@ -221,6 +223,7 @@ class Packet:
         self.flags = 0  # as in `ClusterNode.flags`
         self.down = False  # whether the sender considers the cluster to be down
         self.mflags = 0  # a set of MFLAG_... bits
+        self.protocol_version = 0  # Sentrio's, in a ping; see `sender_version`
 
         # The body of PING, PONG and MEET.
         self.gossip: list[GossipEntry] = []
@@ -259,6 +262,11 @@ class Packet:
     def is_ping(self) -> bool:
         """Whether this packet is a PING, PONG or MEET, the types that carry gossip."""
         return self.type <= MEET
+
+    @property
+    def sender_version(self) -> int | None:
+        """The sender's protocol version if this is a ping of a Sentrio node, and otherwise None."""
+        return self.protocol_version if self.is_ping and self.mflags & MFLAG_ADDRESSES else None
 
 
 def encode(packet: Packet) -> bytes:
@@ -307,6 +315,7 @@ def encode(packet: Packet) -> bytes:
             packet.master.encode(),
             packet.ip.encode(),
             len(extensions),
+            packet.protocol_version,
             packet.tls_port,
             packet.bus_port,
             packet.flags,
@@ -391,6 +400,7 @@ def decode(data: bytes) -> Packet:
         master,
         ip,
         extensions,
+        protocol_version,
         tls_port,
         bus_port,
         flags,
@@ -419,6 +429,7 @@ def decode(data: bytes) -> Packet:
         raise Malformed("invalid address")
     packet.ip = host
     packet.flags = flags
+    packet.protocol_version = protocol_version
     packet.down = down != 0
     packet.mflags = int.from_bytes(mflags, "little")
     if kind <= MEET:

@@ -35,6 +35,7 @@ from sentrio.cluster.protocol.state import (
     ClusterNode,
     random_name,
 )
+from sentrio.node.protocol.peer_version import PROTOCOL_VERSION
 
 # The kernel retransmits a lost SYN after this time, and then at growing intervals.
 SYN_RETRANSMIT_MS: Final = 1_000
@@ -220,6 +221,7 @@ class BusPeers(ABC):
             packet.ip = packet.ip or link.local
         self._extend_ping(packet, node)
         packet.mflags |= message.MFLAG_EXT_DATA | message.MFLAG_ADDRESSES | message.MFLAG_INTEREST
+        packet.protocol_version = PROTOCOL_VERSION
         machine.send(link, packet)
 
     def broadcast_pong(self) -> None:

@@ -30,7 +30,7 @@ class BlockingConnection:
 
     ``timeout``, in seconds, limits connecting and each read and write. With ``tls``, the connection
     is encrypted. With ``decode``, strings in replies are str instead of bytes. ``source`` is the
-    local address to connect from.
+    local address to connect from. With ``greets``, the login exchanges the protocol version.
 
     If the server cannot be used, all methods close the connection and raise OSError: the socket's
     own error, InvalidReply, or Unreachable if the login fails.
@@ -50,12 +50,14 @@ class BlockingConnection:
         tls: SSLContext | None = None,
         decode: bool = False,
         source: str = "",
+        greets: bool = False,
     ) -> None:
         self.address = address
         self._credentials = credentials
         self._timeout = timeout
         self._tls = tls
         self._decode = decode
+        self._greets = greets
         self._source = (source, 0) if source else None
         self._socket: socket.socket | None = None
         self._reader = ReplyReader(decode=decode)
@@ -105,7 +107,7 @@ class BlockingConnection:
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self._tls is not None:
             self._socket = self._tls.wrap_socket(self._socket, server_hostname=self.address.host)
-        for request in plan_login(self.address, self._credentials):
+        for request in plan_login(self.address, self._credentials, greets=self._greets):
             self._write(request)
             check_login(self.address, request, self._read())
 

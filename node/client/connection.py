@@ -37,6 +37,7 @@ class AsyncConnection:
     to it. All requests apply to ``database``. If ``address`` is a NodeAddress, requests are sent
     only after the server has confirmed that node ID. A reply of more than ``max_reply_bytes`` is
     not read to its end, and counts as a failure. ``source`` is the local address to connect from.
+    A server sets ``greets``, so that it sends nothing to a Sentrio with another protocol version.
 
     All methods raise Unreachable if the server cannot be used. Any failure or cancellation closes
     the connection, so a late reply is never taken for that of the next request.
@@ -57,11 +58,13 @@ class AsyncConnection:
         database: int = 0,
         max_reply_bytes: int = sys.maxsize,
         source: str = "",
+        greets: bool = False,
     ) -> None:
         self.address = address
         self.database = database
         self._network = network
         self._source = source
+        self._greets = greets
         self.credentials = credentials
         self._timeout = timeout
         self._stream: trio.abc.Stream | None = None
@@ -187,7 +190,9 @@ class AsyncConnection:
             return self._stream
         host, port = self.address
         stream = self._stream = await self._network.connect(host, port, self._source, self._timeout)
-        for request in plan_login(self.address, self.credentials, self.database):
+        for request in plan_login(
+            self.address, self.credentials, self.database, greets=self._greets
+        ):
             await stream.send_all(encode_requests([request]))
             check_login(self.address, request, await read_reply(stream, self._reader))
         return stream

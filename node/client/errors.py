@@ -39,5 +39,9 @@ class StillLoading(Unreachable):
     """A node is loading its data, as a replica does in a full resync."""
 
 
+class OtherVersion(Unreachable):
+    """A server is a Sentrio with another protocol version. The text names the remedy."""
+
+
 class WrongPassword(Unreachable):
     """A server does not accept the password."""

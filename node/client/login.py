@@ -1,4 +1,4 @@
-"""The requests that prepare a new connection: AUTH, CLUSTER MYID and SELECT.
+"""The requests that prepare a new connection: AUTH, a server's greeting, CLUSTER MYID and SELECT.
 
 A connection sends these requests one at a time, and checks each reply before it continues. So none
 of the caller's requests can reach the wrong node or the wrong database.
@@ -10,7 +10,19 @@ from typing import Final, NamedTuple
 
 from sentrio.node.client.address import Address, get_node_id
 from sentrio.node.client.codec import Reply, Request
-from sentrio.node.client.errors import ErrorReply, StillLoading, Unreachable, WrongPassword
+from sentrio.node.client.errors import (
+    ErrorReply,
+    OtherVersion,
+    StillLoading,
+    Unreachable,
+    WrongPassword,
+)
+from sentrio.node.protocol.peer_version import (
+    GREETING,
+    explain_mismatch,
+    is_other_version,
+    read_answer,
+)
 
 IDENTIFY: Final = ("CLUSTER", "MYID")
 
@@ -37,11 +49,18 @@ class Credentials(NamedTuple):
         return ["AUTH2" if self.user else "AUTH", *self.words()]
 
 
-def plan_login(address: Address, credentials: Credentials, database: int = 0) -> list[Request]:
-    """Return the requests that a new connection must send first. There may be none."""
+def plan_login(
+    address: Address, credentials: Credentials, database: int = 0, *, greets: bool = False
+) -> list[Request]:
+    """Return the requests that a new connection must send first. There may be none.
+
+    ``greets`` is for a connection between two servers, which exchange their protocol version.
+    """
     requests: list[Request] = []
     if credentials.password:
         requests.append(("AUTH", *credentials.words()))
+    if greets:
+        requests.append(GREETING)
     if get_node_id(address):
         requests.append(IDENTIFY)
     if database:
@@ -52,16 +71,26 @@ def plan_login(address: Address, credentials: Credentials, database: int = 0) ->
 def check_login(address: Address, request: Request, reply: Reply) -> None:
     """Check the reply to a request of :func:`plan_login`.
 
-    Raises Unreachable, or its subclass WrongPassword or StillLoading.
+    Raises Unreachable, or its subclass WrongPassword, StillLoading or OtherVersion.
     """
     if request == IDENTIFY:
         _check_identity(address, reply)
+    elif request == GREETING:
+        check_version(address, reply)
     elif isinstance(reply, ErrorReply):
         if request[0] == "SELECT":
             raise Unreachable(f"{address}: SELECT {request[1]!s}: {reply.text}")
         # Before version 6, Redis answers "ERR invalid password", which Kvrocks capitalizes.
         kind = WrongPassword if "invalid" in reply.text.lower() else Unreachable
         raise kind(f"{address}: authentication failed: {reply.text}")
+
+
+def check_version(address: Address, reply: Reply) -> None:
+    """Raise OtherVersion if the reply to a greeting is that of a Sentrio with another version."""
+    text = reply.text if isinstance(reply, ErrorReply) else reply
+    version = read_answer(text) if isinstance(text, str | bytes) else None
+    if is_other_version(version):
+        raise OtherVersion(explain_mismatch(f"{address}: the server", version))
 
 
 def _check_identity(address: Address, reply: Reply) -> None:

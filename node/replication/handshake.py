@@ -3,10 +3,10 @@
 Theory of operation:
 
 1. The replica sends PING. A reply shows that the master is running and not blocked.
-2. The replica sends AUTH and several REPLCONF at once, and reads the replies in order. Only a
-   failed AUTH is fatal, since an old master may not support every option of REPLCONF. In a cluster
-   the replica also asks for the server's node ID, since another node may have the master's address
-   by now.
+2. The replica sends AUTH, its protocol version and several REPLCONF at once, and reads the replies
+   in order. A failed AUTH is fatal, and so is a Sentrio master with another version. A failed
+   REPLCONF is not, since an old Redis may not support every option. In a cluster the replica also
+   asks for the server's node ID, since another node may have the master's address by now.
 3. With synchronous replication, the replica introduces itself (:mod:`.sync.introduction`). If the
    master does not replicate synchronously, the replica may report its position before an automatic
    resync (:mod:`.claim`), and stops if the reply is BEHIND.
@@ -40,11 +40,17 @@ from typing import Final
 
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.persistence.lineage import Position
+from sentrio.node.protocol.peer_version import (
+    GREETING,
+    explain_mismatch,
+    is_other_version,
+    read_answer,
+)
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.replication.claim import Claim
 from sentrio.node.replication.divergence import FULL_COPY, LINEAGE, LogSummary, Verdict
 from sentrio.node.replication.history import ID_LENGTH
-from sentrio.node.replication.sync.introduction import ASYNC, FORMER_REFUSAL, OPTION
+from sentrio.node.replication.sync.introduction import ASYNC, OPTION
 from sentrio.node.replication.sync.protocol.record import Record
 
 # Errors in reply to PING that do not abort the handshake. The first three are expected because AUTH
@@ -55,16 +61,11 @@ _HARMLESS: Final = (
 )
 # Transient errors in reply to PSYNC. They must not cause a fallback to SYNC, which has no offsets.
 _TRANSIENT: Final = (b"-BUSY", b"-LOADING", b"-NOMASTERLINK")
+_GREETING: Final = "HELLO"
 _IDENTITY: Final = "CLUSTER MYID"
 _CLAIM: Final = "REPLCONF history"
 _LINEAGE: Final = "REPLCONF lineage"
 _INTRODUCTION: Final = "REPLCONF in-sync"
-
-OLD_MASTER: Final = (
-    "The master runs an older build of Sentrio, whose cluster protocols are incompatible with this "
-    "one, so a rolling upgrade is impossible. Stop all routers, nodes and sentinels, and then "
-    "start them with the new build. They keep their data (docs/how-to/upgrade.md)."
-)
 
 
 class HandshakeGoal(Enum):
@@ -158,7 +159,6 @@ class ReplicaHandshake:
         "verdict",
         "is_approved",
         "is_denied",
-        "is_master_too_old",
         "log_lines",
         "_info",
         "_id",
@@ -188,7 +188,6 @@ class ReplicaHandshake:
         # True if the master has confirmed that it has all of the replica's data.
         self.is_approved = False
         self.is_denied = False  # the password is missing or wrong
-        self.is_master_too_old = False
         self.log_lines: list[str] = []  # lines for the caller to log and remove
         self._info = info
         self._id = id
@@ -222,7 +221,10 @@ class ReplicaHandshake:
                 return b""
             self.log_lines.append("Master replied to PING, replication can continue...")
             return self._send_replconf()
-        if line.startswith(b"-"):
+        if request == _GREETING:
+            if is_other_version(version := read_answer(line[1:])):
+                self.outcome = HandshakeFailure(explain_mismatch("The master", version))
+        elif line.startswith(b"-"):
             self._handle_error(request, line)
         elif request == _IDENTITY:
             self._check_node_id(line)
@@ -259,9 +261,6 @@ class ReplicaHandshake:
             self.outcome = HandshakeFailure(f"Unable to AUTH to MASTER: {_show(line)}")
         elif request == _CLAIM and line.startswith(b"-BEHIND"):
             self.outcome = Behind()
-        elif request == _INTRODUCTION and line[1:] == FORMER_REFUSAL:
-            self.is_master_too_old = True
-            self.outcome = HandshakeFailure(OLD_MASTER)
         elif request in (_IDENTITY, _CLAIM, _INTRODUCTION) and line.startswith(_TRANSIENT):
             self.outcome = _transient_failure(line)
         elif request == _INTRODUCTION and not line.startswith(b"-ERR Unrecognized REPLCONF"):
@@ -289,6 +288,7 @@ class ReplicaHandshake:
         requests: dict[str, list[bytes]] = {}  # the arguments of each command
         if info.password:
             requests["AUTH"] = [info.user, info.password] if info.user else [info.password]
+        requests[_GREETING] = list(GREETING[1:])
         if info.port is not None:
             requests["REPLCONF listening-port"] = [b"%d" % info.port]
         if info.address:

@@ -403,8 +403,6 @@ class MasterLink:
             fields.append(("master_link_down_since_seconds", down if stream.down_since else -1))
         if self.safeguard.is_refusing:
             fields.append(("master_lacks_history", 1))
-        if self._machine.is_master_too_old:
-            fields.append(("master_too_old", 1))
         # Report priority 0 if this replica must not be promoted, because sentinels never promote a
         # replica of that priority. A replica that has never been connected keeps its priority,
         # because sentinels recognize that case by master_link_down_since_seconds being -1.

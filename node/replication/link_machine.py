@@ -158,8 +158,6 @@ class LinkMachine:
         self.node_id = ""  # the master's ID in the cluster; empty outside of one
         # The server of the latest attempt. In the CONNECTION_STATES, it is the master.
         self.peer = NO_MASTER
-        # Whether the last finished attempt has found an incompatible build at the master.
-        self.is_master_too_old = False
         self._driver = driver
         # The handshake of the latest attempt, once it has connected. In TRUNCATING, its outcome is
         # a Truncate.
@@ -198,7 +196,6 @@ class LinkMachine:
         self._disconnect()
         self.master = master
         self.node_id = node_id
-        self.is_master_too_old = False
         self._retry_now()
 
     def reconnect(self) -> None:
@@ -264,7 +261,6 @@ class LinkMachine:
         """Return the resync to perform, or None to close the connection. Raises LinkError."""
         handshake = self._handshake
         assert handshake is not None
-        self.is_master_too_old = handshake.is_master_too_old
         if isinstance(handshake.outcome, HandshakeFailure):
             raise LinkError(handshake.outcome.text)
         if self._files is None:
@@ -332,7 +328,6 @@ class LinkMachine:
             driver.log("warning", f"{consequence} {text}")
             self._enter(IDLE)
             return
-        self.is_master_too_old = self._handshake is not None and self._handshake.is_master_too_old
         if state == HANDSHAKE and (fault := self._find_failover_fault(error)):
             driver.end_failover(fault)
         delay = self._take_resync_delay(now) if isinstance(error, Diverged) else 0.0

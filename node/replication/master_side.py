@@ -18,6 +18,7 @@ import socket
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.acl.control import SERVERS
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, cut_at_nul, integer
 from sentrio.node.engine.command import Group
@@ -244,14 +245,24 @@ class MasterSide(Component):
                     self._control.acknowledge()
                 return NO_REPLY
             if option == OPTION and len(argv) == 3 and ctx.client_class != CLASS_REPLICA:
+                if not ctx.lacks_secret(SERVERS):  # `introduce` has the better error for that
+                    self._require_version(ctx)
                 return self.members.introduce(self._replica_of(ctx), argv)
             if option == LINEAGE and len(argv) == 3:
+                self._require_version(ctx)
                 return self._compare_logs(self._replica_of(ctx), argv[2])
             if option in (b"archive-age", b"archiver-skew", b"restore"):
                 self._apply_backup_option(ctx, option, args.take())
             else:
                 self._configure_replica(ctx, option, args.previous(), args.take())
         return OK
+
+    def _require_version(self, ctx: Session) -> None:
+        """Refuse an option that only Sentrio sends, unless its protocol version is this one.
+
+        The connection is closed, since a replica goes on to PSYNC after an option has failed.
+        """
+        self._server.versions.require(ctx, closes=True)
 
     def _compare_logs(self, replica: Replica, text: bytes) -> Reply:
         """Answer ``REPLCONF lineage`` (:mod:`.divergence`). Raises ReplyError."""
@@ -309,10 +320,12 @@ class MasterSide(Component):
             elif capability == b"psync2":
                 replica.capa_psync2 = True
             elif capability == b"scrub3":
+                self._require_version(ctx)
                 replica.capa_scrub = True
         elif option == b"rdb-only":
             self._replica_of(ctx).snapshot_only = bounded_integer(value, 0, 1) == 1
         elif option == b"archiver" and ctx.client_class != CLASS_REPLICA:
+            self._require_version(ctx)
             self._replica_of(ctx).is_archiver = bounded_integer(value, 0, 1) == 1
         elif option == b"rdb-filter-only":
             self._set_rdb_filter(self._replica_of(ctx), value)

@@ -33,6 +33,7 @@ from sentrio.node.protocol.resp import NO_REPLY, Reply
 from sentrio.node.server.event_loop import EventLoop
 from sentrio.node.server.handshakes import TlsHandshakes
 from sentrio.node.server.tls import Tls
+from sentrio.node.server.version_check import VersionCheck
 from sentrio.node.server.warmup import Warmup
 from sentrio.node.structures.collection import Limits
 from sentrio.node.system.clock import Clock
@@ -172,6 +173,7 @@ class Server:
         self.run_id = f"{keyspace.random.getrandbits(160):040x}"  # the `run_id` in INFO
         self.loop = EventLoop(self.engine, network)
         self.tls = Tls(config, log, network)
+        self.versions = VersionCheck(log, clock)
         self._handshakes = TlsHandshakes(self.loop, self.tls)
 
         # Listening.

@@ -140,6 +140,8 @@ PROCESS: Final[Declarations] = [
     InfoField("sentrio_version", take_oldest),
     InfoField("redis_git_sha1", join_distinct),
     InfoField("redis_build_id", join_distinct),
+    InfoField("sentrio_protocol", join_distinct),
+    InfoField("sentrio_refused_peers", omit),
     InfoField("sentrio_core", join_distinct),
     InfoField("sentrio_extensions", join_distinct),
     InfoField("redis_git_dirty", take_max),

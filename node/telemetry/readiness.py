@@ -10,7 +10,6 @@ LOADING: Final = "loading"
 FULL_RESYNC: Final = "full resync"
 WARMING_UP: Final = "warming up"
 LINK_DOWN: Final = "link down"
-MASTER_TOO_OLD: Final = "master too old"
 SHUTTING_DOWN: Final = "shutting down"
 # HAProxy tells a stopping server from a failed one only by the status 404.
 BALANCER_CHECK: Final = "/readyz?stopping=404"
@@ -49,8 +48,6 @@ def find_fault(info: Mapping[str, object]) -> ServerFault | None:
     if info.get("role") == "slave":
         if _is_set(info.get("master_sync_in_progress")):
             return ServerFault(FULL_RESYNC, "full resync with the master in progress")
-        if _is_set(info.get("master_too_old")):
-            return ServerFault(MASTER_TOO_OLD, "the master's build allows no rolling upgrade")
         if info.get("master_link_status") != "up":
             host, port = info.get("master_host", "?"), info.get("master_port", "?")
             return ServerFault(LINK_DOWN, f"the master {host}:{port} is not connected")

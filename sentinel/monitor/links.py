@@ -15,8 +15,16 @@ backoff, because a refused connection shows that the master is dead (:mod:`.fail
 # Compiled by mypyc.
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
+from sentrio.node.protocol.peer_version import (
+    GREETING,
+    explain_mismatch,
+    is_other_version,
+    read_answer,
+)
+from sentrio.node.protocol.resp import Error, Reply, Status
 from sentrio.sentinel.monitor.context import MonitorContext
 from sentrio.sentinel.monitor.driver import ConnectionType
 from sentrio.sentinel.monitor.state import (
@@ -139,6 +147,7 @@ class InstanceLinks:
             link.auth_request = self._auth_request(instance)
             for argv in (*link.auth_request, self._setname_request(instance, "cmd")):
                 self._context.request(instance, argv)
+            self._context.request(instance, GREETING, partial(self._check_version, link))
         else:
             link.messages_opening = False
             link.messages_open = True
@@ -147,6 +156,27 @@ class InstanceLinks:
                 self._driver.subscribe(link, argv)
             subscribe = self._context.command(instance, "SUBSCRIBE")
             self._driver.subscribe(link, [subscribe, HELLO_CHANNEL])
+
+    def _check_version(self, link: InstanceLink, reply: Reply) -> None:
+        """Close a link if the reply to its greeting shows another protocol version.
+
+        The replies behind this one are never read, so the instance is neither promoted nor counted.
+        """
+        text = reply.text if isinstance(reply, Status | Error) else reply
+        version = read_answer(text) if isinstance(text, bytes) else None
+        was_refused, link.has_other_version = link.has_other_version, is_other_version(version)
+        if not is_other_version(version):
+            return
+        instance = link.users[0]
+        if not was_refused:
+            warning = explain_mismatch(f"The {instance.kind} {instance.address}", version)
+            self._context.log("warning", warning)
+        self.drop_commands(link)
+        self.drop_messages(link)
+        if isinstance(instance, Master) and instance.sync is None:
+            # The master lives, and may be taking writes. A replica with this sentinel's version
+            # does not get them, and no in-sync set would keep it from being promoted.
+            link.ping_sent = self._context.now
 
     def _auth_request(self, instance: Instance) -> tuple[tuple[bytes, ...], ...]:
         """Return the AUTH request, if there is a password (``sentinelSendAuthIfNeeded``)."""

@@ -542,6 +542,9 @@ class SentinelMachine:
                 break
         else:
             return False, "*", 0
+        candidate = master.peers.get(run_id)
+        if candidate is not None and candidate.link.has_other_version:
+            return False, "*", 0
         if run_id != "*":
             self.election.record_candidate(master, run_id)
             self.election.vote(master, epoch, run_id)

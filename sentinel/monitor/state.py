@@ -159,6 +159,7 @@ class InstanceLink:
         # Whether a different cluster node or an unrelated server answers at the address. If so, its
         # replies to PING are not valid.
         self.reaches_other_node = False
+        self.has_other_version = False  # the last greeting has found another protocol version
 
     @property
     def is_disconnected(self) -> bool:

@@ -15,7 +15,13 @@ from tests.support.deployments.replicas import wait_for_link
 
 # Only in Sentrio.
 OWN: Final = {
-    *("sentrio_version", "sentrio_core", "sentrio_extensions", "python_version"),
+    *(
+        "sentrio_version",
+        "sentrio_protocol",
+        "sentrio_core",
+        "sentrio_extensions",
+        "python_version",
+    ),
     "lazyfree.pending-bytes",
     *("slave_failed_commands", "min_slaves_missing_slaves", "host_id"),
     *("slow_read_children", "slow_read_waiting", "slow_read_memory", "total_slow_reads"),

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from sentrio.node.protocol.peer_version import GREETING
 from sentrio.testing import Cluster, ClusterNode, RouterProcess, wait_until
 from tests.support.clients.wire import OK, Client
 from tests.support.deployments.clusters import make_managed_cluster
@@ -139,6 +140,7 @@ def test_a_user_who_may_impersonate_may_claim_to_be_a_router(
         node.call("ACL", "SETUSER", "peer", "on", ">pw", "+acl|setuser")
     for server in (router, cluster.nodes[0]):
         with Client(server) as peer:
+            peer(*GREETING)
             hello = "HELLO", 2, "SETNAME", "sentrio-router", "PROXY"
             assert isinstance(peer(*hello, "AUTH", "peer", "pw"), list)
             assert isinstance(peer(*hello, "AUTH", "app", "pw"), list)  # it acts for a client

@@ -10,6 +10,7 @@ import pytest
 import redis
 
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.protocol.peer_version import GREETING
 from sentrio.testing import (
     Cluster,
     RouterProcess,
@@ -119,9 +120,10 @@ def test_a_user_gains_no_rights_on_other_shards(cluster: Cluster) -> None:
         for request in (SEARCH, ["CLUSTER", "MODULE_RO", "METADATA"]):
             with pytest.raises(redis.exceptions.NoPermissionError):
                 client.execute_command(*request)
+    node.connection.call(*GREETING)
     for operation in ("CALL", "ADOPT"):
         with pytest.raises(ErrorReply, match="malformed"):
-            node.call("CLUSTER", "MODULE", operation, "junk")
+            node.connection.call("CLUSTER", "MODULE", operation, "junk")
 
 
 def test_the_routers_client_notices_no_killed_master_and_no_move(cluster: Cluster) -> None:

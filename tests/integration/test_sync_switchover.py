@@ -13,6 +13,7 @@ import redis
 
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.consensus.codec import encode
+from sentrio.node.protocol.peer_version import GREETING
 from sentrio.node.replication.sync.introduction import Introduction
 from sentrio.node.replication.sync.protocol.record import InSyncMember
 from sentrio.testing import (
@@ -106,6 +107,7 @@ def test_a_replica_in_its_handshake_does_not_stay_asynchronous() -> None:
         Sentinels.of([NODE], sync_replication=True) as shop,
         closing(shop.access.connect(*shop[0].address)) as replica,
     ):
+        replica.call(*GREETING)
         assert replica.call("REPLCONF", "in-sync", introduction) == "ASYNC"
         shop.monitor([SENTINEL])
         with pytest.raises(ErrorReply, match="LOADING"):

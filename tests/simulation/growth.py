@@ -300,7 +300,8 @@ class MeteredCluster:
 
     async def _call(self, process: Process, *words: Word) -> Reply:
         address = Address(process.host, PORT)
-        with closing(AsyncConnection(self._connector, address, Credentials(), 5.0)) as connection:
+        connection = AsyncConnection(self._connector, address, Credentials(), 5.0, greets=True)
+        with closing(connection):
             return await connection.call(*words)
 
 

@@ -24,6 +24,7 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import parse_view
 from sentrio.node.consensus.codec import encode
 from sentrio.node.consensus.votes import Vote
+from sentrio.node.protocol.peer_version import GREETING
 from sentrio.node.protocol.slots import SLOTS
 from tests.simulation.everything import Simulation
 from tests.simulation.routed import Scene
@@ -257,7 +258,8 @@ def test_a_lost_catalog_is_recovered_from_the_shards_logs(copy: str) -> None:
             node.crash(power=False)
         wipe_sentinel(cluster)
         if copy == "outdated":
-            await cluster.order(cluster.sentinel, "SENTINEL", "SYNC-CATALOG", outdated)
+            request = "SENTINEL", "SYNC-CATALOG", outdated
+            await cluster.insist(lambda: cluster.ask(cluster.sentinel, GREETING, request))
         for node in restarted:
             node.start()
         assert await recover_quorum(cluster) == ""

@@ -21,6 +21,7 @@ from sentrio.cluster.transactions.protocol.locks import WHOLE_SHARD, key_lock
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.consensus.codec import encode
+from sentrio.node.protocol.peer_version import GREETING
 from sentrio.node.protocol.slots import SLOTS, key_slot
 from sentrio.node.replication.sync.introduction import Introduction
 from sentrio.node.replication.sync.protocol.record import InSyncMember
@@ -62,6 +63,7 @@ def test_requests_of_transactions(seed: int) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         draw, participant = Random(seed), get_participant(scene.master)
         with scene.connect(scene.master) as link:
+            await link.call(*GREETING)
             for kind, words in product(STEPS, WORDS):
                 request = m.make_request(b"c", m.TRY, {}, m.COMMIT, [], True)
                 m.add_step(request, kind, words.split())
@@ -88,13 +90,13 @@ def test_messages_of_slot_moves(seed: int) -> None:
             lines = [f"ESTABLISH SOURCE {source.name} NAME {slot:040} SLOTSRANGE {slot} {slot}"]
             lines += steps[: draw.randrange(5)] + draw.choices(steps + others, k=draw.randrange(3))
             requests = [f"CLUSTER SYNCSLOTS {line}".split() for line in lines]
-            # Only the first request has a reply.
+            # Of these requests, only the first has a reply.
             with (
                 scene.connect(scene.master) as link,
                 suppress(Unreachable),
                 trio.move_on_after(0.05),
             ):
-                await link.pipeline(requests)
+                await link.pipeline([GREETING, *requests])
         assert get_machine(scene.master).slot_moves.all
         await scene.cluster.verify()
 
@@ -113,7 +115,7 @@ def test_forged_records(seed: int) -> None:
             forged = replace(record, epoch=record.epoch + draw.randrange(3), members=members)
             introduction = Introduction(record.shard, mixed, forged, True)
             with scene.connect(draw.choice(scene.cluster.first)) as link, suppress(Unreachable):
-                await link.pipeline([("REPLCONF", "in-sync", encode(introduction))])
+                await link.pipeline([GREETING, ("REPLCONF", "in-sync", encode(introduction))])
             await trio.sleep(0.5)  # in virtual time
         await scene.cluster.order(scene.router, "MSET", "a", 1, "b", 1)
 
@@ -137,7 +139,7 @@ def test_forged_catalogs(seed: int) -> None:
             batch = catalog.draft(changes, catalog.voters if draw.random() < 0.9 else ())
             request = CatalogRequest(follower.id, "node", batch)
             with scene.connect(scene.cluster.sentinel) as link:
-                await link.pipeline([("SENTINEL", "SYNC-CATALOG", encode(request))])
+                await link.pipeline([GREETING, ("SENTINEL", "SYNC-CATALOG", encode(request))])
             await trio.sleep(0.3)  # in virtual time
         assert catalog.epoch > first_epoch
 

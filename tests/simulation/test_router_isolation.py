@@ -12,6 +12,7 @@ from sentrio.catalog.messages import CatalogRequest, CatalogResponse
 from sentrio.node.client.info import parse_info
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.engine.component import find_component
+from sentrio.node.protocol.peer_version import GREETING
 from sentrio.node.telemetry.telemetry import Telemetry
 from tests.simulation.everything import Helper
 from tests.simulation.two_shards import TwoShards, run_scenario
@@ -94,11 +95,11 @@ def test_a_sentinel_does_not_name_the_router_with_which_it_is_cut_off() -> None:
         cluster.sentinel.start()
         catalog = parse_info(await cluster.call(node, "CLUSTER", "INFO"))["cluster_catalog_id"]
         request = CatalogRequest(catalog, "", Batch(0, 0, ()))
-        reply = await cluster.call(voter, "SENTINEL", "SYNC-CATALOG", encode(request))
+        _, reply = await cluster.ask(voter, GREETING, ("SENTINEL", "SYNC-CATALOG", encode(request)))
         snapshot = decode(CatalogResponse, reply).vote.record
         assert snapshot is not None
-        request = CatalogRequest(catalog, "", snapshot)
-        await cluster.order(cluster.sentinel, "SENTINEL", "SYNC-CATALOG", encode(request))
+        words = "SENTINEL", "SYNC-CATALOG", encode(CatalogRequest(catalog, "", snapshot))
+        await cluster.insist(lambda: cluster.ask(cluster.sentinel, GREETING, words))
         router = start_router(cluster, "r")
         await await_named(cluster, router)
         separate(cluster, [router, node, cluster.sentinel], [voter, *cluster.nodes[1:]])

@@ -1,4 +1,4 @@
-"""The files of commit 6fe3e72c still load, and a master of commit 4664066d is recognized.
+"""The files of commit 6fe3e72c still load.
 
 `DISKS` has the files that a `TwoShards` cluster of that commit left when all its servers died.
 One shard had committed `MSET a new b new`, and the other had only prepared it.
@@ -12,14 +12,7 @@ from pathlib import Path
 from typing import Final
 
 import pytest
-import trio
 
-from sentrio.cluster.operator.observer.health import REMEDIES
-from sentrio.node.client.info import parse_info
-from sentrio.node.protocol.resp import ReplyError
-from sentrio.node.replication.sync.introduction import FORMER_REFUSAL
-from sentrio.node.replication.sync.master_side import SyncMasterSide
-from sentrio.node.telemetry.readiness import find_fault
 from tests.simulation.two_shards import TwoShards, run_scenario
 from tests.workload.platform import Process
 
@@ -70,24 +63,4 @@ def test_old_files_start_and_fail_over(monkeypatch: pytest.MonkeyPatch) -> None:
         assert {line: await cluster.order(router, *line.split()) for line in REPLIES} == REPLIES
 
     monkeypatch.setattr(TwoShards, "start", start)
-    run_scenario(scenario)
-
-
-@pytest.mark.interpreted
-def test_a_replica_of_an_old_master_reports_the_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(*_: object) -> None:
-        raise ReplyError(FORMER_REFUSAL)
-
-    async def scenario(cluster: TwoShards) -> None:
-        _, replica = cluster.list_roles(cluster.first)
-        monkeypatch.setattr(SyncMasterSide, "introduce", refuse)
-        await cluster.call(replica, "CLIENT", "KILL", "TYPE", "master")
-        await trio.sleep(3)  # in virtual time
-        fault = find_fault(parse_info(await cluster.call(replica, "INFO")))
-        assert fault is not None
-        assert "Stop all routers, nodes and sentinels" in REMEDIES[fault.state]
-        monkeypatch.undo()
-        await cluster.settle()
-        assert find_fault(parse_info(await cluster.call(replica, "INFO"))) is None
-
     run_scenario(scenario)

@@ -11,6 +11,7 @@ import trio
 from sentrio.catalog.definitions import MAX_DEFINITION_BYTES
 from sentrio.node.client.codec import Word, encode_requests
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.protocol.peer_version import GREETING
 from tests.simulation.network import End
 from tests.simulation.routed import KEY
 from tests.simulation.safety.faults import HeldTraffic, get_host
@@ -573,6 +574,7 @@ def test_a_source_of_slots_cannot_change_the_secret_before_all_servers_have_it()
         await scene.cluster.call(scene.master, "CONFIG", "SET", "cluster-secret", SECRET)
         words = ("SOURCE", source, "NAME", "b" * 40, "SLOTSRANGE", 16000, 16000)
         with closing(scene.open(scene.master)) as client:
+            await client.call(*GREETING)
             assert await client.call("CLUSTER", "SYNCSLOTS", "ESTABLISH", *words) == b"OK"
             change = ("CONFIG", "SET", "cluster-previous-secret", "guessed")
             await client.exchange(encode_requests([change]), 0)

@@ -65,4 +65,5 @@ class ModuleCommands(Component):
             raise refuse_unmanaged(self.engine)
         if not ctx.user.unlimited:
             raise ReplyError(NEEDS_ALL_RIGHTS % ctx.running.name)
+        self._shards.versions.require(ctx)
         return self._shards.receive(ctx, argv)

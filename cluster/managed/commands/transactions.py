@@ -158,6 +158,7 @@ class TransactionCommands(Component):
         This node answers only for the slots that it owns.
         """
         transactions = self._mode.transactions
+        self._mode.versions.require(ctx)
         if len(argv) % 2:
             raise arity_error(b"cluster|transaction_status")
         slots = [parse_slot(word) for word in argv[2::2]]

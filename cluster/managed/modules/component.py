@@ -52,6 +52,7 @@ class ClusterShards(Component):
         self._metadata = modules.metadata
         self._loop = server.loop
         self._links = Links(server, cluster)
+        self.versions = server.versions
         catalog = CatalogedMetadata(cluster, modules.metadata)
         self._agreement = Agreement(cluster.state, self._links, modules.metadata, catalog)
         self._relaying = Relaying(cluster, modules, catalog)

@@ -127,7 +127,9 @@ class Links:
         config = self._server.config
         credentials = find_login(config)
         network, source = self._server.tls.to_masters, config.text("bind-source-addr")
-        connection = AsyncConnection(network, address, credentials, CONNECT_SECONDS, source=source)
+        connection = AsyncConnection(
+            network, address, credentials, CONNECT_SECONDS, source=source, greets=True
+        )
         await connection.connect()
         return connection
 

@@ -70,7 +70,7 @@ class UserPeers:
             lists.append([each["address"] for each in routers if each["state"] == "ok"])
         longest = max(lists, key=len)  # two nodes may know one router by different addresses
         timeouts = dict.fromkeys(map(parse_address, longest), REPLY_TIMEOUT_SECONDS)
-        await self._ask(self._server.tls.to_nodes, timeouts, RELOAD)
+        await self._ask(self._server.tls.to_nodes, timeouts, RELOAD, greets=False)
         for address, (reply, _) in answers.items():
             if isinstance(reply, ErrorReply) and reply.code == "TRYAGAIN":
                 raise ReplyError(refusals.USERS_NOT_APPLIED % str(address).encode())
@@ -82,19 +82,29 @@ class UserPeers:
                 port = find_replication_port(self._server.config, node)
                 address = NodeAddress(node.ip or LOOPBACK, port, node.name)
                 timeouts[address] = FAILED_TIMEOUT_SECONDS if node.failed else REPLY_TIMEOUT_SECONDS
-        return await self._ask(self._server.tls.to_masters, timeouts, requests)
+        return await self._ask(self._server.tls.to_masters, timeouts, requests, greets=True)
 
     async def _ask(
-        self, network: Connector, timeouts: dict[Address, float], requests: Sequence[Request]
+        self,
+        network: Connector,
+        timeouts: dict[Address, float],
+        requests: Sequence[Request],
+        *,
+        greets: bool,
     ) -> dict[Address, list[Reply]]:
-        """Return the replies of the servers that can be logged in to within their ``timeouts``."""
+        """Return the replies of the servers that can be logged in to within their ``timeouts``.
+
+        A router needs no greeting: a node lists only those that have its protocol version.
+        """
         config = self._server.config
         login, source = find_login(config), config.text("bind-source-addr")
         answers: dict[Address, list[Reply]] = {}
 
         async def ask(address: Address) -> None:
             timeout = timeouts[address]
-            connection = AsyncConnection(network, address, login, timeout, source=source)
+            connection = AsyncConnection(
+                network, address, login, timeout, source=source, greets=greets
+            )
             with closing(connection), suppress(Unreachable):
                 await connection.connect()
                 extra = REPLY_TIMEOUT_SECONDS - timeout

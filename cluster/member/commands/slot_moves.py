@@ -249,6 +249,7 @@ class SlotMoveCommands(ClusterFamily):
         cluster = self._mode
         migration = self._mode.slot_migration
         name, source, ranges = _read_request(argv)
+        cluster.check_slot_source(ctx)
         try:
             if not cluster.changes.prepare(ctx, gains_slots=True):
                 raise TryAgain

@@ -9,11 +9,13 @@ import trio
 from sentrio.cluster.member.endpoints import find_replication_port
 from sentrio.cluster.protocol.slot_moves import LOST
 from sentrio.cluster.protocol.state import ClusterNode, State
+from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, ReplyReader, encode_requests, raise_if_error
 from sentrio.node.client.connection import read_reply
 from sentrio.node.client.errors import ErrorReply, InvalidReply
-from sentrio.node.client.login import IDENTIFY
+from sentrio.node.client.login import IDENTIFY, check_version
 from sentrio.node.config.logins import find_login
+from sentrio.node.protocol.peer_version import GREETING
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -67,6 +69,8 @@ class MigrationDialer:
                 )
                 try:
                     await self._log_in(stream)
+                    answer = await _exchange(stream, encode_requests([GREETING]))
+                    check_version(Address(node.ip, node.port), answer)
                     await _check_identity(stream, node, role)
                     reply = await _exchange(stream, request, 1 if must_agree else MAX_REPLY_BYTES)
                     if must_agree:

@@ -22,9 +22,11 @@ from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.codec import Request
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.info import parse_info
+from sentrio.node.client.login import check_version
+from sentrio.node.protocol.peer_version import GREETING
 
 PULL_INTERVAL_SECONDS: Final = 0.1
-GREETING: Final = ("REPLCONF", "archiver", 1, "capa", "eof", "capa", "psync2")
+CAPABILITIES: Final = ("REPLCONF", "archiver", 1, "capa", "eof", "capa", "psync2")
 
 
 def find_resumption(history: str, first: int, last: int, info: Mapping[str, str]) -> int | None:
@@ -159,7 +161,8 @@ class Follower:
         info = parse_info(await connection.call("INFO", "replication"))
         if info["role"] != "master":
             raise Unavailable(f"{self.master.name} is no longer a master")
-        await connection.call(*GREETING)
+        check_version(connection.address, (await connection.pipeline([GREETING]))[0])
+        await connection.call(*CAPABILITIES)
         history, offset = "?", -2
         for chain in list_unfollowed():
             # A replica that has left its shard also has the shard's old replication ID. So a master

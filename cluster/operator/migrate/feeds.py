@@ -38,6 +38,7 @@ from sentrio.node.client.codec import Request
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 from sentrio.node.module_api.metadata import INITIAL, LOG_NAME, Revision, replay_change
+from sentrio.node.protocol.peer_version import PROTOCOL_VERSION, make_greeting, read_version
 from sentrio.node.replication.stream import StreamParser
 
 SEGMENT_BYTES: Final = 64 << 20
@@ -193,6 +194,10 @@ class ReplicationFeed(ChangeSource):
         info = link.master.info
         requests: list[Request] = [["REPLCONF", "capa", "eof", "capa", "psync2"]]
         if link.master.is_sentrio:
+            # The stream is a log, and every build reads the logs of earlier ones. So this program
+            # can speak an older source's version, and only a newer source refuses it.
+            if version := read_version(info):
+                requests.append(make_greeting(min(version, PROTOCOL_VERSION)))
             requests.append(["REPLCONF", "archiver", 1])
         elif "valkey_version" in info:
             # Without a replica's version, Valkey cannot save hashes with fields that expire.

@@ -19,13 +19,12 @@ from sentrio.cluster.operator.observer.survey import (
     Severity,
     Survey,
 )
+from sentrio.node.protocol.peer_version import UPGRADE_STEP
 from sentrio.node.protocol.slots import SLOTS
-from sentrio.node.replication.handshake import OLD_MASTER
 from sentrio.node.telemetry.readiness import (
     FULL_RESYNC,
     LINK_DOWN,
     LOADING,
-    MASTER_TOO_OLD,
     WARMING_UP,
 )
 
@@ -41,7 +40,6 @@ REMEDIES: Final = {
     FULL_RESYNC: "It is copying its master's data, and cannot replace it until that is done.",
     WARMING_UP: "It serves keys, and answers searches once it has built its indexes.",
     LINK_DOWN: "Check that its master is running, and accepts its password.",
-    MASTER_TOO_OLD: OLD_MASTER,
     "behind": "It waits for a replica that may have newer data to take over.",
     "starting": "It is waiting for the sentinels. Check that most of them are running.",
     "stalled": "It cannot reach most of the sentinels. Check them, and the network between.",
@@ -95,6 +93,7 @@ def assess(survey: Survey) -> Health:
     stuck = {address for address, text in survey.predictions.items() if text != TAKEOVER_EXPECTED}
     # The outages that need an operator come first, because `status` shows only a few problems.
     problems = [
+        *_explain_version_conflict(survey),
         *(Problem(Severity.BAD, text) for text in survey.outages),
         *_explain_ownerless_slots(survey),
         *(_explain(each, survey) for each in faulty if each.address in stuck),
@@ -144,6 +143,12 @@ def assess(survey: Survey) -> Health:
     if zone := survey.sole_zone:
         summary += f" All nodes are in the zone {zone}, whose loss is not covered."
     return Health(HEALTHY, Severity.GOOD, summary, [])
+
+
+def _explain_version_conflict(survey: Survey) -> list[Problem]:
+    """Report servers that refuse each other. Most other problems then follow from that."""
+    conflict = survey.version_conflict
+    return [Problem(Severity.BAD, conflict, UPGRADE_STEP)] if conflict else []
 
 
 def _explain_ownerless_slots(survey: Survey) -> list[Problem]:

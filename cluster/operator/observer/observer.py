@@ -52,6 +52,7 @@ from sentrio.cluster.operator.observer.survey import (
     Severity,
     Survey,
 )
+from sentrio.cluster.operator.observer.versions import find_version_conflict, list_version_notes
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -427,6 +428,8 @@ class DeploymentObserver:
         problems = list_sync_problems(nodes, self._nodes.probes)
         skews = tuple(list_clock_problems(self._nodes.probes.values(), routers))
         faults = tuple(each.text for each in self._users if each.is_fault)
+        polled = (*(self._nodes.probes[node.address] for node in nodes), *probes)
+        infos = {probe.address: probe.server for probe in polled if not probe.fault}
         survey = Survey(
             routers=tuple(
                 read_router(each, is_any_up, self._describe_end(each.address)) for each in routers
@@ -443,7 +446,9 @@ class DeploymentObserver:
             notes=(
                 *list_notes(nodes, self._nodes.probes, problems),
                 *(each.text for each in self._users if not each.is_fault),
+                *list_version_notes(infos),
             ),
+            version_conflict=find_version_conflict(infos),
             skews=skews,
         )
         found = probes if probes or self._has_no_sentinel else None

@@ -55,6 +55,7 @@ class ServerProbe:
         self.address = connection.address
         self.silent_since: float | None = None
         self.fault = ""
+        self.server: Mapping[str, str] = {}  # the last fields of INFO SERVER
         self.has_answered = False
         self.polled_at = 0.0
         self.round_trip = 0.0
@@ -184,7 +185,6 @@ class NodeProbe(ServerProbe):
     ) -> None:
         super().__init__(connection, interval, on_change)
         self.info: Mapping[str, str] = {}
-        self.server: Mapping[str, str] = {}
         self.cluster: Mapping[str, str] = {}
         self.lines: Sequence[NodeLine] = ()
         self.own: NodeLine | None = None

@@ -33,6 +33,7 @@ from sentrio.node.client.address import Address, parse_address
 from sentrio.node.client.codec import Reply, Request, Word, parse_pairs
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.info import parse_info
 
 PROBE_INTERVAL_SECONDS: Final = 5.0
 """The interval between polls of a sentinel. It can be long, since sentinels also publish events."""
@@ -251,11 +252,13 @@ class SentinelProbe(ServerProbe):
             ("SENTINEL", "SENTINELS", self.name),
             *(("SENTINEL", "REPLICAS", master.name) for master in self.masters),
             *(("SENTINEL", "CKQUORUM", master.name) for master in self.masters),
+            ("INFO", "server"),
         ]
 
     def accept(self, replies: Sequence[Reply]) -> bool:
         before = self._summarize()
-        masters, peers, *details = replies
+        masters, peers, *details, about = replies
+        self.server = parse_info(about)  # empty if this program's user may not send INFO
         names = [master.name for master in self.masters]
         replicas = {
             name: reply

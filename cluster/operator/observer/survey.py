@@ -201,6 +201,7 @@ class Survey:
     obstacles: tuple[str, ...] = ()
     # For each master that does not answer: whether it will be replaced, and if not, the remedy.
     predictions: Mapping[Address, str] = field(default_factory=dict)
+    version_conflict: str = ""  # which servers have different protocol versions, if any
     skews: tuple[str, ...] = ()  # the warnings about clocks that disagree
     # For each master that is nearly full while others have room: the remedy.
     overfull: Mapping[Address, str] = field(default_factory=dict)

@@ -27,8 +27,10 @@ from sentrio.cluster.transactions.protocol.messages import (
     RELEASE,
     make_request,
 )
-from sentrio.node.client.codec import Reply, Word
+from sentrio.node.client.codec import Reply, Word, finish_call
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.client.login import check_version
+from sentrio.node.protocol.peer_version import GREETING
 
 
 @dataclass(slots=True)
@@ -115,7 +117,10 @@ async def _end(pool: NodePool, transaction: InDoubtTransaction, ending: bytes) -
 
 async def _call(pool: NodePool, master: Member, *words: Word) -> Reply:
     try:
-        return await pool.call(master.address, *words)
+        # These requests are part of the nodes' own protocol.
+        answer, reply = await pool.pipeline(master.address, [GREETING, words])
+        check_version(master.address, answer)
+        return finish_call(master.address, words, reply)
     except (ErrorReply, Unreachable) as error:
         raise Failed(
             f"The transactions of {master.name} cannot be resolved ({error}). No slot was "

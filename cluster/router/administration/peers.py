@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterable
-from functools import partial
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
@@ -87,9 +86,6 @@ class Peers:
         self.id_base = find_id_base(server.run_id)
         self._siblings = siblings
         self._describe_times = describe_times
-        # The nodes that take those figures. One of an earlier version would refuse the whole
-        # request.
-        self._takers: set[UpstreamNode] = set()
         self._times = ""  # as of the last periodic announcement
         self._worker = siblings if isinstance(siblings, WorkerProcess) else None
         self._config = server.config
@@ -206,16 +202,11 @@ class Peers:
         async def announce(node: UpstreamNode) -> None:
             sent_at = clock.wall()
             with contextlib.suppress(Unreachable):
-                reply = await self._discovery.call_verified(
-                    node, partial(self._make_announcement, node)
-                )
+                reply = await self._discovery.call_verified(node, self._make_announcement)
                 if isinstance(reply, ErrorReply):
                     self._warn_refused(reply)
-                    self._takers.discard(node)  # it may have been downgraded
                     return
                 routers = list(map(parse_pairs, reply))
-                if routers and "times" in routers[0]:
-                    self._takers.add(node)
                 if routers and (node_ms := routers[0].get("node-time-ms")):
                     skews_ms.append(_measure_skew_ms(sent_at, clock.wall(), node_ms))
                 self.has_others = sum(each["state"] == "ok" for each in routers) > 1
@@ -230,19 +221,18 @@ class Peers:
                 nursery.start_soon(announce, node)
                 if spread_seconds:
                     await trio.sleep(spread_seconds / len(found))
-        self._takers.intersection_update(found)
         self._skew_ms = max(skews_ms, key=abs)
         # Use the longest list. Merging the lists could count a router twice, because two nodes may
         # see it at different addresses.
         addresses = max(found.values(), key=len, default=[])
         return [address for address in addresses if address not in self._own_addresses]
 
-    def _make_announcement(self, node: UpstreamNode) -> list[str]:
+    def _make_announcement(self) -> list[str]:
         if not self._is_announcing or self._isolation.is_cut_off:
             return ["CLUSTER", "ROUTERS"]
-        return self._describe_address(*[self._times] * (node in self._takers))
+        return self._describe_address()
 
-    def _describe_address(self, *times: str) -> list[str]:
+    def _describe_address(self) -> list[str]:
         config = self._config
         # Prefer the TLS port if `tls-cluster` is set, and the plain port otherwise.
         names = ("tls-port", "port") if config.boolean("tls-cluster") else ("port", "tls-port")
@@ -251,7 +241,7 @@ class Peers:
         host = hosts[0] if hosts and WILDCARD_ADDRESSES.isdisjoint(hosts) else ""
         if not port:
             return ["CLUSTER", "ROUTERS"]
-        return ["CLUSTER", "ROUTER_ANNOUNCE", host, str(port), str(self._skew_ms), *times]
+        return ["CLUSTER", "ROUTER_ANNOUNCE", host, str(port), str(self._skew_ms), self._times]
 
     def _warn_refused(self, error: ErrorReply) -> None:
         if error.code == "NOPERM" and not self._has_warned:
@@ -275,7 +265,8 @@ class Peers:
     async def connect_to_node(self, client: Client, node: UpstreamNode) -> AsyncConnection:
         """Return a new connection with a client's rights. Raises Unreachable and ErrorReply."""
         address = Address(node.host, node.port)
-        return (await self._log_in_as(client.login, address, self._discovery.credentials))[0]
+        credentials = self._discovery.credentials
+        return (await self._log_in_as(client.login, address, credentials, greets=True))[0]
 
     async def connect_to_router(self, login: Login, address: Address) -> AsyncConnection | None:
         """Connect to another router with a login's rights. Raises Unreachable and ErrorReply.
@@ -287,7 +278,7 @@ class Peers:
         if has_own_password(self._config) and not find_secret(self._config):
             # `masterauth` is valid only at the nodes, so use the routers' own password.
             credentials = Credentials(credentials.user, self._config.text("requirepass"))
-        connection, client_id = await self._log_in_as(login, address, credentials)
+        connection, client_id = await self._log_in_as(login, address, credentials, greets=False)
         is_sibling = self._worker is not None and self._worker.find_owner(client_id)
         if address.host == WORKER_HOST or not (is_sibling or self.is_own(client_id)):
             return connection
@@ -296,12 +287,17 @@ class Peers:
         return None
 
     async def _log_in_as(
-        self, login: Login, address: Address, credentials: Credentials
+        self, login: Login, address: Address, credentials: Credentials, *, greets: bool
     ) -> tuple[AsyncConnection, int]:
-        """Log in as the router, and then with ``login``. Return the connection and its ID."""
+        """Log in as the router, and then with ``login``. Return the connection and its ID.
+
+        Another router needs no greeting: the nodes list only those with this protocol version.
+        """
         worker = self._worker if address.host == WORKER_HOST else None
         network = self._network if worker is None else WorkerNetwork(worker.table)
-        connection = AsyncConnection(network, address, Credentials(), REPLY_TIMEOUT_SECONDS)
+        connection = AsyncConnection(
+            network, address, Credentials(), REPLY_TIMEOUT_SECONDS, greets=greets
+        )
         hello: list[Word] = ["HELLO", 2, "SETNAME", ROUTER_NAME, "PROXY"]
         try:
             if credentials.password:

@@ -20,6 +20,7 @@ from sentrio.node.client.errors import Unreachable
 from sentrio.node.config.syntax import encode
 from sentrio.node.engine.suspension import BUSY
 from sentrio.node.protocol import refusals, traits
+from sentrio.node.protocol.peer_version import GREETING
 from sentrio.node.protocol.replies import ERROR, MalformedReply
 from sentrio.node.protocol.resp import encode_error, encode_request
 from sentrio.node.system.network import CONNECT_TIMEOUT_SECONDS, SecureConnector
@@ -132,7 +133,7 @@ async def _handshake(
     HELLO is always sent, to prove that the node is alive. A proxy such as Docker's accepts
     connections for a dead node, and writes sent there could not be retried safely.
     """
-    requests = [*login, HELLO, IMPERSONATE]
+    requests = [*login, list(GREETING), HELLO, IMPERSONATE]
     if upstream.pool.is_recorded and upstream.process is not UNKNOWN:
         *replies, opened = await _exchange(stream, upstream, [*requests, OPEN_STREAM])
         if opened in NULLS:

@@ -26,9 +26,11 @@ from sentrio.cluster.router.upstream.probe import (
 from sentrio.cluster.router.upstream.successors import Successors
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
-from sentrio.node.client.errors import Unreachable
+from sentrio.node.client.errors import OtherVersion, Unreachable
 from sentrio.node.client.login import Credentials
 from sentrio.node.client.topology import NodeLine, View, parse_slot_map
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import encode_error
 from sentrio.node.protocol.slots import SLOTS
 
 if TYPE_CHECKING:
@@ -220,6 +222,8 @@ class Discovery:
                 elif isinstance(error, PlainNode) and not self._catalog_id:
                     refusal = PLAIN_CLUSTER
                     await self._check_auth(probe)
+                elif isinstance(error, OtherVersion):
+                    refusal = encode_error(refusals.REFUSED + str(error).encode())
                 elif target.silent_since_ns and pinged is None:
                     pinged = self._ping_all(pending)
             else:
@@ -293,7 +297,8 @@ class Discovery:
 
     def _log_error(self, target: UpstreamNode, error: Unreachable) -> None:
         """Log an error once. After startup, a node that is merely down is not logged."""
-        if not self.known.is_set() or isinstance(error, LoginDenied | ForeignNode | PlainNode):
+        is_refusal = isinstance(error, LoginDenied | ForeignNode | PlainNode | OtherVersion)
+        if is_refusal or not self.known.is_set():
             if self._logged_errors.get(target) != str(error):
                 self._logged_errors[target] = str(error)
                 text = str(error)

@@ -31,7 +31,7 @@ STALL_GRACE_SECONDS: Final = 10.0  # how much longer such a router waits, until 
 # How long a connection is kept if its server does not answer as a node of the cluster. A router
 # that waits for its cluster asks so often that a new connection for each query would cost too much.
 RECONNECT_SECONDS: Final = 1.0
-GREETING: Final = ("HELLO", "2", "SETNAME", ROUTER_NAME.decode())
+SET_NAME: Final = ("HELLO", "2", "SETNAME", ROUTER_NAME.decode())
 
 
 class LoginDenied(Unreachable):
@@ -64,7 +64,7 @@ class UpstreamProbe:
         self._address = Address(target.host, target.port)
         self._network = network
         self._connection = AsyncConnection(
-            network, self._address, credentials, REPLY_TIMEOUT_SECONDS
+            network, self._address, credentials, REPLY_TIMEOUT_SECONDS, greets=True
         )
         self._clock = clock
         self._is_ours = is_ours
@@ -183,7 +183,7 @@ class UpstreamProbe:
             began_ns = self._clock.monotonic_ns()
             began = trio.current_time()
             try:
-                greeting = [] if was_open else [GREETING]
+                greeting = [] if was_open else [SET_NAME]
                 replies = await self._connection.pipeline(
                     [*greeting, *requests], self.grace_seconds
                 )

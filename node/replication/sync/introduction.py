@@ -6,8 +6,6 @@ Before PSYNC it sends ``REPLCONF in-sync <introduction>``. The reply is one of t
 - ``ASYNC``, or the error for an unknown option: the server replicates asynchronously, or is a
   replica;
 - a LOADING error: the server belongs to the shard, but is not its master now. Try again.
-
-A master of an early development build answers FORMER_REFUSAL instead.
 """
 
 from __future__ import annotations
@@ -21,10 +19,6 @@ OPTION: Final = b"in-sync"
 ASYNC: Final = b"ASYNC"
 NOT_MASTER: Final = b"LOADING This server is not the recorded master of its shard. Try again later."
 STILL_MEMBER: Final = b"LOADING The replica must leave the in-sync set before it discards data."
-FORMER_REFUSAL: Final = (
-    b"LOADING The replica's version of Sentrio cannot read this log. Upgrade it."
-)
-"""How builds such as commit 4664066d refuse this one, although they are the older side."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -103,7 +103,9 @@ class SentinelConnections(Generic[R]):
         logins = list_sentinel_logins(config)
         network = self._server.tls.to_masters
         address, source = parse_address(sentinel), config.text("bind-source-addr")
-        connection = AsyncConnection(network, address, logins[0], TIMEOUT_SECONDS, source=source)
+        connection = AsyncConnection(
+            network, address, logins[0], TIMEOUT_SECONDS, source=source, greets=True
+        )
         slack = 0.0
         with mailbox.scope, closing(connection):
             while True:

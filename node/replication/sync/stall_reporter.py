@@ -116,7 +116,7 @@ def main() -> None:
         queues.append(SimpleQueue())
         connections = [
             BlockingConnection(
-                address, login, TIMEOUT_SECONDS, tls=context, source=settings["source"]
+                address, login, TIMEOUT_SECONDS, tls=context, source=settings["source"], greets=True
             )
             for login in logins
         ]

@@ -39,6 +39,7 @@ from sentrio.node.engine.session import (
     Session,
 )
 from sentrio.node.protocol import refusals
+from sentrio.node.protocol.peer_version import is_greeting
 from sentrio.node.protocol.resp import (
     OK,
     PONG,
@@ -133,6 +134,7 @@ class Connections(Component):
     def __init__(self, server: Server, mode: str, get_role: Callable[[], bytes]) -> None:
         super().__init__(server.engine)
         self._loop = server.loop
+        self._versions = server.versions
         self._loop.accept_checks.append(self.check_new_client)
         self._mode = mode.encode()
         self._get_role = get_role
@@ -159,6 +161,9 @@ class Connections(Component):
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
+
+    def session_closed(self, session: Session) -> None:
+        self._versions.forget(session)
 
     def _configure(self) -> None:
         self._protected = self.engine.config.boolean("protected-mode")
@@ -350,8 +355,11 @@ class Connections(Component):
     def hello(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Apply all of HELLO's options, or none if one is rejected, and describe the server.
 
-        Routers send the option PROXY, a Sentrio extension (see `engine/proxies.py`).
+        Routers send the option PROXY, a Sentrio extension (see `engine/proxies.py`). A server's
+        greeting only exchanges the protocol version (`protocol/peer_version.py`).
         """
+        if is_greeting(argv):
+            return self._versions.answer(ctx, integer(argv[-1]))
         protocol = ctx.protocol
         if len(argv) > 1:
             version = integer(argv[1], b"ERR Protocol version is not an integer or out of range")
@@ -387,6 +395,8 @@ class Connections(Component):
             raise ReplyError(HELLO_FIRST)
         if not ctx.is_routed:  # a router has checked the claim with the nodes' users
             check_claim(ctx, name or b"", is_proxy)
+            if name == ROUTER_NAME and name != ctx.info.name:
+                self._versions.require(ctx, closes=True)
         if name is not None:
             set_client_name(self._loop, ctx, name)
         if is_proxy:

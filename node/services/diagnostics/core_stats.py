@@ -20,6 +20,7 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.information import Fields
 from sentrio.node.keyspace.listing import count_listed, count_listed_volatile, list_staged
 from sentrio.node.protocol.numerals import human_size
+from sentrio.node.protocol.peer_version import PROTOCOL_VERSION, REFUSED_FIELD, VERSION_FIELD
 from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.server.event_loop import EventLoop
 from sentrio.node.services.diagnostics.statistics import PERIOD_NS, Rate, percentile
@@ -196,6 +197,7 @@ class CoreStats:
             ("redis_git_dirty", 0),
             ("redis_build_id", f"{crc64(versions.encode()):016x}"),
             ("sentrio_version", SENTRIO_VERSION),
+            (VERSION_FIELD, PROTOCOL_VERSION),
             ("sentrio_core", CORE),
             ("sentrio_extensions", EXTENSIONS),
             ("redis_mode", self.mode),
@@ -228,6 +230,7 @@ class CoreStats:
         if self._ports is not self._server.ports:
             self._prepare_constants()
         uptime = (engine.clock.monotonic_ns() - engine.started_ns) // 1_000_000_000
+        refused = " ".join(self._server.versions.list_refused())
         return [
             *self._head,
             ("server_time_usec", int(engine.clock.wall() * 1_000_000)),
@@ -236,10 +239,11 @@ class CoreStats:
             *self._hz_fields,
             ("lru_clock", engine.keyspace.clock),
             *self._tail,
+            *([(REFUSED_FIELD, refused)] if refused else []),
         ]
 
     def watch_server(self) -> object:
-        return self._config.snapshot
+        return self._config.snapshot, self._server.versions.list_refused()
 
     def collect_clients(self) -> Fields:
         engine = self._engine

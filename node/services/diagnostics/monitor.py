@@ -22,6 +22,7 @@ from sentrio.node.engine.session import (
     REPLY_OFF,
     Session,
 )
+from sentrio.node.protocol.peer_version import is_greeting
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError
 from sentrio.node.protocol.words import quote
 
@@ -56,7 +57,7 @@ class Monitor(Component):
 
     def observe(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Send a command to all monitors."""
-        if command.flags & (ADMIN | SKIP_MONITOR):
+        if command.flags & (ADMIN | SKIP_MONITOR) or is_greeting(argv):
             return
         line = format_line(session, session.db.index, argv)
         for monitor in self.sessions:

@@ -12,6 +12,7 @@ from sentrio.catalog.contents import Catalog
 from sentrio.catalog.messages import CatalogRequest
 from sentrio.node.config import ConfigFileError, make_config
 from sentrio.node.consensus.codec import decode, encode
+from sentrio.node.protocol.peer_version import GREETING
 from sentrio.node.replication.sync.protocol.messages import VoteRequest, VoteResponse
 from sentrio.sentinel.checksums import MARKER, find_damage, remove_checksums
 from sentrio.sentinel.config_file import ConfigReader, StateFormatter, read_config
@@ -62,6 +63,7 @@ class Saved:
 
 def vote(desk: Desk, refuted: str = "") -> VoteResponse:
     request = VoteRequest("cache", BASE, REPORT, refuted=refuted)
+    desk.client(*GREETING)
     reply = desk.client("SENTINEL", "SYNC-VOTE", encode(request))
     assert isinstance(reply, bytes)
     return decode(VoteResponse, reply)

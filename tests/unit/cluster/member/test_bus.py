@@ -11,7 +11,9 @@ import trio
 import trio.testing
 
 from sentrio.cluster.member.bus import Bus, BusLink
+from sentrio.cluster.protocol.message import MFLAG_ADDRESSES, PONG, Packet, encode
 from sentrio.cluster.protocol.state import MASTER, ClusterNode
+from sentrio.node.protocol.peer_version import PROTOCOL_VERSION
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
 from tests.support.engine.inprocess import FakeClock
@@ -50,6 +52,12 @@ class Recorder:
     def link_lost(self, link: BusLink, now: int) -> None:
         self.told.append("lost")
 
+    def receive(self, link: BusLink, packet: Packet, now: int) -> None:
+        self.told.append("packet")
+
+    def must_settle(self, link: BusLink, packet: Packet) -> bool:
+        return False
+
 
 class Scene:
     """A bus and the node that it has links to."""
@@ -85,6 +93,30 @@ async def test_malformed_input_closes_the_link(scene: Scene) -> None:
     await trio.testing.wait_all_tasks_blocked()
     assert scene.machine.told == ["opened", "lost"]
     assert not scene.bus.links
+
+
+@pytest.mark.parametrize(
+    ("mflags", "version", "is_refused"),
+    [
+        (MFLAG_ADDRESSES, PROTOCOL_VERSION, False),
+        (MFLAG_ADDRESSES, PROTOCOL_VERSION + 1, True),
+        (MFLAG_ADDRESSES, 0, True),
+        (0, 0, False),  # Redis or Valkey
+    ],
+)
+async def test_a_ping_with_another_protocol_version_closes_the_link(
+    scene: Scene, mflags: int, version: int, is_refused: bool
+) -> None:
+    reported: list[int] = []
+    scene.bus.on_other_version.append(lambda _, found: reported.append(found))
+    scene.bus.open(scene.node)
+    await trio.testing.wait_all_tasks_blocked()
+    packet = Packet(PONG, scene.node.name)
+    packet.mflags, packet.protocol_version = mflags, version
+    scene.network.incoming[-1].put_data(encode(packet))
+    await trio.testing.wait_all_tasks_blocked()
+    assert scene.machine.told == ["opened", "lost" if is_refused else "packet"]
+    assert reported == [version] * is_refused
 
 
 async def test_closed_link_ignores_pending_input(scene: Scene) -> None:

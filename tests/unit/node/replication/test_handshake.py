@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from sentrio.node.protocol.peer_version import GREETING, PROTOCOL_VERSION, UPGRADE_STEP
 from sentrio.node.protocol.resp import RequestParser
 from sentrio.node.replication.handshake import (
     Continue,
@@ -39,12 +40,13 @@ def test_replica_sends_auth_and_all_replconf_options() -> None:
     handshake.begin()
     assert requests(handshake.receive(b"+PONG")) == [
         [b"AUTH", b"replica", b"secret"],
+        list(GREETING),
         [b"REPLCONF", b"listening-port", b"7001"],
         [b"REPLCONF", b"ip-address", b"10.0.0.1"],
         [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"],
         [b"REPLCONF", b"version", b"7.2.4"],
     ]
-    for _ in range(4):
+    for _ in range(5):
         assert handshake.receive(b"+OK") == b""
     assert requests(handshake.receive(b"+OK")) == [[b"PSYNC", b"?", b"-1"]]
 
@@ -65,6 +67,31 @@ def test_continue_reply_resumes_the_history(line: bytes, id: bytes) -> None:
     assert requests(introduce(handshake)) == [[b"PSYNC", ID, b"100"]]
     handshake.receive(line)
     assert handshake.outcome == Continue(id)
+
+
+@pytest.mark.parametrize(
+    ("answer", "goes_on"),
+    [
+        (b"+sentrio-protocol %d" % PROTOCOL_VERSION, True),
+        (b"+sentrio-protocol %d" % (PROTOCOL_VERSION + 1), False),
+        (b"-ERR Syntax error in HELLO option 'sentrio-protocol'", False),  # commit 0a4a408f
+        (b"-ERR Syntax error in HELLO option 'PROXY'", True),  # Redis and Valkey
+        (b"-ERR unknown command `HELLO`", True),  # Redis 5
+    ],
+)
+def test_only_a_sentrio_with_another_version_is_refused(answer: bytes, goes_on: bool) -> None:
+    handshake = ReplicaHandshake(ABOUT)
+    handshake.begin()
+    first, *others = requests(handshake.receive(b"+PONG"))
+    assert first == list(GREETING)
+    handshake.receive(answer)
+    if goes_on:
+        for _ in others:
+            handshake.receive(b"+OK")
+    else:
+        assert isinstance(handshake.outcome, HandshakeFailure)
+        assert UPGRADE_STEP in handshake.outcome.text
+    assert handshake.psync_sent is goes_on
 
 
 def test_an_old_master() -> None:
@@ -142,7 +169,7 @@ def test_bad_reply_to_psync_fails_the_handshake(line: bytes) -> None:
 def test_only_the_expected_node_is_asked_for_its_data(reply: list[bytes], goes_on: bool) -> None:
     handshake = ReplicaHandshake(ReplicaInfo(1, b"9.0.0", node_id=b"a" * 40))
     handshake.begin()
-    for line in (b"+PONG", b"+OK", b"+OK", b"+OK", *reply):
+    for line in (b"+PONG", *[b"+OK"] * 4, *reply):
         handshake.receive(line)
     assert handshake.psync_sent is goes_on
     assert isinstance(handshake.outcome, HandshakeFailure) is not goes_on

@@ -8,9 +8,10 @@ import pytest
 
 from sentrio.node.client.address import Address
 from sentrio.node.consensus.codec import encode
+from sentrio.node.protocol.peer_version import PROTOCOL_VERSION
 from sentrio.node.protocol.resp import RequestParser
 from sentrio.node.replication.divergence import FULL_COPY, LogSummary, Verdict
-from sentrio.node.replication.handshake import OLD_MASTER, ReplicaHandshake, ReplicaInfo
+from sentrio.node.replication.handshake import ReplicaHandshake, ReplicaInfo
 from sentrio.node.replication.link_errors import (
     ConnectFailed,
     Diverged,
@@ -35,7 +36,7 @@ LOG = LogSummary(f"{OLD}:90")
 MEMBERS = (InSyncMember("self", "r1", "self:1"), InSyncMember("master", "r2", "master:1"))
 OWN_RECORD = Record("shop", 2, 1, MEMBERS, ("v1", "v2", "v3"))
 NEW_RECORD = Record("shop", 3, 3, MEMBERS[1:], OWN_RECORD.voters)
-LOGIN = ("-NOAUTH", "+OK", "+OK")  # the replies to PING, AUTH and REPLCONF capa
+LOGIN = ("-NOAUTH", "+OK", "+OK", "+OK")  # the replies to PING, AUTH, HELLO and REPLCONF capa
 
 
 def verdict(offset: int, record: Record | None = NEW_RECORD) -> str:
@@ -137,6 +138,7 @@ def test_a_partial_resync(link: Transcript) -> None:
     assert link.connect(*LOGIN) == [
         "> PING",
         "> AUTH user secret",
+        f"> HELLO 2 PROXY sentrio-protocol {PROTOCOL_VERSION}",
         "> REPLCONF capa eof capa psync2",
         f"> REPLCONF lineage {encode(LOG).decode()}",
         "= handshake",
@@ -161,26 +163,6 @@ def test_a_full_resync_from_redis_that_times_out(link: Transcript) -> None:
     assert link.fail(LinkTimeout()) == ["disconnect", "= idle"]
     assert link.logged[-2].startswith("Timeout receiving bulk data")
     assert not link.machine.is_due(0)
-
-
-@pytest.mark.parametrize("sequel", ["stopped", "upgraded", "replaced"])
-def test_a_master_of_commit_4664066d_is_named_as_the_older_side(
-    link: Transcript, sequel: str
-) -> None:
-    link.introduction = b"{}"
-    refusal = "-LOADING The replica's version of Sentrio cannot read this log. Upgrade it."
-    assert link.connect(*LOGIN, refusal)[-1] == "= idle"
-    assert link.logged[-1] == OLD_MASTER
-    link.machine.begin_attempt(MASTER, 1)
-    verdicts = [link.machine.is_master_too_old]
-    if sequel == "stopped":
-        link.fail(ConnectFailed("refused"))
-    elif sequel == "upgraded":
-        link.machine.begin_handshake()
-        link.reply(*LOGIN, f"+{encode(NEW_RECORD).decode()}", verdict(90), "+CONTINUE")
-    else:
-        link.machine.follow(Address("other", 1))
-    assert [*verdicts, link.machine.is_master_too_old] == [True, False]
 
 
 def test_a_truncation_outlasts_a_change_of_master(link: Transcript) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
+from sentrio.node.protocol.peer_version import ANSWER
 from sentrio.node.protocol.resp import Reply
 from sentrio.sentinel.monitor.driver import ConnectionType, InstanceRequest
 from sentrio.sentinel.monitor.links import HELLO_CHANNEL
@@ -74,11 +75,12 @@ class Stage:
         self.up: set[int] = {MASTER, *replicas}
         self.infos: dict[int, str] = {MASTER: master_info(MASTER, *replicas)}
         self.pongs: dict[int, Reply] = {}
+        self.versions: dict[int, Reply] = {}  # other replies to the greeting than this build's
         self.silent: set[int] = set()  # ports that are connected, but do not reply
         self.events: list[str] = []
         self.logged: list[str] = []
         self.scripts: list[list[str]] = []
-        self.sent: list[tuple[int, str]] = []  # all but PING, INFO and hellos
+        self.sent: list[tuple[int, str]] = []  # all but PING, INFO, greetings and hellos
         self.hellos: list[tuple[int, str]] = []
         self.count: dict[str, int] = {}
         self.asked: list[tuple[InstanceLink, InstanceRequest]] = []  # requests to other sentinels
@@ -226,6 +228,8 @@ class Stage:
         reply: Reply = b"OK"
         if words[0] == "PING":
             reply = self.pongs.get(port, b"PONG")
+        elif words[0] == "HELLO":
+            reply = self.versions.get(port, ANSWER)
         elif words[0] == "INFO":
             reply = self.infos.get(port, "").encode()
         elif words[0] == "PUBLISH":
