@@ -3,7 +3,8 @@
 - `manager` runs for as long as the release exists. It forms the cluster, adds new pods and those
   that have lost their volumes, tells nodes of changed addresses, and removes pods that are gone.
   It also applies a changed password or ACL file, once all nodes have it.
-- `drain` runs before an upgrade. It leaves no slots on the pods that the upgrade will remove.
+- `drain` runs before an upgrade or a rollback, with the image to come. It refuses another protocol
+  version than the running one, and leaves no slots on the pods that will be removed.
 - `rebalance` runs after an upgrade. It gives new shards their share of the slots.
 - `restore` runs after the first installation. It fills the cluster from an archive.
 
@@ -37,7 +38,9 @@ from sentrio.cluster.operator.model.users import diagnose_users, is_pending, par
 from sentrio.node.client.address import Address
 from sentrio.node.client.blocking import BlockingConnection
 from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import NodeLine, View, parse_view
+from sentrio.node.protocol.peer_version import explain_mismatch, is_other_version, read_version
 
 PORT: Final = 6379
 INTERVAL_SECONDS: Final = 2.0
@@ -139,6 +142,24 @@ def _read_number(variable: str, default: int) -> int:
     return int(os.environ.get(variable) or default)
 
 
+def check_protocol(layout: Layout) -> None:
+    """Raise FormationError if a running node would refuse the pods of this image."""
+    for host in layout.list_hosts():
+        address = f"{host}:{PORT}"
+        try:
+            version = read_version(parse_info(ContainerNode(address).ask("INFO", "server")))
+        except OSError:
+            continue  # a pod that does not run refuses nobody
+        if is_other_version(version):
+            release = os.environ.get("RELEASE", "RELEASE")
+            raise FormationError(
+                f"{explain_mismatch(address, version)} Nothing was changed. Take a backup, run "
+                "`kubectl delete statefulset,deployment --cascade=foreground -l "
+                f"app.kubernetes.io/instance={release}`, which keeps the volumes, and repeat the "
+                "Helm command with --no-hooks."
+            )
+
+
 def drain(layout: Layout) -> str:
     """Take one step to free the pods that go. Return what is left to do, or "" when done."""
     had_more_shards = _read_number("APPLIED_SHARDS", 0) > layout.shards
@@ -220,6 +241,7 @@ def main(command: str, *words: str) -> int:
         if command == "manager":
             manage(layout)
         elif command == "drain":
+            check_protocol(layout)
             wait_for(lambda: drain(layout), "the pods that go to have no slots", nodes)
         elif command == "restore":
             wait_for(lambda: restore(layout, words), "the new cluster", nodes)

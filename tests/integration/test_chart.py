@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import os
 import runpy
+import socketserver
+import threading
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
@@ -21,6 +23,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.blocking import BlockingConnection
 from sentrio.node.client.login import Credentials
 from sentrio.node.config import Config, make_config
+from sentrio.node.protocol.peer_version import PROTOCOL_VERSION
 from sentrio.node.system.version import SENTRIO_VERSION
 from sentrio.testing import Cluster, scale_timeout, wait_until
 from tests.kubernetes.control_plane import ControlPlane, Object, run_program
@@ -242,6 +245,28 @@ def test_a_cluster_that_is_down_can_be_upgraded_but_not_shrunk(
     job = render()["Job/shop-sentrio-drain"]
     done = run_job(job, tmp_path, APPLIED_SHARDS=str(shards), APPLIED_REPLICAS=str(replicas))
     assert (done.returncode, done.stderr) == (code, "")
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_an_upgrade_to_another_protocol_version_is_refused(is_old: bool, tmp_path: Path) -> None:
+    fields = b"sentrio_version:0.1.0\r\n"
+    fields += b"" if is_old else b"sentrio_protocol:%d\r\n" % PROTOCOL_VERSION
+
+    class Pod(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            while data := self.request.recv(4096):
+                reply = b"$%d\r\n%b\r\n" % (len(fields), fields) if b"INFO" in data else b"+OK\r\n"
+                self.request.sendall(b"-ERR no cluster\r\n" if b"CLUSTER" in data else reply)
+
+    job = render()["Job/shop-sentrio-drain"]
+    assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade,pre-rollback"
+    with socketserver.TCPServer((f"127.8.{os.getpid() % 250}.1", 6379), Pod) as pod:
+        threading.Thread(target=pod.serve_forever, daemon=True).start()
+        hosts = f"127.8.{os.getpid() % 250}.{{pod}}"
+        done = run_job(job, tmp_path, POD_HOSTS=hosts)
+        pod.shutdown()
+    assert done.returncode == is_old, done.stdout + done.stderr
+    assert ("app.kubernetes.io/instance=shop`" in done.stdout) is is_old
 
 
 def test_only_what_runs_the_restore_records_it_as_completed() -> None:

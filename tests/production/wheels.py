@@ -9,6 +9,7 @@ import tempfile
 import zipfile
 from pathlib import Path
 
+from sentrio.cluster.operator.deploy.source import VERSION_FILE
 from tests.production.machines import PACKAGE_FOLDERS, SYSTEM_PYTHON
 from tests.support.checkout.installation import ROOT
 from tests.support.checkout.pages import PRODUCTION_GUIDE
@@ -39,6 +40,7 @@ def write_wheels(folder: Path, version: int, *, has_broken_nodes: bool = False) 
     files = {
         "sentrio.pth": "\n".join(PACKAGE_FOLDERS),
         "core.pth": "import sys; sys.argv[1:] == ['--version'] and print('core=compiled')\n",
+        f"sentrio/{VERSION_FILE}": (ROOT / VERSION_FILE).read_text(),  # `deploy` looks for it
         f"{about}/METADATA": (
             f"Metadata-Version: 2.1\nName: sentrio\nVersion: {version}\nProvides-Extra: search\n"
         ),

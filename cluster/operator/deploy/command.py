@@ -139,6 +139,7 @@ class DeployRequest:
     archive: str | None
     address: str | None
     source: Path | None
+    stop_all: bool
     modules: Sequence[Path]
     add: bool
     replaced: Sequence[tuple[HostArgument, HostArgument]]
@@ -241,6 +242,12 @@ class DeployRequest:
     "of wheels, a wheel or a checkout. Hosts with another version are upgraded, one at a time.",
 )
 @click.option(
+    "--stop-all",
+    is_flag=True,
+    help="With --install, stop all servers and then start them with SOURCE, instead of one host at "
+    "a time. A SOURCE with another protocol version needs this.",
+)
+@click.option(
     "--module",
     "modules",
     type=ParsedType("path", check_module),
@@ -318,6 +325,8 @@ def make_plan(
     folder = request.folder
     if request.leaving and (request.hosts or request.add):
         raise click.UsageError("--replace and --remove take no further hosts.")
+    if request.stop_all and (request.leaving or not request.source):
+        raise click.UsageError("--stop-all needs --install SOURCE, and no --replace or --remove.")
     if request.replaced and not request.source:
         raise click.UsageError("--replace needs --install SOURCE, the program for the new host.")
     if not request.hosts and (request.add or not (request.overwrite or request.connects)):
@@ -474,7 +483,9 @@ async def roll_out(
     unapplied = request.folder / UNAPPLIED_NAME
     # An earlier change that cannot be applied must not prevent the replacement of a lost host.
     overwrites = request.overwrite or (unapplied.exists() and not leaving)
-    rollout = Rollout(request.folder, plan, request.source, leaving, overwrites, display)
+    rollout = Rollout(
+        request.folder, plan, request.source, leaving, overwrites, display, request.stop_all
+    )
     show_plan(request, plan, display, "The plan for")
     show_changes(changes, display)
     for path in request.modules:

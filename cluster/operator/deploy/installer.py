@@ -60,10 +60,12 @@ def list_installer_files(
 def format_host_check(plan: DeploymentPlan, host: Host) -> str:
     """Return a script that fails unless a host can take the plan.
 
-    Its output is a line `service NAME` for each service that is installed there.
+    Its output is a line `service NAME` for each service that is installed there, and a line
+    `protocol VERSION` if the program is.
     """
     files = list_installer_files(plan, host, list_services(plan, host))
     report = 'for name in $services; do echo "service $name"; done\n'
+    report += '[ ! -e "$RELEASES/current" ] || echo "protocol $(protocol_of "$RELEASES/current")"\n'
     return files["install.env"] + files["check.sh"] + report
 
 

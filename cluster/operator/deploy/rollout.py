@@ -10,19 +10,21 @@ idempotent, so an interrupted run is simply repeated:
 5. A changed password is added to the cluster's.
 6. The masters are spread over the hosts.
 
+Hosts can take turns only if the protocol version stays. With --stop-all, each host first installs
+the program beside the running one. Then all hosts stop and change to it, before step 1.
+
 With --overwrite, the nodes also get the plan's directives. `maxmemory` must always fit into the
 limit of its process, so it is lowered before the limits change, and raised afterwards.
 """
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
 import subprocess
 import tarfile
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import IO, Final
@@ -37,6 +39,7 @@ from sentrio.cluster.operator.deploy.folder import AUTHORITY_NAMES, read_plan
 from sentrio.cluster.operator.deploy.installer import INSTALLER_NAME, format_host_check
 from sentrio.cluster.operator.deploy.plan import FIRST_NODE_PORT, ROUTER_PORT, DeploymentPlan, Host
 from sentrio.cluster.operator.deploy.services import list_services
+from sentrio.cluster.operator.deploy.source import list_source, read_protocol_version
 from sentrio.cluster.operator.deploy.systemd import TARGET
 from sentrio.cluster.operator.model.encryption import open_network
 from sentrio.cluster.operator.model.errors import Failed, Refused
@@ -62,7 +65,8 @@ class Rollout:
     """One rollout of a plan to its hosts.
 
     ``source`` is the program to install, if any. ``leaving`` are the hosts to stop. Unless
-    ``overwrites`` is set, the nodes keep the directives that an operator may have changed.
+    ``overwrites`` is set, the nodes keep the directives that an operator may have changed. With
+    ``stops_all``, all servers stop before any starts with the source.
     """
 
     def __init__(
@@ -73,6 +77,7 @@ class Rollout:
         leaving: Sequence[Host],
         overwrites: bool,
         display: Display,
+        stops_all: bool = False,
     ) -> None:
         self._folder = folder
         self._plan = plan
@@ -80,6 +85,7 @@ class Rollout:
         self._leaving = leaving
         self._overwrites = overwrites
         self._display = display
+        self._stops_all = stops_all
         self._running: list[Host] = []  # the leaving hosts that still answer
 
     async def check(self, new: Sequence[Host]) -> None:
@@ -89,7 +95,7 @@ class Rollout:
         the leaving hosts cannot be removed without loss, and Unreachable.
         """
         source = self._source
-        if source and any(map(self._folder.resolve().is_relative_to, _list_source(source))):
+        if source and any(map(self._folder.resolve().is_relative_to, list_source(source))):
             raise Refused(
                 f"{source} contains {self._folder}, whose secrets must not be copied to the hosts. "
                 "Use a folder of wheels as SOURCE."
@@ -101,7 +107,9 @@ class Rollout:
                     "a wheel or a checkout."
                 )
         old = read_plan(self._folder)
-        await self._check_hosts(is_first=old is None)
+        installed = await self._check_hosts(is_first=old is None)
+        if source and not self._stops_all:
+            _check_rolling_upgrade(source, installed)
         # A plan that has only now got TLS has no CA yet, and no installed host would accept it.
         if self._overwrites and old and old.tls == self._plan.tls:
             with closing(self._open_pool()) as pool:
@@ -118,17 +126,24 @@ class Rollout:
                 f"The archiver will run on {self._plan.hosts[0].name}. If it has moved, its new "
                 f"host needs the contents of {self._plan.archive} for earlier times."
             )
-        if source:
+        if self._stops_all:
+            self._display.warn(
+                f"All servers will stop, and start with {source}. Applications get no answers "
+                "meanwhile, and nodes without persistence lose their data."
+            )
+        elif source:
             self._display.say(
                 f"All hosts will run {source}. Those with another version restart in turn."
             )
 
-    async def _check_hosts(self, is_first: bool) -> None:
+    async def _check_hosts(self, is_first: bool) -> dict[str, int]:
         """Log in to each host, and check that it can take the plan. Raises ToolError, Unreachable.
 
-        ``is_first`` says that the folder has no earlier plan. The hosts take turns, because ssh may
-        ask the operator about each one's key.
+        Return the protocol version of each host that has the program, by name. ``is_first`` says
+        that the folder has no earlier plan. The hosts take turns, because ssh may ask the operator
+        about each one's key.
         """
+        versions = {}
         for host in self._plan.hosts:
             script = format_host_check(self._plan, host).encode()
             done = await _run_ssh(host, "sudo sh", script, capture=True)
@@ -155,6 +170,9 @@ class Rollout:
                     "removes no service. Keep the order of the hosts, and at least as many "
                     "--shards and --replicas. To shrink the cluster, use --remove."
                 )
+            if version := re.search(r"^protocol (\d+)", output, re.MULTILINE):
+                versions[host.name] = int(version[1])
+        return versions
 
     async def _check_settings(self, pool: NodePool) -> None:
         """Print how the running nodes will change. Raises Refused if they cannot, Unreachable."""
@@ -238,9 +256,12 @@ class Rollout:
             # A leaving host would claim the virtual IP as soon as the other hosts stop sending it
             # VRRP advertisements.
             await self._run_on(host, f"sudo systemctl disable --quiet --now {ADDRESS_UNIT}")
+        if self._stops_all:
+            await self._stop_all(install)
         for host in plan.hosts:
             display.step(f"Preparing {host.name}")
-            await self._copy_to(host)
+            if not self._stops_all:
+                await self._copy_to(host)
             await self._run_on(host, shlex.join([*install, "--prepare"]))
         with closing(self._open_pool()) as pool:
             display.step("Forming the cluster")
@@ -260,6 +281,28 @@ class Rollout:
             await users.apply_declaration(pool, display)
             display.step("Spreading the masters")
             await membership.balance_masters(pool, forming.FAILOVER_TIMEOUT_SECONDS, display)
+
+    async def _stop_all(self, install: Sequence[str]) -> None:
+        """Stop all servers, once every host has the program with which they will start again."""
+        for host in self._plan.hosts:
+            self._display.step(f"Copying the program to {host.name}")
+            await self._copy_to(host)
+            await self._run_on(host, shlex.join([*install, "--build"]))
+        self._display.step("Stopping all servers")
+        failures: list[Failed] = []
+
+        async def stop(host: Host) -> None:
+            try:
+                await self._run_on(host, shlex.join([*install, "--stop"]))
+            except Failed as failure:
+                failures.append(failure)
+
+        # In turn, each host would first hand its masters to the hosts that are about to stop.
+        async with trio.open_nursery() as nursery:
+            for host in self._plan.hosts:
+                nursery.start_soon(stop, host)
+        if failures:
+            raise failures[0]
 
     async def _await_replicas(self, pool: NodePool) -> None:
         """Wait until all nodes are back, since a container restarts when its limit changes."""
@@ -336,7 +379,7 @@ class Rollout:
             with tarfile.open(fileobj=file, mode="w") as archive:
                 archive.add(self._folder / host.name, ".")
                 if source := self._source:
-                    for path in _list_source(source):
+                    for path in list_source(source):
                         archive.add(path, f"source/{path.relative_to(source.parent)}")
             file.seek(0)
             script = (
@@ -355,8 +398,23 @@ class Rollout:
             )
 
     def _advise(self) -> str:
-        command = "the same command" if self._leaving else "`sentrio deploy --install SOURCE`"
+        is_special = self._leaving or self._stops_all
+        command = "the same command" if is_special else "`sentrio deploy --install SOURCE`"
         return f"To continue, run {command}."
+
+
+def _check_rolling_upgrade(source: Path, installed: Mapping[str, int]) -> None:
+    """Raise Refused if servers of ``source`` and those of a host would refuse each other."""
+    if not installed:
+        return
+    version = read_protocol_version(source)
+    for name, present in installed.items():
+        if present != version:
+            raise Refused(
+                f"{source} has protocol version {version}, and {name} has {present}, so the hosts "
+                "cannot restart in turn. Nothing was changed. Take a backup. Then stop all servers "
+                "and start them with the new build: `sentrio deploy --install SOURCE --stop-all`."
+            )
 
 
 async def _run_ssh(
@@ -391,16 +449,3 @@ async def _find_cluster(pool: NodePool, nodes: Sequence[Address]) -> Topology | 
 async def _is_running(pool: NodePool, host: Host) -> bool:
     router, node = Address(host.ip, ROUTER_PORT), Address(host.ip, FIRST_NODE_PORT)
     return await quorum.is_listening(pool, router) or await quorum.is_listening(pool, node)
-
-
-def _list_source(source: Path) -> list[Path]:
-    """Return the paths to copy. For a checkout, these are the tracked files and `dist/*.whl`.
-
-    A checkout's other files may include the deployment's folder, with the CA key that no host must
-    get.
-    """
-    if not (source / ".git").exists():
-        return [source]
-    listing = subprocess.run(["git", "ls-files", "-z"], cwd=source, capture_output=True, check=True)
-    tracked = [source / os.fsdecode(name) for name in listing.stdout.split(b"\0") if name]
-    return [*filter(Path.exists, tracked), *source.glob("dist/*.whl")]

@@ -26,6 +26,11 @@ keep() {
             "move the data there with sentrio migrate, or from a backup."
 }
 
+# Print the protocol version of a release, which is 0 if it states none: protocol_of RELEASE
+protocol_of() {
+    grep -s . "$1/protocol" || echo 0
+}
+
 # These are the names of the services that the last installation has set up.
 services=
 if [ -e "$CONFIG/compose.yml" ]; then

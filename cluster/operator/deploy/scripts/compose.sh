@@ -44,6 +44,11 @@ start() {
     fi
 }
 
+# The containers are removed, since `start` would otherwise run them again with the former image.
+stop() {
+    [ ! -e "$CONFIG/compose.yml" ] || compose down
+}
+
 is_archiving_to() {
     grep -qsF "\"--follow\", \"$1\"" "$CONFIG/compose.yml"
 }

@@ -8,6 +8,9 @@
 #
 #   --wait SECONDS        How long an upgrade waits for a cluster that makes no progress (600).
 #   --prepare             Only start the servers: upgrade nothing, and do not join the cluster.
+#   --build               Only install SOURCE beside the running version.
+#   --stop                Stop all services, which will start with SOURCE. For a new protocol
+#                         version, run this on all hosts, and then ./install on each.
 #
 # Data is never replaced, and in config files only addresses and the password are, since the
 # servers maintain them.
@@ -37,14 +40,15 @@ adopt() {
 source='' mode='' wait=600
 while [ $# -gt 0 ]; do
     case $1 in
-        --rollback | --prepare) mode=${1#--} ;;
+        --rollback | --prepare | --build | --stop) mode=${1#--} ;;
         --wait) wait=${2:?needs a number of seconds} && shift ;;
-        -*) fail "Usage: ./install [--wait SECONDS] [--prepare] [SOURCE | --rollback]" ;;
+        -*) fail "Usage: ./install [--wait SECONDS] [--prepare|--build|--stop] [SOURCE|--rollback]" ;;
         *) source=$(realpath -e "$1") || fail "Copy $SOURCE_KINDS to this host first." ;;
     esac
     shift
 done
 [ "$mode" != rollback ] || [ -z "$source" ] || fail "--rollback takes no SOURCE."
+case $mode in build | stop) [ -n "$source" ] || fail "--$mode needs a SOURCE." ;; esac
 cd "$(dirname "$0")"
 
 # An installation goes on after its ssh has been interrupted, and so may overlap with the next one.
@@ -109,10 +113,28 @@ elif [ -n "$source" ]; then
     show_version "$release" | grep -F core=compiled ||
         fail "$source has no compiled core for this host, and would be several times slower." \
             "Nothing was changed. $build_advice"
+    show_version "$release" | sed -n 's/.* protocol=\([0-9]*\).*/\1/p' >"$release/protocol"
+    [ "$mode" != build ] || exit 0
     [ -n "$current" ] || { choose "$release" && current=$release; }
     # The plan may have another name for the image.
     activate "$current"
 fi
+
+# The file `unfinished` makes the next run continue one that was interrupted.
+unfinished=$RELEASES/unfinished
+
+if [ "$mode" = stop ]; then
+    stop
+    [ "$release" = "$current" ] || ln -sfn "$current" "$RELEASES/previous"
+    choose "$release"
+    rm -f "$unfinished"
+    exit
+fi
+[ "$(protocol_of "$release")" = "$(protocol_of "$current")" ] ||
+    fail "That build has protocol version $(protocol_of "$release"), and this host has" \
+        "$(protocol_of "$current"), so the hosts cannot restart in turn. Nothing was changed." \
+        "Stop all servers, and start them with that build:" \
+        "sentrio deploy --install SOURCE --stop-all"
 
 install -d -m 755 "$CONFIG" "$DATA"
 for name in $SERVICE_NAMES; do
@@ -194,16 +216,13 @@ if [ "$mode" = prepare ]; then
     exit
 fi
 
-# The file `unfinished` makes the next run continue one that was interrupted. A rollback must not
-# depend on the release that it leaves, which may not even start.
-unfinished=$RELEASES/unfinished
-
 # Fail if the cluster needs this host. A host whose servers are down has to restart in any case.
 hand_over() {
     operate "$1" cluster failover --evacuate "$IP" --yes || ! is_running ||
         fail "The cluster cannot do without this host now. Once it can, install again."
 }
 
+# A rollback must not depend on the release that it leaves, which may not even start.
 if [ "$release" != "$current" ]; then
     if [ "$mode" != rollback ] && [ ! -e "$unfinished" ]; then
         start before_upgrade

@@ -48,6 +48,11 @@ start() {
     fi
 }
 
+# Naming the services makes the command wait until they have ended. A new host has no units yet.
+stop() {
+    [ ! -e "/etc/systemd/system/$TARGET" ] || systemctl stop "$TARGET" 'sentrio-*.service'
+}
+
 is_archiving_to() {
     sed 's/$/ /' /etc/systemd/system/sentrio-archiver.service 2>/dev/null | grep -qFe "--follow $1 "
 }

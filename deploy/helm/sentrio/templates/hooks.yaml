@@ -66,6 +66,7 @@ spec:
     {{- include "sentrio.jobPod" (list . "drain" .Values.manager.resources) | nindent 4 }}
             {{- include "sentrio.recorded" (list . "applied" "shards") | nindent 12 }}
             {{- include "sentrio.recorded" (list . "applied" "replicas") | nindent 12 }}
+            - {name: RELEASE, value: {{ quote .Release.Name }}}
           args: [drain]
 ---
 apiVersion: v1

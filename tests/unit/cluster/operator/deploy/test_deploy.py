@@ -8,6 +8,7 @@ import os
 import re
 import stat
 import subprocess
+import zipfile
 from collections import Counter
 from dataclasses import replace
 from pathlib import Path
@@ -32,9 +33,12 @@ from sentrio.cluster.operator.deploy.plan import (
 )
 from sentrio.cluster.operator.deploy.services import list_services
 from sentrio.cluster.operator.deploy.settings import NodeSettings
+from sentrio.cluster.operator.deploy.source import VERSION_FILE, read_protocol_version
 from sentrio.cluster.operator.model.errors import Refused
 from sentrio.node.config import make_config
+from sentrio.node.protocol.peer_version import PROTOCOL_VERSION
 from tests.conftest import require_program
+from tests.support.checkout.installation import ROOT
 from tests.unit.cluster.operator.admin.plans import apply_plan, list_domains
 from tests.unit.cluster.operator.deploy.invocation import HOSTS, run
 
@@ -207,6 +211,57 @@ def test_no_host_changes_unless_all_are_ready(
     assert (done.exit_code, text in done.output) == (code, True), done.output
     assert "install" not in log.read_text()
     assert not (tmp_path / "out").exists()
+
+
+def write_wheel(path: Path, *, has_version: bool = True) -> Path:
+    with zipfile.ZipFile(path, "w") as wheel:
+        if has_version:
+            wheel.write(ROOT / VERSION_FILE, f"sentrio/{VERSION_FILE}")
+    return path
+
+
+def test_the_protocol_version_of_each_kind_of_source(tmp_path: Path) -> None:
+    wheel = write_wheel(tmp_path / "sentrio-2-py3-none-any.whl")
+    assert {read_protocol_version(each) for each in (ROOT, wheel, tmp_path)} == {PROTOCOL_VERSION}
+    older = write_wheel(tmp_path / "sentrio-1-py3-none-any.whl", has_version=False)
+    assert read_protocol_version(older) == 0
+    with pytest.raises(Refused, match="different protocols"):
+        read_protocol_version(tmp_path)
+
+
+@pytest.mark.parametrize(("installed", "code"), [(0, 4), (PROTOCOL_VERSION, 0)])
+def test_a_rolling_upgrade_needs_the_same_protocol_version(
+    tmp_path: Path, ssh: Path, installed: int, code: int
+) -> None:
+    folder, wheel = tmp_path / "out", write_wheel(tmp_path / "sentrio-2-py3-none-any.whl")
+    assert run(folder, *HOSTS).exit_code == 0
+    ssh.write_text(f'#!/bin/sh\ncase "$*" in *10.0.0.3*) echo protocol {installed};; esac\n')
+    before = read_all(folder)
+    done = run(folder, "--install", str(wheel), "--yes" if code else "--dry-run")
+    assert (done.exit_code, "--stop-all" in done.output) == (code, bool(code)), done.output
+    assert read_all(folder) == before
+
+
+@pytest.mark.parametrize(
+    ("failing", "steps"),
+    [
+        ("10.0.0.3*--build", ["--build"] * 3),
+        ("10.0.0.2*--stop", [*["--build"] * 3, *["--stop"] * 3]),
+        ("10.0.0.1*--prepare", [*["--build"] * 3, *["--stop"] * 3, "--prepare"]),
+    ],
+)
+def test_all_hosts_have_the_program_before_any_stops_and_stop_before_any_starts(
+    tmp_path: Path, ssh: Path, failing: str, steps: list[str]
+) -> None:
+    folder, wheel = tmp_path / "out", write_wheel(tmp_path / "sentrio-2-py3-none-any.whl")
+    assert run(folder, *HOSTS).exit_code == 0
+    log = tmp_path / "log"
+    ssh.write_text(
+        f'#!/bin/sh\necho "$*" >>{log}\necho protocol 0\ncase "$*" in *{failing}) exit 1;; esac\n'
+    )
+    done = run(folder, "--install", str(wheel), "--stop-all", "--yes")
+    assert (done.exit_code, "the same command" in done.output) == (1, True), done.output
+    assert re.findall(r"\.whl (--\w+)", log.read_text()) == steps
 
 
 @pytest.mark.parametrize(

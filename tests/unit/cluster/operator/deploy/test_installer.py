@@ -41,7 +41,7 @@ operate() { step "$(version "$1")" "$([ "$2" = status ] && echo checks || echo e
 systemctl() {
     case $1 in
         is-active) [ ! -e "$ROOT/down" ] ;;
-        stop) [ "$2" != sentrio-archiver ] || step archiver stops ;;
+        stop) case $2 in *archiver) step archiver stops ;; *.target) step all stop ;; esac ;;
         restart) step "$(running)" restarts ;;
         reload-or-restart) step router restarts ;;
         show) wc -l <"$ROOT/steps" ;;
@@ -120,6 +120,19 @@ def test_an_upgrade_happens_once_and_can_be_taken_back(host: Host) -> None:
     assert host.install("new") == ["new checks", *UPGRADE]
     assert host.install("new") == []
     assert host.install("--rollback") == [step.replace("new", "old") for step in UPGRADE]
+
+
+def test_another_protocol_version_needs_all_servers_to_stop(host: Host) -> None:
+    version = "sentrio protocol=1 (core=compiled)"
+    (host.root / "new").write_text(version)
+    for words in ((), ("--prepare",)):
+        assert host.install("new", *words, error="--stop-all") == []
+    assert host.install("new", "--build") == []
+    assert host.read_version() == "old"
+    assert host.install("new", "--stop") == ["all stop"]
+    assert host.read_version() == version
+    assert host.install("new") == []
+    assert host.install("--rollback", error="cannot restart in turn") == []
 
 
 def test_the_nodes_restart_once_with_a_changed_password(host: Host) -> None:
