@@ -62,7 +62,7 @@ x-environment: &environment
     --cluster-require-full-coverage no
     --sync-sentinels sentinel-1:26379 sentinel-2:26380 sentinel-3:26381
     --appendonly ${APPENDONLY:-yes}
-    --appendfsync ${APPENDFSYNC:-everysec}
+    --appendfsync ${APPENDFSYNC:-always}
     --latency-monitor-threshold 50
     --maxmemory ${MAXMEMORY:-256mb}
     --maxmemory-policy ${MAXMEMORY_POLICY:-noeviction}

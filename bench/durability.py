@@ -178,7 +178,7 @@ def _log(
     command: list[str], requests: Requests, rounds: int, at_once: int = AT_ONCE
 ) -> dict[str, float]:
     directives = ("--appendonly", "yes", "--save", "", "--auto-aof-rewrite-percentage", "0")
-    with ServerProcess(command, *directives, name="bench") as server:
+    with ServerProcess(command, *directives, "--appendfsync", "everysec", name="bench") as server:
         with Client(server, timeout=TIMEOUT) as client:
             client.send_all(requests, at_once)
         load = _load(server, rounds)

@@ -14,6 +14,7 @@ from bench.benchmark import (
     count_option,
     report_progress,
 )
+from bench.launched import DURABLE
 from bench.programs import Commands, Servers
 from bench.results import (
     Measurement,
@@ -35,7 +36,7 @@ MAX_MEDIAN_MS: Final = 250
 MAX_ROUTED_WAIT_MS: Final = 400
 REQUEST_INTERVAL_SECONDS: Final = 0.001
 MIN_SPEEDUP: Final = 10
-DIRECTIVES: Final = ("--appendonly", "yes", "--repl-diskless-sync-delay", "0")
+DIRECTIVES: Final = (*DURABLE, "--repl-diskless-sync-delay", "0")
 
 
 class Outages:

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 import psutil
 
 from bench.benchmark import benchmark, count_option, report_progress, selection_option
-from bench.launched import read_cluster, run_up
+from bench.launched import DURABLE, read_cluster, run_up
 from bench.programs import Servers
 from bench.results import Measurement, Table, max_difference, max_ratio, max_value
 from bench.sessions import TIMEOUT_SECONDS, Sessions, SteadyWriter
@@ -236,7 +236,7 @@ def run(servers: Servers, keys: int, only: list[str]) -> Iterator[Table]:
 
 def _measure_redis(redis: list[str], keys: int) -> tuple[tuple[float, float], Recovery]:
     """Return the results of filling Redis, and of killing its replica."""
-    directives = ("--appendonly", "yes", "--save", "", "--repl-diskless-sync-delay", "0")
+    directives = (*DURABLE, "--save", "", "--repl-diskless-sync-delay", "0")
     with (
         ServerProcess(redis, *directives) as master,
         ServerProcess(redis, *directives, "--replicaof", master.ip, str(master.port)) as replica,

@@ -16,6 +16,8 @@ from sentrio.cluster.operator.model.local.plan import NODE_TIMEOUT_MS
 from sentrio.testing import SENTRIO, Cluster
 
 UNIT: Final = "% of a core"
+DURABLE: Final = ("--appendonly", "yes", "--appendfsync", "always")
+"""Gives Redis and Valkey the persistence that Sentrio has by default."""
 
 
 @contextmanager
@@ -35,7 +37,7 @@ def run_up(node: list[str], *options: str) -> Iterator[dict[str, Any]]:
 @contextmanager
 def run_plain(node: list[str], shards: int, *more: str) -> Iterator[Cluster]:
     """Run a plain cluster with the shape, the persistence and the timeout of `sentrio up`."""
-    directives = ("--appendonly", "yes", "--repl-diskless-sync-delay", "0")
+    directives = (*DURABLE, "--repl-diskless-sync-delay", "0")
     timeout = ("--cluster-node-timeout", str(NODE_TIMEOUT_MS))
     with Cluster.of([node] * 2 * shards, *directives, *timeout, *more) as cluster:
         endpoints = [each.endpoint for each in cluster.nodes]

@@ -49,7 +49,7 @@ x-environment: &environment
     --sync-sentinels sentinel-1:26379 sentinel-2:26380 sentinel-3:26381
     --sync-master-name shop
     --appendonly yes
-    --appendfsync ${APPENDFSYNC:-everysec}
+    --appendfsync ${APPENDFSYNC:-always}
     --latency-monitor-threshold 50
     --maxmemory ${MAXMEMORY:-256mb}
     --maxmemory-policy ${MAXMEMORY_POLICY:-noeviction}

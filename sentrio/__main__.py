@@ -33,8 +33,9 @@ def main() -> None:
     if words and words[0] in SERVERS and words[1:2] not in (["-h"], ["--help"]):
         from sentrio.programs import run_node, run_sentinel  # only servers need these modules
 
-        run = run_node if words[0] == "node" else run_sentinel
-        sys.exit(run(words[1:]))
+        if words[0] == "sentinel":
+            sys.exit(run_sentinel(words[1:]))
+        sys.exit(run_node(words[1:], as_redis=name in NAMES))
     postpone_collection()
     from sentrio import command_line  # servers do not need click
 

@@ -26,6 +26,7 @@ from sentrio.node.config import (
     UnreadableFile,
     make_config,
 )
+from sentrio.node.config.durability import REDIS_DEFAULTS
 from sentrio.node.config.syntax import SENTINEL_FLAG
 from sentrio.node.engine.component import find_component
 from sentrio.node.persistence.child import KIND_REWRITE, KIND_SLOTS, KIND_SNAPSHOT, ForkChild
@@ -101,10 +102,22 @@ class Program:
         self.read_file = read_file
 
 
-def run_node(arguments: Sequence[str]) -> int:
-    """Run `sentrio node` and return its exit code. With `--sentinel` it is a sentinel."""
-    is_sentinel = SENTINEL_FLAG in map(os.fsencode, arguments)
-    return run_program(describe_sentinel() if is_sentinel else describe_node(), arguments)
+def run_node(arguments: Sequence[str], *, as_redis: bool = False) -> int:
+    """Run `sentrio node` and return its exit code. With `--sentinel` it is a sentinel.
+
+    With ``as_redis``, the node has Redis's defaults for persistence.
+    """
+    if SENTINEL_FLAG in map(os.fsencode, arguments):
+        return run_sentinel(arguments)
+    program = describe_node()
+    if as_redis:
+        program.adjust = use_redis_defaults
+    return run_program(program, arguments)
+
+
+def use_redis_defaults(config: Config) -> None:
+    """Turn the append-only file off by default, as in Redis."""
+    config.change_defaults(REDIS_DEFAULTS)
 
 
 def describe_node() -> Program:
@@ -155,7 +168,7 @@ def run_router(arguments: Sequence[str]) -> int:
         "router",
         "router",
         ROLE_MASTER,
-        lambda config: None,
+        use_redis_defaults,  # a router has no log, and refuses directives that ask for one
         refuse_statement,
         partial(compose_router, succession, run_worker),
         lambda config: "router",

@@ -18,6 +18,7 @@ import psutil
 from bench.benchmark import SizeOption, list_option
 from bench.cost.operation import Data
 from bench.cpu.driver import read_processor_seconds
+from bench.launched import DURABLE
 from bench.programs import Servers
 from sentrio.testing import ServerProcess, free_port
 from sentrio.testing.ports import HOST, free_port_range
@@ -139,7 +140,7 @@ class Deployment:
 @contextmanager
 def start_redis(command: list[str], name: str = "Redis") -> Iterator[Deployment]:
     """Run a master and its replica, each with an append-only file."""
-    directives = ("--save", "", "--appendonly", "yes", "--repl-diskless-sync-delay", "0")
+    directives = ("--save", "", *DURABLE, "--repl-diskless-sync-delay", "0")
     with (
         ServerProcess(command, *directives) as master,
         ServerProcess(command, *directives) as replica,

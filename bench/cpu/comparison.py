@@ -52,7 +52,7 @@ CLUSTERED: Final = "Cluster mode"
 DIRECTIVES: Final = {
     PLAIN: (),
     REPLICATED: (
-        *("--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"),
+        *("--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"),
         *("--repl-diskless-sync-delay", "0"),
     ),
     CLUSTERED: ("--cluster-enabled", "yes"),

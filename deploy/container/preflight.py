@@ -19,13 +19,10 @@ from sentrio.node.system.clock import choose_clock
 from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
-from sentrio.programs import describe_node, read_configuration, refuse_statement
+from sentrio.programs import describe_node, read_configuration, refuse_statement, use_redis_defaults
 
 # These make the servers part of a managed cluster. Nothing connects to the addresses.
-NODE_OPTIONS: Final = (
-    *("--cluster-enabled", "yes", "--appendonly", "yes"),
-    *("--sync-sentinels", "localhost:26379"),
-)
+NODE_OPTIONS: Final = ("--cluster-enabled", "yes", "--sync-sentinels", "localhost:26379")
 ROUTER_OPTIONS: Final = ("--cluster", "localhost:6379")
 
 
@@ -55,6 +52,8 @@ def check(words: Sequence[str]) -> None:
         ("routers", compose_router, [*words[middle + 1 :], *ROUTER_OPTIONS]),
     ):
         config = make_config()
+        if compose is compose_router:
+            use_redis_defaults(config)
         try:
             read_configuration(config, [*options, *tls_options], log, refuse_statement)
             server = compose(config, log, clock, SystemNetwork(), SYSTEM_FILES)

@@ -13,11 +13,14 @@ from sentrio.node.config.directive import (
     Memory,
     Scope,
     Text,
+    Value,
 )
 from sentrio.node.config.special import SavePoints
 from sentrio.node.config.syntax import INT64_MAX
 
 DEFAULT_SAVE_POINTS: Final = ("3600", "1", "300", "100", "60", "10000")
+REDIS_DEFAULTS: Final[dict[str, Value]] = {"appendonly": False, "appendfsync": "everysec"}
+"""The defaults of Redis, with which a power cut loses acknowledged writes."""
 
 SNAPSHOTS: Final[list[Directive]] = [
     SavePoints(
@@ -75,8 +78,9 @@ SNAPSHOTS: Final[list[Directive]] = [
 APPEND_ONLY_FILE: Final[list[Directive]] = [
     Bool(
         "appendonly",
-        False,
-        "Log all writes to an append-only file.",
+        True,
+        'Log all writes to an append-only file. Outside a managed cluster, `save ""` makes `no` '
+        "the default. So does starting the server under the name `redis-server`.",
         deny_loading=True,
         scope=Scope.NODE,
     ),
@@ -98,10 +102,10 @@ APPEND_ONLY_FILE: Final[list[Directive]] = [
     ),
     Enum(
         "appendfsync",
-        "everysec",
+        "always",
         ("everysec", "always", "no"),
         "When the append-only file is synced to disk: once a second, before each reply, or when "
-        "the system does it.",
+        "the system does it. Under the name `redis-server`, the default is `everysec`.",
     ),
     Bool(
         "no-appendfsync-on-rewrite",

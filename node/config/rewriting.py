@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, TypeAlias
 
+from sentrio.node.config.directive import Directive
 from sentrio.node.config.settings import STATEMENTS, Config
 from sentrio.node.config.syntax import decode
 from sentrio.node.protocol.words import split_words
@@ -115,9 +116,19 @@ def describe_directives(config: Config, everything: bool = False) -> list[Line]:
         for directive in config.directives()
         # A cluster node keeps its master in nodes.conf, and refuses to start with `replicaof`.
         if directive.name != "replicaof" or not config.boolean("cluster-enabled")
-        for line, force in directive.lines(config.value(directive.name))
-        if force or directive.name not in config.implicit
+        for line, force in _list_lines(config, directive)
     ]
+
+
+def _list_lines(config: Config, directive: Directive) -> list[tuple[bytes, bool]]:
+    value = config.value(directive.name)
+    lines = directive.lines(value)
+    if directive.name != "appendonly":
+        return lines
+    if directive.name in config.implicit and config.gives_up_durability():
+        return []
+    # The default depends on `save`, which may have changed since the start.
+    return [(line, value != config.logs_by_default()) for line, _ in lines]
 
 
 def describe_statements(config: Config) -> list[Line]:

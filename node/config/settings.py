@@ -7,6 +7,7 @@ A `Config` reads the files that it is given and examines directories. It opens n
 clock, changes no process state, and does not depend on the engine.
 """
 
+import copy
 import glob
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -109,7 +110,7 @@ class Config:
       it is read. A check may raise ConfigError to reject the statement.
     - ``file``: the absolute path of the file that CONFIG REWRITE writes, or empty.
     - ``loaded``: the names of the directives that were set explicitly.
-    - ``implicit``: the names of the directives whose default CONFIG REWRITE must not spell out.
+    - ``implicit``: has `appendonly` if CONFIG REWRITE must not turn this node into a cache.
 
     Example:
     >>> from sentrio.node.config import make_config
@@ -196,6 +197,14 @@ class Config:
             self.loaded.discard(directive.name)
         self._values = {name: self._values[name] for name in self._primary}
 
+    def change_defaults(self, defaults: Mapping[str, Value]) -> None:
+        """Give directives other defaults. Call this before any configuration is read."""
+        for name, default in defaults.items():
+            directive = self._primary[name] = copy.copy(self._primary[name])
+            directive.default = default
+            self._directives.update(dict.fromkeys((name, *directive.aliases), directive))
+        self._store(defaults)
+
     def directives(self) -> list[Directive]:
         """Return all directives in the order of their declaration."""
         return list(self._primary.values())
@@ -263,6 +272,21 @@ class Config:
         """Return the pairs (seconds, changes) of the `save` directive."""
         words = [int(word) for word in self.values("save")]
         return list(zip(words[::2], words[1::2], strict=True))
+
+    def logs_by_default(self) -> bool:
+        """Return the value that `appendonly` has if it is not set, given the other directives.
+
+        `save ""` is how Redis users ask for a server without files. A managed cluster needs its
+        logs for failovers, so there it only disables snapshots.
+        """
+        is_managed = self.boolean("cluster-enabled") and bool(self.values("sync-sentinels"))
+        wants_files = is_managed or bool(self.save_points())
+        return wants_files and bool(self._primary["appendonly"].default)
+
+    def gives_up_durability(self) -> bool:
+        """Return whether the values are those of a cache, no matter how they were set."""
+        is_volatile = not self.save_points() or self.text("appendfsync") == "no"
+        return is_volatile and not self.boolean("appendonly")
 
     def path(self, name: str) -> str:
         """Return the absolute path of the file that a text directive names, relative to `dir`."""
@@ -452,7 +476,7 @@ class Config:
             self._read_lines(options_text(list(arguments)), "command line", 0)
 
     def check(self) -> None:
-        """Check conditions that depend on several lines, after all are read.
+        """Check conditions and set defaults that depend on several lines, after all are read.
 
         Raises ConfigFileError.
         """
@@ -467,6 +491,8 @@ class Config:
         if self.find("sync-replication") is not None and self.boolean("sync-replication"):
             if not self.values("sync-sentinels"):
                 raise ConfigFileError(NO_SENTINELS)
+        if self.find("appendonly") is not None and "appendonly" not in self.loaded:
+            self.adopt("appendonly", self.logs_by_default())
 
     def statements(self, name: str) -> list[Statement]:
         """Return the config lines that have this name and are not directives, such as `user`."""

@@ -21,6 +21,7 @@ from sentrio.testing.group import (
     FAILOVER_TIMEOUT_MS,
     PERIODS,
     SETTINGS,
+    SYNC_LOG_LINES,
     ServerGroup,
     list_available,
 )
@@ -258,7 +259,7 @@ class Cluster(ServerGroup[ClusterNode]):
 
     def _configure_sync(self, node: ClusterNode) -> None:
         if self.sentinels:
-            node.configure("appendonly yes", "cluster-replica-no-failover yes")
+            node.configure(*SYNC_LOG_LINES, "cluster-replica-no-failover yes")
         super()._configure_sync(node)
 
     def form(

@@ -7,7 +7,7 @@ once, even while the main thread runs trio or asyncio.
 
 Example::
 
-    with EmbeddedNode(folder, ["--appendonly", "yes"]) as node:
+    with EmbeddedNode(folder, ["--appendfsync", "no"]) as node:
         client = redis.Redis(port=node.port)
 
 An embedded node differs from a node in its own process as follows:

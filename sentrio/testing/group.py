@@ -55,6 +55,8 @@ REPLICA_TIMEOUT_MS: Final = 1000
 """How long `ServerGroup.empty` waits for replicas to apply their master's flush."""
 SYNC_AT_ONCE: Final = ("--repl-diskless-sync-delay", "0")
 """Makes a master start a full sync immediately. By default, it waits for more replicas first."""
+SYNC_LOG_LINES: Final = ("appendonly yes", "appendfsync everysec")
+"""Synchronous replication needs a log, but a test need not wait for the disk at each write."""
 FIXTURE_DIRECTIVES: Final[Directives] = {
     # A killed server must not lose data. That needs no fsync, because the kernel keeps what the
     # process has written.

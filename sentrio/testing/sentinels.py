@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from sentrio.node.client.codec import parse_pairs, raise_if_error
 from sentrio.testing.errors import NotHealthy
-from sentrio.testing.group import FAILOVER_TIMEOUT_MS, ServerGroup, list_available
+from sentrio.testing.group import FAILOVER_TIMEOUT_MS, SYNC_LOG_LINES, ServerGroup, list_available
 from sentrio.testing.in_sync import SyncInfo, check_in_sync
 from sentrio.testing.outages import start_all
 from sentrio.testing.process import ServerProcess
@@ -87,7 +87,7 @@ class Sentinels(ServerGroup[ServerProcess]):
         node = super()._create_node(command, *directives)
         node.configure()  # sentinels persist role changes with CONFIG REWRITE
         if not self._is_fixture and self._takes_part(node):
-            node.configure("appendonly yes")
+            node.configure(*SYNC_LOG_LINES)
         return node
 
     def _takes_part(self, node: ServerProcess) -> bool:

@@ -54,9 +54,11 @@ OWN = {
     *("sync-sentinels", "sync-sentinel-user", "sync-sentinel-pass"),
     *("sync-master-name", "sync-state-file"),
 }
-# Defaults that differ on purpose: memory is defragmented without being asked, and sooner, and
-# renewed certificates are loaded.
+# Defaults that differ on purpose: memory is defragmented without being asked, and sooner,
+# renewed certificates are loaded, and writes survive a power cut.
 OWN_DEFAULTS = {
+    "appendonly": "yes",
+    "appendfsync": "always",
     "activedefrag": "yes",
     "active-defrag-ignore-bytes": "4194304",
     "active-defrag-threshold-lower": "5",

@@ -156,7 +156,14 @@ def await_field(client: Client, field: str, text: str) -> None:
 
 def test_append_only_file(start_node: StartServer, start_oracle: StartServer) -> None:
     ours, theirs = start_pair(
-        start_node, start_oracle, "--appendonly", "yes", "--min-replicas-to-write", "1"
+        start_node,
+        start_oracle,
+        "--appendonly",
+        "yes",
+        "--appendfsync",
+        "everysec",
+        "--min-replicas-to-write",
+        "1",
     )
     with Client(ours) as our_client, Client(theirs) as their_client:
         compare(our_client, their_client)

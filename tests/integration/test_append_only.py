@@ -32,7 +32,7 @@ from tests.support.deployments.replicas import digest
 from tests.support.deployments.servers import node_command
 from tests.support.samples.all_types import fill
 
-LOGGED = ("--save", "", "--appendonly", "yes", *DEBUG)
+LOGGED = ("--save", "", "--appendonly", "yes", "--appendfsync", "everysec", *DEBUG)
 LOG_FOLDER = "appendonlydir"
 STARTED = Simple(b"Background append only file rewriting started")
 

@@ -64,16 +64,16 @@ def test_embedded_node_leaves_process_state_unchanged(tmp_path: Path) -> None:
 
 
 def test_data_survive_a_restart(tmp_path: Path) -> None:
-    for words in ([], ["--appendonly", "yes"]):
-        node = make(tmp_path / str(len(words)), *words)
+    for appendonly in ("no", "yes"):
+        node = make(tmp_path / appendonly, "--appendonly", appendonly)
         node.start()
         with connect(node) as client:
             client("RPUSH", "list", *range(10_000))
-            client("BGREWRITEAOF" if words else "BGSAVE")
+            client("BGREWRITEAOF" if appendonly == "yes" else "BGSAVE")
             wait_until(partial(is_idle, client), "the end of the save")
             client("SET", "k", "v")
             data = digest(client)
-            if not words:
+            if appendonly == "no":
                 assert client("SAVE") == OK
         node.stop()
         assert not node.is_running
@@ -188,7 +188,7 @@ def test_shutdown_command_stops_the_embedded_node(tmp_path: Path) -> None:
 
 
 def test_full_disk(tmp_path: Path) -> None:
-    node = make(tmp_path, "--appendonly", "yes")
+    node = make(tmp_path, "--appendonly", "yes", "--appendfsync", "everysec")
     with node, connect(node) as client:
         node.files.full = True
         client("SET", "k", "v")

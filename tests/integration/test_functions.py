@@ -31,7 +31,7 @@ def load(client: Client) -> None:
 @pytest.mark.parametrize(
     "directives",
     [
-        ["--save", "900 1"],
+        ["--save", "900 1", "--appendonly", "no"],
         ["--appendonly", "yes"],
         ["--appendonly", "yes", "--aof-use-rdb-preamble", "no"],
     ],

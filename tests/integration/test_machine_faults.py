@@ -42,7 +42,10 @@ def can_write(client: Client) -> bool:
 
 
 @pytest.mark.long_except("words0")
-@pytest.mark.parametrize("words", [["--appendonly", "yes"], ["--save", "1 1"]])
+@pytest.mark.parametrize(
+    "words",
+    [["--appendonly", "yes", "--appendfsync", "everysec"], ["--save", "1 1", "--appendonly", "no"]],
+)
 def test_full_disk_everywhere(words: list[str]) -> None:
     with running("ours", *words, clock=True) as (server, client):
         assert can_write(client)
@@ -56,7 +59,7 @@ def test_full_disk_everywhere(words: list[str]) -> None:
 @ON_LINUX
 @pytest.mark.parametrize("kind", COMMANDS)
 def test_full_disk(kind: str) -> None:
-    with running(kind, "--appendonly", "yes") as (server, client):
+    with running(kind, "--appendonly", "yes", "--appendfsync", "everysec") as (server, client):
         assert can_write(client)
         fill_disk(server.pid)
         wait_until(lambda: not can_write(client), "the error")

@@ -115,7 +115,7 @@ def test_aof_rewrite_works_with_a_mounted_manifest() -> None:
 
 
 def test_a_snapshot_that_is_a_mount_is_not_overwritten() -> None:
-    server = ServerProcess(node_command(), "--save", "900 1")
+    server = ServerProcess(node_command(), "--save", "900 1", "--appendonly", "no")
     with server, Client(server) as client:
         assert client("SAVE") == OK
         server.kill()

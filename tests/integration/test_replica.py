@@ -142,7 +142,7 @@ def test_restarted_replica_resumes_with_a_partial_resync(
     start_oracle: StartServer, start_node: StartServer
 ) -> None:
     master = start_oracle(*MASTER)
-    node = replica_of(start_node, master, "--save", "3600", "1")
+    node = replica_of(start_node, master, "--save", "3600", "1", "--appendonly", "no")
     with Client(master) as client:
         with Client(node) as replica:
             wait_for_link(replica)

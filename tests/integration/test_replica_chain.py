@@ -103,7 +103,7 @@ def test_restarted_master_accepts_a_partial_resync(
 
     Keys that expired before the restart are deleted on the replica, too, which only hid them.
     """
-    master = start_node(*QUICK, "--save", "3600", "1")
+    master = start_node(*QUICK, "--save", "3600", "1", "--appendonly", "no")
     replica = (start_oracle if kind == "redis" else start_node)(*QUICK)
     with Client(replica) as lower:
         with Client(master) as upper:

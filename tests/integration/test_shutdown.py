@@ -44,7 +44,7 @@ def is_connectable(server: ServerProcess) -> bool:
 @unforked
 def test_restart(start_node: StartServer) -> None:
     """The data survive DEBUG RESTART, but not a crash. The process remains the same."""
-    server = start_node("--enable-debug-command", "yes", "--save", "3600 1")
+    server = start_node("--enable-debug-command", "yes", "--save", "3600 1", "--appendonly", "no")
     pid = server.pid
     for word in ("RESTART", "CRASH-AND-RECOVER"):
         with Client(server) as client:
@@ -165,7 +165,7 @@ def test_a_signal_while_the_first_log_is_written(start_node: StartServer) -> Non
 @unforked
 @pytest.mark.parametrize("first", [signal.SIGTERM, signal.SIGINT])
 def test_second_signal_exits_immediately(start_node: StartServer, first: signal.Signals) -> None:
-    server = start_node("--enable-debug-command", "yes", "--save", "3600 1")
+    server = start_node("--enable-debug-command", "yes", "--save", "3600 1", "--appendonly", "no")
     with Client(server) as client:
         assert client("SET", "key", "value") == OK
         # Keep the server busy for a long time.
@@ -181,7 +181,9 @@ def test_second_signal_exits_immediately(start_node: StartServer, first: signal.
 
 
 def test_second_signal_leaves_no_partial_snapshot(start_node: StartServer) -> None:
-    server = start_node("--save", "3600 1", "--rdb-key-save-delay", "1000000000")
+    server = start_node(
+        "--save", "3600 1", "--appendonly", "no", "--rdb-key-save-delay", "1000000000"
+    )
     with Client(server) as client:
         assert client("MSET", "a", "1", "b", "2") == OK
         server.send_signal(signal.SIGINT)
@@ -274,7 +276,7 @@ def test_debug_is_refused_unless_it_is_allowed(start_node: StartServer) -> None:
 
 # --- replicas ------------------------------------------------------------------------------------
 
-REPLICATING = ("--repl-diskless-sync-delay", "0", "--save", "3600", "1")
+REPLICATING = ("--repl-diskless-sync-delay", "0", "--save", "3600", "1", "--appendonly", "no")
 
 
 def follow(replica: Client, master: ServerProcess, upper: Client) -> None:

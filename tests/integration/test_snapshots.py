@@ -84,7 +84,7 @@ def test_start_lines(start_node: StartServer) -> None:
 
 
 def test_log_lines_of_a_snapshot(start_node: StartServer) -> None:
-    node = start_node("--save", "1", "1")
+    node = start_node("--save", "1", "1", "--appendonly", "no")
     with Client(node) as client:
         assert client("SET", "key", "value") == OK
         wait_until(lambda: "terminated" in node.log)
@@ -104,7 +104,7 @@ def test_log_lines_of_a_snapshot(start_node: StartServer) -> None:
 def test_signal_saves_a_snapshot_if_save_points_are_set(
     start_node: StartServer, number: signal.Signals
 ) -> None:
-    node = start_node("--save", "3600", "1000", "--rdb-key-save-delay", "0")
+    node = start_node("--save", "3600", "1000", "--appendonly", "no", "--rdb-key-save-delay", "0")
     with Client(node) as client:
         assert client("SET", "key", "value") == OK
         assert client("CONFIG", "SET", "rdb-key-save-delay", "10000000") == OK
@@ -248,7 +248,7 @@ def loading_node(start_node: StartServer) -> ServerProcess:
         assert client("DEBUG", "POPULATE", 1000) == OK
         assert client("SAVE") == OK
     node.kill()
-    node.directives += ["--key-load-delay", "10000", "--save", "3600", "1"]
+    node.directives += ["--key-load-delay", "10000", "--save", "3600", "1", "--appendonly", "no"]
     node.launch()
     return node
 
@@ -359,7 +359,9 @@ def test_neither_forking_nor_loading_holds_the_server_up() -> None:
 @pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may mount a file system")
 def test_a_full_disk(start_node: StartServer, small_disk: Path) -> None:
-    node = start_node("--save", "3600", "1", "--enable-protected-configs", "yes")
+    node = start_node(
+        "--save", "3600", "1", "--appendonly", "no", "--enable-protected-configs", "yes"
+    )
     with Client(node) as client:
         assert client("CONFIG", "SET", "dir", str(small_disk)) == OK
         assert client("SET", "key", "old") == OK

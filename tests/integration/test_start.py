@@ -368,7 +368,16 @@ def title_of(pid: int) -> str:
 
 @pytest.mark.skipif(not Path("/proc/self/cmdline").exists(), reason="needs /proc")
 def test_process_titles_show_role_and_address(start_node: StartServer) -> None:
-    node = start_node("--save", "900 1", "--requirepass", "", "--rdb-key-save-delay", "1000000")
+    node = start_node(
+        "--save",
+        "900 1",
+        "--appendonly",
+        "no",
+        "--requirepass",
+        "",
+        "--rdb-key-save-delay",
+        "1000000",
+    )
     name = f"sentrio 127.0.0.1:{node.port}"
     assert title_of(node.pid) == name
     assert Path(f"/proc/{node.pid}/comm").read_text() == "sentrio\n"

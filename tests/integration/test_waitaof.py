@@ -8,7 +8,7 @@ from tests.support.clients.wire import OK, Client, Error, info
 from tests.support.deployments.replicas import follow, stopped
 
 AT_ONCE = ("--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes")
-LOGGED = (*AT_ONCE, "--appendonly", "yes")
+LOGGED = (*AT_ONCE, "--appendonly", "yes", "--appendfsync", "everysec")
 NO_LOG = Error(b"ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
 
 

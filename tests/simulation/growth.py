@@ -187,7 +187,7 @@ class MeteredCluster:
         lines = [
             *("cluster-enabled yes", f"cluster-node-timeout {NODE_TIMEOUT_MS}"),
             *("cluster-require-full-coverage no", "cluster-replica-no-failover yes"),
-            *("appendonly yes", "repl-diskless-sync-delay 0"),
+            *("appendfsync everysec", "repl-diskless-sync-delay 0"),
             *("sync-replication yes", f"sync-sentinels {addresses}"),
         ]
         for node, name in zip(self.nodes, topology.nodes, strict=False):

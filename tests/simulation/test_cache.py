@@ -124,6 +124,7 @@ def test_config_rewrite_and_a_restart_make_no_cache() -> None:
         replica.crash(power=False)
         cluster.repair()
         await cluster.settle()
-        assert await list_problems(cluster) == [NO_LOG]
+        assert await list_problems(cluster) == []
+        assert replica.log_file.is_complete()
 
     run_scenario(scenario)

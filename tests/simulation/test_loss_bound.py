@@ -36,7 +36,7 @@ async def test_writes_to_a_single_server_wait_for_its_disk(
     autojump_clock: trio.testing.MockClock, hz: str
 ) -> None:
     async with story() as world:
-        machine = world.start("n1", "--appendonly", "yes", "--save", "", "--hz", hz)
+        machine = world.start("n1", "--appendfsync", "everysec", "--hz", hz)
         await until(lambda: machine.ready)
         client = LocalClient(machine.engine)
         machine.stall_disk(10, blocks_writes=False)
@@ -52,7 +52,9 @@ async def test_writes_do_not_wait_for_syncs_that_a_rewrite_suspends(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with story() as world:
-        machine = world.start("n1", "--appendonly", "yes", "--no-appendfsync-on-rewrite", "yes")
+        machine = world.start(
+            "n1", "--appendfsync", "everysec", "--no-appendfsync-on-rewrite", "yes"
+        )
         await until(lambda: machine.ready)
         client = LocalClient(machine.engine)
         assert await count_writes(machine, client, 5) == 50

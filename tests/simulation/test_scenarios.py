@@ -69,7 +69,7 @@ async def test_snapshot_saved_by_flushall_allows_no_partial_resync(
     exist. A node that starts with this snapshot must neither offer nor request a partial resync.
     """
     async with story() as world:
-        directives = ("--repl-diskless-sync", "no", "--save", "3600", "1")
+        directives = ("--repl-diskless-sync", "no", "--save", "3600", "1", "--appendonly", "no")
         master = world.start("n1", *directives)
         await until(lambda: master.ready)
         replica = world.start("n2", *directives, master=master)

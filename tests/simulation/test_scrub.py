@@ -180,7 +180,9 @@ async def test_a_damaged_file_is_set_aside_and_written_again(
 ) -> None:
     async with story() as world:
         is_snapshot = ending == "dump.rdb"
-        machine = world.start("n1", *(("--save", "3600 1") if is_snapshot else LOGGING))
+        machine = world.start(
+            "n1", *(("--save", "3600 1", "--appendonly", "no") if is_snapshot else LOGGING)
+        )
         await until(lambda: machine.ready)
         for value in "12":
             machine.command("SET", "balance", value)

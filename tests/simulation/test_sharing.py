@@ -18,10 +18,11 @@ from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from tests.simulation.routed import KEY, Scene
+from tests.simulation.safety.faults import get_host
 from tests.simulation.sparse_bus import OTHER_KEY, SPARSE, await_catalog, drop_links
 from tests.simulation.two_shards import TwoShards, get_machine, is_recorded, run_scenario
 from tests.workload.deployment import NotYet, extend_config
-from tests.workload.platform import Process
+from tests.workload.platform import CONFIG_FILE, Process
 
 CODE: Final = "#!lua name=shop\nredis.register_function('price', function() return %d end)"
 SCRIPT: Final = "return 7"
@@ -211,6 +212,25 @@ def test_config_file_edit_overrides_only_older_catalog_entries() -> None:
             assert [await read("lfu-log-factor"), await read("maxmemory-samples")] == [b"8", b"7"]
         await client.call("CONFIG", "SET", "lfu-log-factor", 7)
         assert await read("lfu-log-factor") == b"7"
+
+    play(scenario)
+
+
+def test_a_new_default_does_not_override_the_catalog() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("CONFIG", "SET", "appendfsync", "no")
+        await trio.sleep(2)
+        scene.replica.crash(power=False)
+        # The node has recorded `everysec`, as it did while that was the default.
+        file = get_host(scene.replica).disk.names[CONFIG_FILE]
+        assert b"appendfsync everysec" in file.content
+        file.content = file.content.replace(b"appendfsync everysec", b"")
+        file.flush()
+        scene.cluster.repair()
+        await scene.cluster.settle()
+        await await_catalog(scene.cluster)
+        reply = await scene.cluster.call(scene.replica, "CONFIG", "GET", "appendfsync")
+        assert reply == [b"appendfsync", b"no"]
 
     play(scenario)
 

@@ -82,7 +82,8 @@ class TwoShards(Cluster):
         self.sentinel = sentinel = self.platform.create("s", "sentinel")
         self.node_directives = common = [
             *("cluster-enabled yes", "cluster-node-timeout 4000", "hz 10", 'save ""'),
-            *("appendonly yes", "repl-diskless-sync-delay 0", "sync-replication yes"),
+            # Syncing every write would hide many rules, so a test has to ask for that.
+            *("appendfsync everysec", "repl-diskless-sync-delay 0", "sync-replication yes"),
             *("enable-debug-command yes", f"sync-sentinels {sentinel.host}:{port}", *lines),
         ]
         self.nodes = [self.create(name, "node", common) for name in ("a1", "a2", "b1", "b2")]

@@ -31,8 +31,13 @@ RECOVERY_TIMEOUTS: Final = 40
 
 PERSISTENCE: Final = {
     "none": ['save ""'],
-    "snapshots": ["save 1 1"],
-    "everysec": ['save ""', "appendonly yes", "auto-aof-rewrite-min-size 16kb"],
+    "snapshots": ["save 1 1", "appendonly no"],
+    "everysec": [
+        'save ""',
+        "appendonly yes",
+        "appendfsync everysec",
+        "auto-aof-rewrite-min-size 16kb",
+    ],
     "always": ['save ""', "appendonly yes", "appendfsync always"],
 }
 # What a deployment starts with, and CONFIG SET changes. Only keys that expire may be evicted.

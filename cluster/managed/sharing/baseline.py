@@ -15,6 +15,7 @@ import json
 from typing import TYPE_CHECKING, Final
 
 from sentrio.catalog.definitions import DIRECTIVE, USER, Key
+from sentrio.node.config.durability import REDIS_DEFAULTS
 from sentrio.node.scrub.small_files import add_sealed_file
 from sentrio.node.system.checksums import COMMENT_SEAL
 from sentrio.node.system.files import explain
@@ -64,7 +65,7 @@ class Baseline:
             for kind, name, version, was_edited, *checksums in json.loads(content):
                 key = kind, name.encode("latin-1")
                 self._versions[key] = int(version)
-                if was_edited or self._checksum(self._started, key) not in checksums:
+                if was_edited or self._is_edited(key, checksums):
                     self._overridden[key] = int(version)
             self._has_file = True
         except FileNotFoundError:
@@ -77,6 +78,16 @@ class Baseline:
             )
             set_aside(self._path, server.files, server.clock.wall(), server.log.warning)
         return dict(self._overridden)
+
+    def _is_edited(self, key: Key, checksums: list[str]) -> bool:
+        """Return whether a setting is configured differently than the file has recorded."""
+        if self._checksum(self._started, key) in checksums:
+            return False
+        # The file may have recorded Redis's default. Another default is no edit by the operator.
+        name = key[1].decode("latin-1")
+        if key[0] == DIRECTIVE and name in REDIS_DEFAULTS.keys() - self._server.config.loaded:
+            return self._checksum({key: REDIS_DEFAULTS[name]}, key) not in checksums
+        return True
 
     def add_to(self, scrub: Scrub) -> None:
         """Register the file with the background integrity check, which verifies its checksum."""

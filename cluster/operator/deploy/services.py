@@ -126,7 +126,6 @@ def _describe_node(plan: DeploymentPlan, host: Host, number: int) -> Service:
         "# The sentinels replace a failed master with a replica that has all acknowledged writes.",
         f"sync-sentinels {' '.join(map(str, plan.sentinels))}",
         "repl-diskless-sync-delay 0",
-        "appendonly yes",
         f"latency-monitor-threshold {LATENCY_MONITOR_MS}",
         "",
         f"# The process may use {host.node_memory // MIB}mb. Buffers and snapshots need the rest.",

@@ -34,7 +34,6 @@ nodes:
   config:
     maxmemory: 1gb
     maxmemory-policy: noeviction
-    appendfsync: everysec
     cluster-databases: 16
     cluster-node-timeout: 5000
     # A shard without a master must not stop the others.

@@ -28,7 +28,12 @@ class ReplayCluster(Cluster):
         self.timeout_ms = TIMEOUT_MS
         addresses = [f"{self.add_sentinel().host}:{simulation.port}" for _ in range(SENTINEL_COUNT)]
         lines = [
-            *("cluster-enabled yes", "appendonly yes", 'save ""', "repl-diskless-sync-delay 0"),
+            *(
+                "cluster-enabled yes",
+                "appendfsync everysec",
+                'save ""',
+                "repl-diskless-sync-delay 0",
+            ),
             *("sync-replication yes", f"sync-sentinels {' '.join(addresses)}"),
         ]
         self.nodes = [self.create(name, "node", lines) for name in ("a1", "a2", "b1", "b2")]

@@ -53,7 +53,9 @@ class OneShard(AppendLedger):
         assert isinstance(node, Node)
         node.fork_failure_rate = 0
         node.clock_rate = 1.045 if self.nodes else 0.955
-        extend_config(node, ["appendonly yes", 'save ""', "repl-diskless-sync-delay 0", *lines])
+        # Syncing every write would hide most rules, so a test has to ask for that.
+        log = ("appendonly yes", "appendfsync everysec")
+        extend_config(node, [*log, 'save ""', "repl-diskless-sync-delay 0", *lines])
         node.start()
         self.nodes.append(node)
         return node

@@ -15,6 +15,7 @@ import hiredis
 from sentrio.cluster.composition import install_cluster
 from sentrio.node.composition import compose
 from sentrio.node.config import make_config
+from sentrio.node.config.durability import REDIS_DEFAULTS
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import Database
@@ -149,6 +150,7 @@ class LocalServer:
         exit_process: Callable[[int], object] = os._exit,
     ) -> None:
         self.config = make_config()
+        self.config.change_defaults(REDIS_DEFAULTS)  # no files, unless a test asks for them
         self.config.read_text(file, "file")
         self.config.read_options([os.fsencode(word) for word in directives])
         self.clock = FakeClock()

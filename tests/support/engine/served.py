@@ -11,6 +11,7 @@ import trio
 
 from sentrio.node.composition import compose
 from sentrio.node.config import make_config
+from sentrio.node.config.durability import REDIS_DEFAULTS
 from sentrio.node.engine.component import Component
 from sentrio.node.server.server import Server
 from sentrio.node.system.clock import SystemClock
@@ -29,6 +30,7 @@ async def serving(
     """
     port = free_port()
     config = make_config()
+    config.change_defaults(REDIS_DEFAULTS)  # no files, unless a test asks for them
     config.read_options([b"--port", b"%d" % port, b"--bind", b"127.0.0.1", *options])
     clock = SystemClock()
     server = compose(

@@ -212,7 +212,7 @@ class ClusterPlan:
             # A shard without a master must not stop the others.
             *("--cluster-require-full-coverage", "no"),
             # Start a full sync at once, without waiting for more replicas to connect.
-            *("--appendonly", "yes", "--repl-diskless-sync-delay", "0"),
+            *("--repl-diskless-sync-delay", "0"),
             *("--latency-monitor-threshold", str(LATENCY_MONITOR_MS)),
             *(("--metrics-port", str(metrics)) if self.metrics_port else ()),
             *(("--requirepass", self.secret) if self.secret else ()),

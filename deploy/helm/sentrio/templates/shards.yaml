@@ -55,9 +55,6 @@ spec:
             - name: OPTIONS
               value: >-
                 --protected-mode no
-                {{- if not (hasKey $.Values.nodes.config "appendonly") }}
-                --appendonly yes
-                {{- end }}
                 {{- if not (hasKey $.Values.nodes.config "latency-monitor-threshold") }}
                 --latency-monitor-threshold 50
                 {{- end }}
