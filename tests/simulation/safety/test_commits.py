@@ -18,6 +18,7 @@ from sentrio.cluster.transactions.protocol.messages import KEEP, TRY, make_reque
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.protocol.peer_version import GREETING
 from sentrio.node.protocol.slots import key_slot
 from tests.simulation.everything import Node
 from tests.simulation.move_steps import open_slot, owns_slot
@@ -388,7 +389,9 @@ def test_the_list_of_prepared_parts_waits_for_the_disks() -> None:
 def test_only_the_owner_of_a_slot_denies_a_transaction() -> None:
     async def scenario(cluster: TwoShards) -> None:
         question = ("CLUSTER", QUESTION, SLOT, "id")
-        answers = [await cluster.call(master, *question) for master, _ in cluster.shards]
+        answers = [
+            (await cluster.ask(master, GREETING, question))[1] for master, _ in cluster.shards
+        ]
         assert answers == [[b"absent"], [b"elsewhere"]]
 
     run_scenario(scenario)
