@@ -24,6 +24,7 @@ from sentrio.node.persistence.child import ForkChild
 from sentrio.node.persistence.loading import Loading
 from sentrio.node.persistence.snapshots import Snapshots
 from sentrio.node.replication.history import History
+from sentrio.node.replication.last_run import LastRun
 from sentrio.node.replication.replication import Replication
 from sentrio.node.replication.role import Role
 from sentrio.node.scripting.functions import Functions
@@ -176,10 +177,14 @@ def _make_components(
     snapshots = Snapshots(server, child)
     loading = Loading(server, snapshots, modules.import_records)
     aof = AppendOnlyFile(server, child, loading, history, exit_process)
+    snapshots.aux_sources.append(aof.marker.describe)
     snapshots.redundancy_checks.append(aof.is_complete)
     server.shutdown_hooks += [snapshots.stop_child, aof.finish, snapshots.save_on_shutdown]
     child.after_fork.append(telemetry.abandon)
     replication = Replication(server, role, history, child, snapshots, loading, aof, pause, pubsub)
+    last_run = LastRun(server, replication.sync.file)
+    aof.startup.had_log_checks.append(last_run.had_log)
+    aof.startup.lacked_log_checks.append(last_run.lacked_log)
     replication.master_side.on_restore.append(eviction.raise_limit)
     telemetry.checks.append(replication.sync.find_unready_reason)
     key_transfers = KeyTransfers(server, replication.sync)

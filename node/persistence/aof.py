@@ -16,7 +16,8 @@ So the manifest on disk lists a complete log at every moment.
 
 A log that is enabled at run time has no base yet (state WAIT_REWRITE). Until its first rewrite
 succeeds, changes go to a temporary incremental file that the manifest does not list. The log on
-disk is then still the previous one, if any.
+disk is then still the previous one, if any. At startup, :mod:`aof_startup` decides whether the log
+is loaded, or created in that way from the snapshot.
 
 Behaviour and log lines follow aof.c of Redis 7.2.
 """
@@ -49,13 +50,16 @@ from sentrio.node.persistence.aof_manifest import (
     AofManifest,
     temporary_incremental_name,
 )
+from sentrio.node.persistence.aof_outdated import OutdatedMarker
 from sentrio.node.persistence.aof_position import (
     AofCheckpoint,
     PositionAnnotator,
     ReplicationPosition,
 )
 from sentrio.node.persistence.aof_rewriter import write_base
+from sentrio.node.persistence.aof_startup import AofStartup
 from sentrio.node.persistence.aof_stream import AofStream
+from sentrio.node.persistence.aof_unsynced import rewrite_unsynced
 from sentrio.node.persistence.aof_writer import (
     ALWAYS,
     NEVER,
@@ -93,6 +97,8 @@ REWRITE_LIMIT_FAILURES: Final = 3
 MAX_REWRITE_DELAY_MINUTES: Final = 60
 URGENT_REWRITE_DELAY_NS: Final = 5 * SECOND_NS
 """The delay if synchronous replication cannot use the log until it has been rewritten."""
+
+CHILD_POLL_SECONDS: Final = 0.01
 
 MIN_LOG_BYTES: Final = 1 << 30
 """How much of the stream ``repl-log-size 0`` keeps, besides half the size of the base file."""
@@ -154,6 +160,8 @@ class AppendOnlyFile(Component):
             server.files, server.clock, server.log, self._name, self._config.text("appenddirname")
         )
         self.stream = AofStream(server.files, self.directory)
+        self.marker = OutdatedMarker(server, self.directory)
+        self.startup = AofStartup(server, loading, self.directory, self.marker)
         self._retention_ns = 0  # when the superseded files are next checked against their limits
         # OFF, ON or WAIT_REWRITE.
         self.state = OFF
@@ -195,6 +203,7 @@ class AppendOnlyFile(Component):
         self.base_size = 0
         self._snapshot_base = True  # whether the child writes the base as RDB instead of commands
         self._fork_position = self.writer.mark()  # The writer's position when the child was forked.
+        self._fork_dirty = 0  # the keyspace's change counter at that time
         # True while a rewrite is being cancelled. Its base is then not installed, even if the child
         # has succeeded.
         self._discards_result = False
@@ -266,6 +275,7 @@ class AppendOnlyFile(Component):
         """On a replica, log executed bytes of the stream. Call this before the offset advances."""
         writer = self.writer
         if not writer.is_open:
+            self.marker.check()  # a replica may acknowledge before the barriers run
             return
         if self._guarding and not has_changes:
             self._has_skipped_messages = True  # as on a master, they must not pile up
@@ -339,7 +349,11 @@ class AppendOnlyFile(Component):
             directory.read()
             if not is_enabled:
                 return False
-            await self._replay()
+            directory.upgrade_single_file()
+            if await self.startup.load_snapshot():
+                await self._create_from_memory()
+                return True
+            await self._replay(self.startup.check_log)
         except DamagedFile as damage:
             if not is_enabled:
                 self._log.warning(f"{damage} Remove {directory.path} if it is no longer needed.")
@@ -354,22 +368,59 @@ class AppendOnlyFile(Component):
             set_aside(path, self._files, self._clock.wall(), self._log.warning)
         return True
 
-    async def _replay(self) -> None:
-        """Load the files that the manifest lists. Raises DamagedFile and LoadFailed."""
+    async def _create_from_memory(self) -> None:
+        """Write the loaded data as a new log, and open it. Raises LoadFailed.
+
+        The manifest changes last, so an interrupted start leaves the next one the same choice.
+        """
+        self.state = WAIT_REWRITE
+        try:
+            # A child lets the server answer meanwhile, so that nobody takes it for dead.
+            if self.rewrite():
+                self.writer.sync_now()  # the replication position must be on disk with the data
+                while self._child.running and not self.writer.error:
+                    await trio.sleep(CHILD_POLL_SECONDS)
+                    self._child.tick(self._clock.monotonic_ns())
+        finally:
+            if self.state != ON:
+                self.stop()
+        if self.state == ON:
+            return
+        if self._write_base(self.snapshot_path, True, _ignore_progress) and self.adopt_snapshot():
+            return
+        self.directory.remove(self.snapshot_path)
+        self._log.warning(
+            f"Can't create the append-only file in {self.directory.path}. The snapshot is "
+            "unchanged. Correct the error above, or start with `appendonly no`."
+        )
+        raise LoadFailed
+
+    async def _replay(self, check: Callable[[Position | None], None] | None = None) -> None:
+        """Load the files that the manifest lists. Raises DamagedFile and LoadFailed.
+
+        ``check`` gets the replication position of the loaded data, and may raise either.
+        """
         directory = self.directory
         started = self._clock.monotonic_ns()
-        directory.upgrade_single_file()
         directory.remove(self.snapshot_path)
         manifest = directory.manifest
         if manifest.is_empty:
             self.was_missing = True
             return
+        failure = await rewrite_unsynced(self._files, directory)
         loader = AofLoader(self.engine, self._loading, self._files, self._log, directory)
         try:
             await loader.load(self._config.boolean("aof-load-truncated"))
+            if check is not None:
+                check(Position(*loader.position[:2]) if loader.position else None)
         except DamagedFile:
             self._report_position(loader, None)
             raise
+        if failure:  # reported only now, because a damaged log is replaced anyway
+            self._log.warning(f"{failure}. Repair the disk, or copy the folder to another one.")
+            raise LoadFailed
+        for file in manifest.incremental:
+            directory.lengths.assume(directory.path_of(file.name), directory.file_size(file.name))
         end, unaccounted = await self._open_stream()
         self._report_position(loader, None if unaccounted else end)
         self.base_size = directory.file_size(manifest.base.name) if manifest.base else 0
@@ -434,7 +485,8 @@ class AppendOnlyFile(Component):
         self.writer.open(descriptor, offset, directory.path_of(name))
         self.writer.flush(force=True)
         if offset:
-            self.writer.sync_now()  # the previous process may have left unsynced data
+            self.writer.sync_now()  # only a sync tells the writer which offset is durable
+        self.marker.clear()
         self._attach()
         self._remove_history()
 
@@ -515,6 +567,7 @@ class AppendOnlyFile(Component):
             self._fail()
             return False
         self._fork_position = self.writer.mark()
+        self._fork_dirty = self.engine.keyspace.dirty
         self._log.notice(f"Background append only file rewriting started by pid {pid}")
         self.scheduled = False
         # The new base file has the data as of the fork, so every later change must be logged.
@@ -701,6 +754,9 @@ class AppendOnlyFile(Component):
         self.failures = 0
         if self.state != ON:
             self.stream.segments.clear()
+            self.marker.clear()
+        if self.state == OFF:
+            self.marker.watch_left_log(self._fork_dirty)
         if self.state == WAIT_REWRITE:
             self.state = ON
             self.writer.annotations.is_due = True  # the temporary file had no index
@@ -745,7 +801,9 @@ class AppendOnlyFile(Component):
             return
         wanted = self._config.boolean("appendonly")
         if not wanted and self.state != OFF:
+            dirty = self.engine.keyspace.dirty if self.is_complete() else -1
             self.stop()
+            self.marker.watch_left_log(dirty)
         elif wanted and self.state == OFF and not self.start():
             self.stop()
             raise ConfigError("Unable to turn on AOF. Check server logs.")
@@ -947,7 +1005,7 @@ class AppendOnlyFile(Component):
         if self.state == OFF:
             return
         if self._child.kind == KIND_REWRITE:
-            if self.state == WAIT_REWRITE:
+            if self.state == WAIT_REWRITE and not self._server.loading:
                 if not request.force:
                     self._log.warning("Writing initial AOF, can't exit.")
                     raise ShutdownTooEarly(self._rewrite_done)

@@ -120,8 +120,15 @@ class AofDirectory:
         """
         self.manifest = AofManifest(self.name)
         path = self.path_of(manifest_name(self.name))
+        copy, self.synced = self.lengths.read(self.path, self._log)
+        self._read_manifest(path, copy)
+        for file in self.manifest.incremental:
+            length = self.synced.get(file.name, 0)
+            length = min(length, self.lengths.unsynced.get(file.sequence, length))
+            self.lengths.assume(self.path_of(file.name), length)
+
+    def _read_manifest(self, path: str, copy: AofManifest | None) -> None:
         log = self._log
-        copy, self.synced = self.lengths.read(self.path, log)
         try:
             found = restore_file(path, self._files, log.warning)
             self.manifest = parse_manifest(COMMENT_SEAL.check(found), self.name)

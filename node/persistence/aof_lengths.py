@@ -6,7 +6,8 @@ The file ``<appendfilename>.synced`` has two parts, each with its own checksum:
    overwritten after each sync of the AOF. It is not synced itself, because an older value is still
    a valid lower bound.
 2. A copy of the manifest, with the lengths of the files that no longer change. The copy replaces a
-   manifest that is damaged or missing.
+   manifest that is damaged or missing. If such a file was closed after a failed sync, a further
+   line says how much of it is on disk.
 
 If someone copies the directory of a running server, the copied first part may be newer than the
 copied AOF. The first part therefore also records the directory's inode, and is ignored in any other
@@ -20,6 +21,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from typing import Final
 
 from sentrio.node.persistence.aof_manifest import (
@@ -35,6 +37,8 @@ from sentrio.node.system.replacement import replace_file
 
 SUFFIX: Final = ".synced"
 LENGTHS: Final = b"# lengths "
+UNSYNCED: Final = re.compile(rb"# unsynced ([0-9]+) ([0-9]+)\n")
+"""An incremental file's sequence number, and the offset from which on it may not be on disk."""
 VERBATIM: Final = b"# verbatim\n"
 """Older versions drop this line. They append batches that are not from the replication stream."""
 ANY_DIRECTORY: Final = 0
@@ -52,25 +56,28 @@ class SyncedLengths:
 
     __slots__ = (
         "is_verbatim",
+        "unsynced",
         "_files",
         "_name",
         "_warn",
         "_descriptor",
         "_directory",
         "_last",
-        "_length",
+        "_lengths",
     )
 
     def __init__(self, files: Files, log: Log, name: str) -> None:
         self.is_verbatim = False  # whether the last `read` has found the line VERBATIM
+        self.unsynced: dict[int, int] = {}  # the lines UNSYNCED that it has found
         self._files = files
         self._name = name  # the directive `appendfilename`
         self._warn = once_per_text(log.warning)
         self._descriptor = -1  # the file stays open so that `note` can overwrite its first line
         self._directory = ANY_DIRECTORY
-        # The path of the manifest's last file, and its synced length.
-        self._last = ""
-        self._length = 0
+        self._last = ""  # the path of the manifest's last file
+        # The synced lengths of the incremental files, by path. After a failed sync, even a file
+        # that is no longer appended to may be longer than that.
+        self._lengths: dict[str, int] = {}
 
     def read(
         self, folder: str, log: Log | None = None
@@ -84,6 +91,7 @@ class SyncedLengths:
             found = self._files.read_all(path)
             content = COMMENT_SEAL.check(found[MARK_BYTES:])
             self.is_verbatim = VERBATIM in content
+            self.unsynced = {int(number): int(at) for number, at in UNSYNCED.findall(content)}
             manifest = parse_manifest(content, self._name)
             numbers = map(int, content.rpartition(LENGTHS)[2].split())
             lengths = dict(zip([file.name for file in manifest.files], numbers, strict=True))
@@ -104,20 +112,23 @@ class SyncedLengths:
     def write(self, folder: str, manifest: AofManifest) -> None:
         """Write a copy of a new manifest, along with the lengths of its files.
 
-        All files except the last incremental file must already be synced.
+        The base must already be synced.
         """
         files = self._files
         self.close()
         path = os.path.join(folder, self._name + SUFFIX)  # noqa: PTH118
         paths = [os.path.join(folder, file.name) for file in manifest.files]  # noqa: PTH118
-        last = paths[-1] if manifest.incremental else ""
-        if last != self._last:
-            self._last, self._length = last, 0
+        last = self._last = paths[-1] if manifest.incremental else ""
+        self._lengths = {each: self._lengths.get(each, 0) for each in paths}
         try:
             self._directory = files.identify(folder)
-            lengths = [b"%d" % (each != last and (files.length(each) or 0)) for each in paths]
-            copy = format_manifest(manifest) + VERBATIM + LENGTHS + b" ".join(lengths) + b"\n"
-            mark = _format_mark(self._directory, self._length)
+            lengths = [0 if each == last else files.length(each) or 0 for each in paths]
+            copy = format_manifest(manifest) + VERBATIM
+            for file, each, length in zip(manifest.files, paths, lengths, strict=True):
+                if file is not manifest.base and self._lengths[each] < length:
+                    copy += b"# unsynced %d %d\n" % (file.sequence, self._lengths[each])
+            copy += LENGTHS + b" ".join([b"%d" % length for length in lengths]) + b"\n"
+            mark = _format_mark(self._directory, self._lengths.get(last, 0))
             replace_file(path, mark + COMMENT_SEAL.add(copy), files=files)
             self._descriptor = files.edit(path)
         except OSError as error:
@@ -128,10 +139,13 @@ class SyncedLengths:
 
     def note(self, path: str, length: int, *, is_final: bool = False) -> None:
         """Record that a file is synced up to ``length``. Pass ``is_final`` at shutdown."""
-        if path != self._last or self._descriptor < 0 or (length <= self._length and not is_final):
+        known = self._lengths.get(path, 0)
+        if path != self._last or (length <= known and not is_final):
             return
-        self._length = max(self._length, length)
-        mark = _format_mark(ANY_DIRECTORY if is_final else self._directory, self._length)
+        length = self._lengths[path] = max(known, length)
+        if self._descriptor < 0:
+            return
+        mark = _format_mark(ANY_DIRECTORY if is_final else self._directory, length)
         try:
             self._files.overwrite(self._descriptor, mark, 0)
             if is_final:
@@ -139,9 +153,13 @@ class SyncedLengths:
         except OSError as error:
             self._warn(f"Can't write {self._name}{SUFFIX}: {explain(error)}")
 
-    def forget(self) -> None:
-        """Make the next :meth:`write` record no length for the last file, so that it may shrink."""
-        self._length = 0
+    def get(self, path: str) -> int:
+        """Return how many bytes of an incremental file are known to be synced."""
+        return self._lengths.get(path, 0)
+
+    def assume(self, path: str, length: int) -> None:
+        """Make the next :meth:`write` record this synced length, even if it is a smaller one."""
+        self._lengths[path] = length
 
     def close(self) -> None:
         """Close the file until the next :meth:`write`."""

@@ -173,7 +173,7 @@ class AofStream:
             raise ValueError("the base file includes later changes")
         kept = paths.index(cursor.path) + 1
         del manifest.incremental[kept:]
-        directory.lengths.forget()
+        directory.lengths.assume(cursor.path, min(cursor.at, directory.lengths.get(cursor.path)))
         if not directory.persist(manifest):
             raise ValueError("the manifest cannot be written")
         descriptor = files.append(cursor.path)

@@ -36,6 +36,19 @@ class DamagedFile(LoadFailed):
         self.loses_all = lost_bytes is None
 
 
+class OutdatedLog(DamagedFile):
+    """The log in ``folder`` is intact, but lacks writes that no snapshot is known to have."""
+
+    def __init__(self, folder: str, snapshot: str) -> None:
+        super().__init__(folder, 0, "", 0)
+        self.finding = f"{folder} is outdated: it lacks writes from a time with `appendonly no`"
+        self.consequence = (
+            f"Without another copy, these are lost. To start from {snapshot} instead, or empty if "
+            "there is no such file, remove that folder."
+        )
+        self.args = (f"{self.finding}. {self.consequence}",)
+
+
 def _read_from(files: Files, path: str, offset: int) -> Iterator[bytes]:
     descriptor = files.open(path)
     try:

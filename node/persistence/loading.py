@@ -73,7 +73,7 @@ class Loading(Component):
         self._log = server.log
         self._clock = server.clock
         # At startup, the sources are tried in order until one of them returns True.
-        self.sources: list[Source] = [self._load_snapshot]
+        self.sources: list[Source] = [self.load_snapshot]
         # Called with the auxiliary fields of the snapshot loaded at start, before any key is
         # inserted.
         self.on_header: list[Callable[[dict[bytes, bytes]], None]] = []
@@ -185,7 +185,7 @@ class Loading(Component):
         await trio.lowlevel.checkpoint()
         self._yield_ns = self._clock.monotonic_ns() + YIELD_INTERVAL_NS
 
-    async def _load_snapshot(self) -> bool:
+    async def load_snapshot(self) -> bool:
         """Load ``dbfilename``; return False if the file does not exist. Raises LoadFailed."""
         path = self._config.text("dbfilename")
         log = self._log

@@ -88,6 +88,8 @@ class Snapshots(Component):
         self.saves = 0  # saves started, for INFO
         # BGSAVE SCHEDULE: a save starts as soon as no child is running.
         self.scheduled = False
+        # Callbacks that return further auxiliary fields of every snapshot.
+        self.aux_sources: list[Callable[[], dict[bytes, bytes]]] = []
         # Callbacks that return the auxiliary fields with the replication ID and offset.
         self.replication_aux_sources: list[Callable[[], dict[bytes, bytes]]] = []
         # Callbacks that return whether another file has all data, and is loaded at startup.
@@ -353,6 +355,8 @@ class Snapshots(Component):
         aux = make_aux_fields(
             keyspace, self._clock.wall(), base=False, has_checksum=config.boolean("rdbchecksum")
         )
+        for describe in self.aux_sources:
+            aux.update(describe())
         # A snapshot omits keys whose slots are still being imported from another shard. If there
         # are such keys, the snapshot does not match the replication offset, so no offset is
         # recorded.

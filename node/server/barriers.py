@@ -18,6 +18,7 @@ BARRIER_CLIENT_MEMORY: Final = 10  # clients are evicted if they exceed maxmemor
 BARRIER_REPLICAS: Final = 20  # the batch's changes are queued for the replicas
 BARRIER_STATE_FILE: Final = 30  # nodes.conf, or a sentinel's config file, is saved
 BARRIER_SUBSCRIPTIONS: Final = 36  # a router queues its changed subscriptions for the nodes
+BARRIER_OUTDATED_LOG: Final = 38  # an append-only file that is off is marked as outdated
 BARRIER_ROUTER: Final = 40  # a router sends the batch's requests to the nodes
 BARRIER_AOF: Final = 50  # the append-only file is written, as its policy demands
 BARRIER_DURABILITY: Final = 55  # the changes get their position, and members are asked for leases

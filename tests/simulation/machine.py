@@ -18,6 +18,8 @@ from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.persistence.aof import ON, AppendOnlyFile
 from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.persistence.child import ChildExit, ForkChild
+from sentrio.node.persistence.damage import OutdatedLog
+from sentrio.node.persistence.loading import Loading
 from sentrio.node.replication.history import History
 from sentrio.node.replication.link import MasterLink
 from sentrio.node.replication.replication import Replication
@@ -355,6 +357,9 @@ class Machine(Process):
                 self.replication = part
             elif isinstance(part, AppendOnlyFile):
                 self.log_file = part
+            elif isinstance(part, Loading):
+                # Whoever turns the log off accepts the loss. Other damage is still a failure.
+                part.on_damage.append(lambda damage: isinstance(damage, OutdatedLog))
         self.link = self.replication.link
         engine.observers.commands.append(self._observe)
         return server

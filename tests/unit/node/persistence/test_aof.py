@@ -11,6 +11,7 @@ import pytest
 
 from sentrio.node.persistence.aof import OFF, ON, WAIT_REWRITE
 from sentrio.node.persistence.aof_checksums import seal_batch
+from sentrio.node.persistence.damage import OutdatedLog
 from sentrio.node.persistence.mass_insertion import MIN_GROWTH_BYTES
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
 from tests.support.clients.wire import OK, PONG, Error, Simple
@@ -631,9 +632,8 @@ def test_toggling_appendonly_at_runtime(folder: Path) -> None:
     assert made.state() == OFF
     made.batch("INCR n")
     assert made.client("GET", "n") == b"4"
-    other = again()
-    assert other.client("GET", "n") == b"3"
-    other.close()
+    with pytest.raises(OutdatedLog):
+        again()
     assert made.client("CONFIG", "SET", "appendonly", "yes") == OK
     made.settle()
     digest = made.digest()

@@ -215,7 +215,9 @@ def test_a_crash_while_the_log_is_enabled_leaves_the_previous_one(
     enable_log_and_crash(monkeypatch, made, FIRST_INCR)
     assert load("--appendonly", "no")[0] == [None, None, None]
     for _ in range(2):  # the second start would replay a file that the first has adopted
-        assert load()[0] == [b"1" if has_base else None, None, None]
+        # The previous log lacks the write that came after it.
+        options = ("--accept-damaged-files", "yes") if has_base else ()
+        assert load(*options)[0] == [b"1" if has_base else None, None, None]
 
 
 @pytest.mark.slow
