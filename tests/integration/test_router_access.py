@@ -8,6 +8,7 @@ import pytest
 
 from sentrio.cluster.router.directives import refuse_ignored
 from sentrio.node.config import ConfigFileError, make_config
+from sentrio.programs import use_redis_defaults
 from sentrio.testing import Cluster, RouterProcess, free_port, wait_until
 from tests.support.clients.wire import (
     NULL_ARRAY,
@@ -307,6 +308,7 @@ def test_a_client_cannot_send_much_before_its_login(router: int, start: bytes) -
 )
 def test_options_that_a_router_would_ignore_are_refused(words: str) -> None:
     config = make_config()
+    use_redis_defaults(config)  # as `sentrio router` does
     config.read_options(words.encode().split())
     with pytest.raises(ConfigFileError, match="on the nodes"):
         refuse_ignored(config)

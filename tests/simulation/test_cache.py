@@ -125,6 +125,6 @@ def test_config_rewrite_and_a_restart_make_no_cache() -> None:
         cluster.repair()
         await cluster.settle()
         assert await list_problems(cluster) == []
-        assert replica.log_file.is_complete()
+        assert await cluster.call(replica, "CONFIG", "GET", "appendonly") == [b"appendonly", b"yes"]
 
     run_scenario(scenario)
