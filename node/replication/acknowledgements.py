@@ -87,11 +87,13 @@ class Acknowledgements(Component):
         # The offset right after the last GETACK. No further GETACK is needed until the offset
         # changes.
         self._getack_offset = -1
+        self._wanted_sync = -1  # the offset that replicas have yet to be asked to sync, or -1
         self._min_replicas = 0  # min-replicas-to-write
         self._max_lag_ms = 0  # min-replicas-max-lag, in milliseconds
         self.guarding = False  # whether the pre-command check `guard` is installed in the engine
         self._config.on_change(("min-replicas-to-write", "min-replicas-max-lag"), self.configure)
-        aof.writer.on_progress.append(self.check)
+        aof.writer.on_sync.append(self._request_syncs)
+        aof.writer.on_progress += [self._request_syncs, self.check]
         self.configure()
 
     def groups(self) -> Sequence[Group]:
@@ -100,6 +102,7 @@ class Acknowledgements(Component):
     def configure(self) -> None:
         """Read the ``min-replicas-*`` directives, and enforce them if this server is a master."""
         config = self._config
+        self._wanted_sync = -1  # the role may have changed, and with it the history
         self._min_replicas = config.integer("min-replicas-to-write")
         self._max_lag_ms = config.integer("min-replicas-max-lag") * 1000
         wanted = bool(self._min_replicas and self._max_lag_ms and not self._role.is_replica)
@@ -288,13 +291,21 @@ class Acknowledgements(Component):
         if not condition.needs_fsync:
             self.request_acks()
             return
-        lagging = [each for each in self._feed.online if each.logged < condition.position]
-        if any(not each.capa_scrub for each in lagging):
+        self._wanted_sync = max(self._wanted_sync, condition.position)
+        if any(not each.capa_scrub for each in self._feed.online):
             self.request_acks()
-        if any(each.position < condition.position for each in lagging):
-            self._feed.flush()
-        for replica in lagging:
-            if replica.capa_scrub and replica.state == ONLINE:
+        self._aof.writer.catch_up()
+        self._feed.end_batch()
+        self._request_syncs()
+
+    def _request_syncs(self) -> None:
+        """Ask Sentrio's replicas to sync ``_wanted_sync``, once the stream has taken it to them."""
+        wanted, online = self._wanted_sync, self._feed.online
+        if wanted < 0 or any(each.position < wanted for each in online):
+            return
+        self._wanted_sync = -1
+        for replica in online:
+            if replica.capa_scrub and replica.state == ONLINE and replica.logged < wanted:
                 replica.push(FSYNC_FRAME)
 
     def is_caught_up(self, replica: Replica) -> bool:

@@ -2,8 +2,12 @@
 
 Each logged request is appended to the backlog at once. Before a batch's replies are sent, the event
 loop calls :meth:`Feed.flush`, which joins what the batch has added, and queues the same bytes
-object for all replicas that are ONLINE. With ``appendfsync always``, changes leave when the sync
-that covers them begins. The replicas then sync the same group of changes at the same time.
+object for all replicas that are ONLINE.
+
+With ``appendfsync always``, changes leave in the groups in which they are synced. Under synchronous
+replication, a group leaves when its sync begins, so that all members sync it at the same time.
+Otherwise it leaves when that sync has ended. An asynchronous replica is thus not ahead of a master
+that has restarted, which would look like a loss of writes (:mod:`.restart`).
 
 A replica that lags after a resync is sent the backlog in chunks, and gets the next chunk whenever
 its output buffer is empty. So the data that several lagging replicas need are in memory only once.
@@ -65,13 +69,15 @@ class Feed:
         # which these data begin.
         self._pending: list[bytes] = []
         self._pending_start = 0
+        self._syncing = 0  # how many items of `_pending` wait for the running sync to end
         self._trim_threshold = 0  # the length at which the backlog is trimmed next
         # The start and end offsets of the last run of requests that change no data (PING, GETACK).
         # If `_control_end` equals the replication offset, the stream ends with this run.
         self._control_start = 0
         self._control_end = -1
         engine.command_log.backlogs.append(self.measure)
-        aof.writer.on_sync.append(self.flush)
+        aof.writer.on_sync.append(self._begin_group)
+        aof.writer.on_progress.append(self._end_group)
 
     def follow_log(self) -> None:
         """Feed the stream from the command log if this is a master with a backlog, or else stop."""
@@ -121,19 +127,45 @@ class Feed:
         return self._control_start if offset == self._control_end else offset
 
     def end_batch(self) -> None:
-        """Flush, unless the changes wait for the next sync. This is a barrier of the event loop."""
-        if self._pending and not self._aof.writer.is_grouping:
+        """Flush, unless the changes wait for a sync. This is a barrier of the event loop."""
+        writer = self._aof.writer
+        if not self._pending:
+            return
+        if self._follows_disk:
+            is_held = writer.durable != writer.logged
+        else:
+            is_held = writer.is_grouping
+        if not is_held:
             self.flush()
+
+    @property
+    def _follows_disk(self) -> bool:
+        aof = self._aof
+        return aof.writer.syncs_each_write and not aof.writer.is_synchronous and aof.is_complete()
+
+    def _begin_group(self) -> None:
+        if self._follows_disk:
+            self._syncing = len(self._pending)
+        else:
+            self.flush()
+
+    def _end_group(self) -> None:
+        if self._syncing:
+            self._queue(self._syncing)
+        self.end_batch()
 
     def flush(self) -> None:
         """Queue new data for the ONLINE replicas."""
-        pending = self._pending
-        if not pending:
-            return
+        if self._pending:
+            self._queue(len(self._pending))
+
+    def _queue(self, count: int) -> None:
+        pending = self._pending[:count]
+        del self._pending[:count]
+        self._syncing = 0
         data = pending[0] if len(pending) == 1 else b"".join(pending)
-        self._pending = []
         start = self._pending_start
-        end = start + len(data)
+        end = self._pending_start = start + len(data)
         for replica in self.online:
             if replica.position == start:
                 self.output_bytes += len(data)
@@ -142,7 +174,7 @@ class Feed:
                 # The replica came online after the first part of the data was appended, and has
                 # already been sent that part from the backlog.
                 self.send(replica, data[replica.position - start :])
-            replica.position = end
+            replica.position = max(replica.position, end)
             if replica.session.out_size > self.max_lag and self._aof.holds(end):
                 self.online = [each for each in self.online if each is not replica]
                 self._await_drain(replica)
@@ -230,5 +262,6 @@ class Feed:
             self.online.remove(replica)
         if not self.online:
             self._pending = []
+            self._syncing = 0
         if replica.is_archiver:
             self.trim()
