@@ -406,6 +406,8 @@ class AofWriter:
     def _retire(self) -> None:
         """Close the open file."""
         self._await_thread()
+        if self.sync_error and self.is_open:
+            self._retry_last_sync()
         self._trim_unsynced(0)
         descriptor = self.descriptor
         self.descriptor = -1
@@ -420,6 +422,14 @@ class AofWriter:
             self._wakeup.set()
         else:
             self._files.close(descriptor)
+
+    def _retry_last_sync(self) -> None:
+        """Try once more to sync the file that is being closed. Loading needs all of it."""
+        self._rewrite_unsynced()
+        try:
+            self._files.fdatasync(self.descriptor)
+        except OSError as error:
+            self._fail_sync(error)
 
     def remove(self, path: str) -> None:
         """Remove a file. Raises OSError.
