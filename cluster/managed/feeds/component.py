@@ -234,7 +234,7 @@ class MessageFeeds(RoutedSubscribers):
     def announce_recovery(self) -> None:
         """Tell the routers that a publisher goes on without the receipts of some requests."""
         self.report_status()
-        self._send(list(self._feeds.values()), ABORT, [RECOVERY])
+        self._send(list(self._feeds.values()), RECOVERY, [])
 
     def add_dependencies(self, positions: Positions) -> None:
         """Have routers deliver this node's next messages only after these positions."""

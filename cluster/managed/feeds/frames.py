@@ -19,8 +19,8 @@ MESSAGE: Final = b"message"
 SHARD_MESSAGE: Final = b"smessage"
 COMMIT: Final = b"commit"  # a transaction's ID
 ABORT: Final = b"abort"  # a transaction's ID
-# In place of ABORT's ID, where older routers ignore it: the node has returned recorded replies. If
-# its predecessor executed those requests, their receipts are lost.
+# No arguments. The node has returned recorded replies. If its predecessor executed those requests,
+# their receipts are lost.
 RECOVERY: Final = b"recovery"
 # 1 if the node has or imports slots, or else 0; the number of nodes; and the IDs of all masters.
 STATUS: Final = b"status"

@@ -17,7 +17,6 @@ from collections import deque
 from typing import Final, Protocol
 
 from sentrio.cluster.managed.feeds.frames import (
-    ABORT,
     DENIED,
     MAX_BACKLOG_BYTES,
     RECOVERY,
@@ -171,7 +170,7 @@ class NodeFeed:
         elif frame[0] == DENIED:
             self._listener.note_denial(int(frame[3]), frame[4], frame[5])
         else:
-            if frame[0] == ABORT and frame[3] == RECOVERY and self._masters is not None:
+            if frame[0] == RECOVERY and self._masters is not None:
                 self._listener.note_recovery(self._masters)
             self._order.add(self._id, frame, self._engine.ended_ns)
             if self._order.size > MAX_BACKLOG_BYTES:

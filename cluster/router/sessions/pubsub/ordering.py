@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from sentrio.cluster.managed.feeds.frames import ABORT, COMMIT, parse_positions
+from sentrio.cluster.managed.feeds.frames import ABORT, COMMIT, RECOVERY, parse_positions
 
 FRAME_OVERHEAD_BYTES: Final = 256
 
@@ -110,6 +110,8 @@ class MessageOrder:
             self._prepared.setdefault(frame[5], (arrived_ns, []))[1].append(frame)
             return
         self.size -= _measure(frame)
+        if frame[0] == RECOVERY:
+            return  # it only takes a position
         if frame[0] not in (COMMIT, ABORT):
             self._deliver(frame[0], frame[3], frame[4])
         elif frame[3] in self._prepared:
