@@ -54,6 +54,7 @@ MAX_POSTPONE_NS: Final = 2 * SECOND_NS
 """For how long writes may be postponed while a sync is in progress."""
 MAX_GROUPING_MS: Final = 100
 """A sync that has run for this long is not expected to end soon."""
+SMOOTHING: Final = 8  # `quickest_sync_ns` rises over about this many syncs
 ERROR_LOG_INTERVAL_NS: Final = 30 * SECOND_NS
 """Shortest time between two log messages about failed writes."""
 RESERVE_BYTES: Final = 1 << 20
@@ -100,6 +101,7 @@ class AofWriter:
         "offset",
         "synced",
         "delayed",
+        "quickest_sync_ns",
         "changed_ns",
         "write_error",
         "sync_error",
@@ -180,6 +182,8 @@ class AofWriter:
         # How often a postponed write went ahead although a sync was still running
         # (`aof_delayed_fsync` in INFO).
         self.delayed = 0
+        # What a sync takes at best, lately. Longer durations may only show that the server is busy.
+        self.quickest_sync_ns = 0
         # The monotonic time of the first flush with changes since :class:`LossBound` last reset
         # this field to 0.
         self.changed_ns = 0
@@ -707,7 +711,9 @@ class AofWriter:
     def _take_result(self, error: OSError | None) -> None:
         self._is_syncing = False
         now = self._clock.monotonic_ns()
-        self._times.note_fsync(now - self._sync_began_ns, now)
+        taken, quickest = now - self._sync_began_ns, self.quickest_sync_ns
+        self.quickest_sync_ns = min(taken, quickest + (taken - quickest) // SMOOTHING)
+        self._times.note_fsync(taken, now)
         if error is None:
             self._succeed_sync(self._syncing_to)
         else:

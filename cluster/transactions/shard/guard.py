@@ -361,6 +361,8 @@ class LockGuard:
         holder = self._find_obstacle(reason, self._find_arrival(session))
         if holder is None:
             return waited_ns <= LONG_WAIT_NS
+        if self._replies.has_slow_commits and holder.slots:
+            return False
         limit_ms = MAX_USUAL_WAIT_MS + REFUSAL_ROUND_TRIPS * self._replies.usual_wait_ms
         if holder.needs_sync and self._participant.usual_sync_ms > limit_ms:
             return False

@@ -74,6 +74,7 @@ NOT_CONFIRMED: Final = "its in-sync replicas have not confirmed the request."
 ACK_FRAME: Final = encode_frame(ACK, b"")
 FSYNC_FRAME: Final = encode_frame(FSYNC, b"")
 ACCESS_ANY: Final = ACCESS_COMMITTED | ACCESS_READ | ACCESS_WRITE | ACCESS_MESSAGE
+MAX_FAST_SYNC_NS: Final = 2_500_000
 SMOOTHING: Final = 16  # `usual_wait_ms` is an average over about this many waits
 MAX_SAMPLE_NS: Final = 8_000_000  # a longer wait counts as this long, because it is not usual
 
@@ -305,6 +306,11 @@ class ReplyQueue(Confirmer):
         return self.needs_disk and self._writer.syncs_each_write
 
     @property
+    def has_slow_commits(self) -> bool:
+        """Whether each commit waits for a disk that takes longer than a few round trips."""
+        return self._writer.quickest_sync_ns > MAX_FAST_SYNC_NS and self.needs_disk
+
+    @property
     def can_sync(self) -> bool:
         """False while the append-only file fails, so that waiting for durability is futile."""
         return not (self._aof.is_syncing and self._writer.error)
@@ -492,7 +498,7 @@ class ReplyQueue(Confirmer):
         replies.send()
         now_ns = self._engine.read_clock_ns()
         waited_ns = now_ns - replies.since_ns
-        if not replies.access & ACCESS_DURABLE:
+        if not replies.access & ACCESS_DURABLE and not self.has_slow_commits:
             sample_ms = min(waited_ns, MAX_SAMPLE_NS) / 1e6
             self.usual_wait_ms += (sample_ms - self.usual_wait_ms) / SMOOTHING
         if replies.awaits_disk:
