@@ -144,7 +144,7 @@ class AofWriter:
         "_durable_offset",
         "_generation",
         "is_reliable",
-        "_thread",
+        "_sync_thread",
         "_is_requested",
         "_unsynced",
         "unsynced_size",
@@ -223,7 +223,7 @@ class AofWriter:
         self._syncing_to = LogPosition(0, 0, 0)
         self._sync_began_ns = 0  # when that sync began
         self._is_requested = False  # someone waits for changes that no sync so far covers
-        self._thread: SyncThread | None = None  # set while `run_worker` runs
+        self._sync_thread: SyncThread | None = None  # set while `run_worker` runs
         self._retired: list[int] = []  # file descriptors for the worker task to close
         self._wakeup = trio.Event()  # set when `_retired` has grown
         # Whether the task `run_worker` is running. Without it, files are closed synchronously.
@@ -665,7 +665,7 @@ class AofWriter:
             return
         self._is_requested = False
         self._last_sync_ns = now
-        thread = self._thread
+        thread = self._sync_thread
         if thread is None:
             self.sync_now()
             return
@@ -720,8 +720,8 @@ class AofWriter:
             self._fail_sync(error)
 
     def _await_thread(self) -> None:
-        if self._is_syncing and self._thread is not None:
-            self._take_result(self._thread.wait())
+        if self._is_syncing and self._sync_thread is not None:
+            self._take_result(self._sync_thread.wait())
 
     def sync_now(self) -> None:
         """Sync the open file on this thread, which blocks the server. May set ``sync_error``."""
@@ -800,8 +800,8 @@ class AofWriter:
         try:
             async with trio.open_nursery() as nursery:
                 try:
-                    self._thread = self._files.open_sync_thread(self._end_sync)
-                    nursery.start_soon(self._thread.run, watcher)
+                    self._sync_thread = self._files.open_sync_thread(self._end_sync)
+                    nursery.start_soon(self._sync_thread.run, watcher)
                 except (OSError, RuntimeError) as error:
                     self._log.warning(
                         f"Can't start a thread for fsync: {error}. All clients will wait for the "
@@ -809,10 +809,10 @@ class AofWriter:
                     )
                 await self._close_retired()
         finally:
-            thread = self._thread
+            thread = self._sync_thread
             self._worker_running = False
             self._await_thread()
-            self._thread = None
+            self._sync_thread = None
             if thread is not None:
                 thread.close()
 

@@ -16,7 +16,8 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.promises import SUPPRESSED, ReplyBatch, hold_replies
 from sentrio.node.engine.reply_marks import ACCESS_COMMITTED, ACCESS_MESSAGE
 from sentrio.node.engine.session import Session
-from sentrio.node.persistence.aof_writer import AofWriter
+from sentrio.node.persistence.aof import ON, AppendOnlyFile
+from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.server.confirmer import Confirmer
 
 UNKNOWN: Final = 1 << 62  # the position of changes that are not logged yet
@@ -42,16 +43,41 @@ class DurableReplies(Confirmer):
     Replies wait only while ``is_active`` is set, and the engine must then mark them.
     """
 
-    __slots__ = ("is_active", "_engine", "_writer", "_waiters", "_is_incomplete", "_callback_bytes")
+    __slots__ = (
+        "is_active",
+        "on_policy",
+        "_aof",
+        "_was_demanded",
+        "_engine",
+        "_writer",
+        "_waiters",
+        "_is_incomplete",
+        "_callback_bytes",
+    )
 
-    def __init__(self, engine: Engine, writer: AofWriter) -> None:
+    def __init__(self, engine: Engine, aof: AppendOnlyFile) -> None:
         self.is_active = False
+        self.on_policy: list[Callable[[], None]] = []  # called when `is_demanded` has changed
+        self._aof = aof
+        self._was_demanded = False
         self._engine = engine
-        self._writer = writer
+        self._writer = aof.writer
         self._waiters: deque[_Waiter] = deque()  # the oldest first
         self._is_incomplete = False  # the position of a waiter is UNKNOWN
         self._callback_bytes = 0
-        writer.on_progress.append(self._release)
+        aof.writer.on_progress.append(self._note_progress)
+
+    @property
+    def is_demanded(self) -> bool:
+        """Whether the log is on, and its policy is always."""
+        return self._aof.state == ON and self._writer.policy == ALWAYS
+
+    def _note_progress(self) -> None:
+        if self.is_demanded != self._was_demanded:
+            self._was_demanded = self.is_demanded
+            for notify in self.on_policy:
+                notify()
+        self._release()
 
     def confirm(self, session: Session) -> None:
         access = session.marks.combined

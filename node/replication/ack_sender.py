@@ -100,6 +100,8 @@ class AckSender:
         aof = self._aof
         lease = self._membership.lease
         is_always = aof.writer.syncs_each_write
+        if is_complete:
+            aof.writer.flush()
         logged = aof.durable_offset if is_complete or is_always else -1
         if logged >= 0:
             if is_always and lease != NO_LEASE:

@@ -57,7 +57,7 @@ def test_a_wait_for_a_replica_names_it(is_disk: bool) -> None:
         await client.call(*MSET)
         waits = await read(scene, scene.master, "recent_replica_wait_usec")
         assert waits["source"].startswith(f"{scene.replica.host}:")
-        assert int(waits["slow_mean"]) >= 150_000
+        assert int(waits["p99.9"]) >= 150_000
         assert "slow_mean" not in await read(scene, scene.master, "recent_disk_wait_usec")
         assert waits["source"] in (await client.call("LATENCY", "DOCTOR")).decode()
 

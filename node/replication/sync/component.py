@@ -131,7 +131,7 @@ class SyncReplication(Component):
         self.is_enabled = server.config.boolean("sync-replication")
         # The shard's in-sync set, once this node has taken over as the master.
         self.in_sync: InSyncSet | None = None
-        self.local_replies = DurableReplies(self.engine, aof.writer)  # while this is not enabled
+        self.local_replies = DurableReplies(self.engine, aof)  # while this is not enabled
         self.replies = ReplyQueue(server.loop, role, feed, aof, self.local_replies)
         self.availability = Availability(self.engine, role)
         self.handover = Handover(self.engine, feed, aof.writer)
@@ -198,7 +198,7 @@ class SyncReplication(Component):
         self._config.on_change(DIRECTIVES, self._configure)
         pause.on_change.append(self.poke)
         role.on_change.append(self._update_marking)
-        aof.writer.on_progress.append(self._update_marking)
+        self.local_replies.on_policy.append(self._update_marking)
         self.engine.guards.on_add.append(self._note_guard)
         if self.is_enabled:
             self.availability.update(SyncState.LOADING, "", False)
@@ -625,8 +625,7 @@ class SyncReplication(Component):
     def _update_marking(self) -> None:
         """Let a master without synchronous replication hold its replies, if its policy says so."""
         local = self.local_replies
-        is_always = self._aof.state == ON and self._aof.writer.policy == ALWAYS
-        is_wanted = is_always and not self.is_enabled and not self._role.is_replica
+        is_wanted = local.is_demanded and not self.is_enabled and not self._role.is_replica
         if is_wanted != local.is_active:
             local.is_active = is_wanted
             self.engine.propagation.call_after_unit(self._end_marking)

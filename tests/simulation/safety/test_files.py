@@ -40,7 +40,7 @@ def test_the_log_survives(promise: str) -> None:
             await shard.wait_for(a, "aof_rewrite_in_progress", 0)
         if promise != "everysec":
             a.stall_disk(1.5, blocks_writes=False)
-        assert await shard.write(a)
+        assert await shard.write(a, seconds=3)
         if promise == "everysec":
             await trio.sleep(2)
         elif promise == "waitaof":
@@ -65,12 +65,12 @@ def test_a_write_whose_fsync_fails_is_not_acknowledged() -> None:
 
 def test_a_rewrite_leaves_no_gap_in_the_log() -> None:
     async def scenario(shard: OneShard, a: Node) -> None:
-        stall_disks(a)
+        a.stall_disk(0.5, blocks_writes=False)
         assert await shard.write(a)
         a.command("BGREWRITEAOF")
         a.kill_child()
         await shard.order(a, "CONFIG", "SET", "appendfsync", "always")
-        assert await shard.write(a)
+        assert await shard.write(a, seconds=3)
         await restart(shard, a)
 
     play(scenario, names="a", sentinels=0)

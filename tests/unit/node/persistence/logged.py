@@ -71,7 +71,7 @@ class LoggedNode:
         self.child = next(part for part in parts if isinstance(part, ForkChild))
         self.aof = next(part for part in parts if isinstance(part, AppendOnlyFile))
         self.writer = self.aof.writer
-        self.thread = self.writer._thread = IdleThread(self.files)
+        self.thread = self.writer._sync_thread = IdleThread(self.files)
         self.client = self.node.connect()
         if load:
             self.load()
