@@ -214,7 +214,9 @@ class Histories:
         parent: Lineage | None = None
         start = history.offset
         if history.second.id != NO_ID:
-            parent = self.known.get(history.second.id)
+            # A master may log a new ID and lose its power before anyone has seen that ID.
+            ends = [each.id for each in history.ancestors if each.offset == history.second.offset]
+            parent = next((self.known[each] for each in ends if each in self.known), None)
             said = self._said.get(machine.name)
             if parent is not None:
                 self._check_branch(machine, parent, said)

@@ -13,6 +13,7 @@ import trio.testing
 
 from sentrio.node.composition import compose
 from sentrio.node.config import make_config
+from sentrio.node.config.durability import REDIS_DEFAULTS
 from sentrio.node.rdb.format import CHECKSUM_FIELD
 from sentrio.node.rdb.writer import RdbWriter
 from sentrio.node.replication.link import MasterLink
@@ -103,6 +104,7 @@ class Replica:
 
     def __init__(self, network: Network, *directives: str) -> None:
         config = make_config()
+        config.change_defaults(REDIS_DEFAULTS)  # no log, unless a test asks for one
         words = ("--replicaof", "master", "1", "--save", "", *directives)
         config.read_options([word.encode() for word in words])
         self.clock = FakeClock()
