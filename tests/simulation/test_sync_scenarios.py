@@ -26,7 +26,7 @@ def test_the_router_does_not_call_an_unconfirmed_transaction_discarded() -> None
             await cluster.ask(cluster.router, ("MULTI",), ("INCR", TAGS[0]), ("EXEC",))
         replica.freeze(False)
 
-    play(SyncCluster, "none", scenario)
+    play(SyncCluster, "snapshots", scenario)
 
 
 async def await_state(deployment: SyncDeployment, node: Process, state: str) -> None:
