@@ -950,7 +950,7 @@ class AppendOnlyFile(Component):
 
     def keep_alive(self, now_ns: int) -> None:
         if self.state != OFF:
-            self.writer.catch_up()
+            self.writer.tick()
 
     def idle_time(self) -> float:
         return self.writer.measure_idle_ns() / SECOND_NS

@@ -146,6 +146,7 @@ class AofWriter:
         "is_reliable",
         "_sync_thread",
         "_is_requested",
+        "_logged_at_tick",
         "_unsynced",
         "unsynced_size",
     )
@@ -223,6 +224,7 @@ class AofWriter:
         self._syncing_to = LogPosition(0, 0, 0)
         self._sync_began_ns = 0  # when that sync began
         self._is_requested = False  # someone waits for changes that no sync so far covers
+        self._logged_at_tick = 0  # `logged` at the previous call of `tick`
         self._sync_thread: SyncThread | None = None  # set while `run_worker` runs
         self._retired: list[int] = []  # file descriptors for the worker task to close
         self._wakeup = trio.Event()  # set when `_retired` has grown
@@ -658,6 +660,17 @@ class AofWriter:
         if self.syncs_each_write:
             self.request_sync()
         self.flush()
+
+    def tick(self) -> None:
+        """Flush, and catch up with the changes that no sync has taken since the previous tick.
+
+        A sync for newer ones could make the next write of a busy client wait for two.
+        """
+        if self.durable < self._logged_at_tick and not self._is_syncing:
+            self.catch_up()
+        else:
+            self.flush()
+        self._logged_at_tick = self.logged
 
     def _sync(self, now: int) -> None:
         """Begin a sync of the open file, if one is due and none is running."""

@@ -150,7 +150,9 @@ class AckSender:
         aof = self._aof
         writer = aof.writer
         if writer.syncs_each_write:
-            writer.request_sync()
+            # The rest of a request is on its way, and would have to wait for a second sync.
+            if is_requested or self._reader is None or not self._reader.unfinished:
+                writer.request_sync()
             if not is_requested and aof.is_complete() and writer.durable != writer.logged:
                 return
         self.send_now(sock, is_requested)

@@ -670,18 +670,8 @@ class SyncMachine(SyncMachineState):
         needed = voters if record is None else voters // 2 + 1
         members = () if record is None else record.members
         others = [member for member in members if member.node != self.state.node]
-        if others and not self.is_member:
-            missing = [member for member in self.list_awaited() if member in others]
-            awaited = ",".join(member.name for member in missing or others)
-            is_listed = len(others) < len(members)
-            fault = (
-                "has restarted or replaced its data since it joined" if is_listed else "is not in"
-            )
-            return (
-                f"this node {fault} the in-sync set of {self.shard}, and may lack acknowledged "
-                f"writes. Start or promote {awaited}. If that is impossible, use FAILOVER "
-                "ACCEPT-LOSS."
-            )
+        if record is not None and others and not self.is_member:
+            return self._explain_exclusion(record, others)
         if self.count_voters(now) < needed:
             return (
                 f"{self.count_voters(now)} of the {voters} sentinels that store the in-sync set of "
@@ -691,6 +681,22 @@ class SyncMachine(SyncMachineState):
         if not self.has_members:
             return f"the sentinels do not monitor this node as the master {self.shard} yet."
         return f"the sentinels have not recorded it as the master of {self.shard} yet."
+
+    def _explain_exclusion(self, record: Record, others: list[InSyncMember]) -> str:
+        missing = [member for member in self.list_awaited() if member in others]
+        awaited = ",".join(member.name for member in missing or others)
+        remedy = f"Start or promote {awaited}. If that is impossible, use FAILOVER ACCEPT-LOSS."
+        if self._has_survived(record):
+            restarted = {report.node for report in self._list_reports() if not report.is_member}
+            if all(member.node in restarted for member in others):
+                return f"the members of {self.shard} have restarted, and are choosing their master."
+            return f"this node has restarted, and waits for the others of {self.shard}. {remedy}"
+        is_listed = len(others) < len(record.members)
+        fault = "has restarted or replaced its data since it joined" if is_listed else "is not in"
+        return (
+            f"this node {fault} the in-sync set of {self.shard}, and may lack acknowledged writes. "
+            + remedy
+        )
 
     def _update_commit(self, in_sync: InSyncSet) -> None:
         is_open = self._has_taken_over and self._now >= in_sync.open_at
