@@ -41,6 +41,24 @@ def test_waitaof_confirms_no_write_that_a_failed_fsync_has_dropped() -> None:
     play(scenario, names="a", sentinels=0)
 
 
+@pytest.mark.parametrize("names", ["a", "ab"], ids=["sole member", "pair"])
+def test_a_member_writes_anew_what_a_failed_fsync_has_dropped(names: str) -> None:
+    async def scenario(shard: OneShard, a: Node, *_others: Node) -> None:
+        (log,) = (file for name, file in a.disk.names.items() if name.endswith("incr.aof"))
+        a.fail_syncs(0.01)
+        assert not await shard.write(a, seconds=0.1)
+        log.content = bytearray(log.flushed.ljust(len(log.content), b"\0"))
+        with trio.fail_after(5):
+            await shard.wait_for(a, "aof_last_write_status", "ok")
+            assert [node for node in shard.nodes if await shard.write(node, seconds=2)]
+        cut_power(*shard.nodes)
+        for node in shard.nodes:
+            node.start()
+        await shard.verify(*shard.nodes)
+
+    play(scenario, "appendfsync always", names=names)
+
+
 def test_a_snapshot_whose_fsync_fails_is_not_sent_to_a_replica() -> None:
     async def scenario(shard: OneShard, a: Node) -> None:
         a.fail_syncs(STALL_SECONDS)

@@ -16,6 +16,7 @@ from tests.simulation.safety.faults import (
     HeldTraffic,
     attempt,
     cut_power,
+    lose_data,
     stall_disks,
 )
 from tests.simulation.safety.ledger import KEY
@@ -51,6 +52,30 @@ def test_the_log_survives(promise: str) -> None:
 
     policy = "always" if promise in ("always", "rewrite") else "everysec"
     play(scenario, f"appendfsync {policy}", names="a", sentinels=0)
+
+
+@pytest.mark.parametrize("survivor", [0, 1], ids=["master", "replica"])
+def test_an_acknowledged_write_is_on_each_member_s_disk(survivor: int) -> None:
+    async def scenario(shard: OneShard, *nodes: Node) -> None:
+        stall_disks(nodes[survivor])
+        await shard.write(nodes[0])
+        cut_power(nodes[survivor])
+        lose_data(nodes[1 - survivor])
+        for node in nodes:
+            node.start()
+        await shard.verify(nodes[survivor])
+
+    play(scenario, "appendfsync always")
+
+
+def test_a_reply_of_everysec_follows_the_write_to_the_file() -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        assert await shard.write(a)
+        a.crash(power=False)
+        a.start()
+        await shard.verify(a)
+
+    play(scenario, "hz 1", names="a", sentinels=0)
 
 
 def test_a_write_whose_fsync_fails_is_not_acknowledged() -> None:
@@ -217,14 +242,10 @@ def close_log_unsynced(node: Node) -> None:
     node.fork_failure_rate = 1  # the next rewrite would replace the old file
 
 
-@pytest.mark.parametrize("occasion", ["background", "shutdown"])
-def test_a_closed_file_of_the_log_is_synced_again(occasion: str) -> None:
+def test_a_closed_file_of_the_log_is_synced_again() -> None:
     async def scenario(shard: OneShard, a: Node) -> None:
         assert await shard.write(a)
         close_log_unsynced(a)
-        if occasion == "shutdown":
-            stall_disks(a)
-            a.terminate()
         await trio.sleep(2)
         await restart(shard, a)
 

@@ -1,0 +1,229 @@
+"""With `appendfsync always`, nothing that a client is told reveals a change that no disk has.
+
+Each test stalls the disks, lets one client make a change, and asks another what it sees. Then it
+cuts the power of all nodes, and asks again. The first answer must be the same, or none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import closing
+from typing import Final
+
+import pytest
+import trio
+
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply
+from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.client.login import Credentials
+from sentrio.node.engine import uncommitted_keys
+from tests.simulation import routed
+from tests.simulation.everything import Node
+from tests.simulation.routed import Scene
+from tests.simulation.safety import one_shard
+from tests.simulation.safety.faults import LATENCY_SECONDS, attempt, cut_power, stall_disks
+from tests.simulation.safety.one_shard import OneShard
+from tests.workload.platform import Process
+
+ALWAYS: Final = "appendfsync always"
+SHARDS: Final = {"standalone": ("a", 0), "sole member": ("a", 3), "pair": ("ab", 3)}
+SETUP: Final = "SET k old; SET j old; RPUSH list k; XADD log 1 f v; XGROUP CREATE log g 0"
+CHANGES_AND_READS: Final = {
+    "set": ("SET k new", "GET k"),
+    "second key": ("SET k new", "MGET j k"),
+    "delete": ("DEL k", "EXISTS k"),
+    "expire": ("PEXPIRE k 1", "GET k"),
+    "rename": ("RENAME k other", "GET other"),
+    "flush": ("FLUSHALL", "GET k"),
+    "swap": ("SWAPDB 0 1", "GET k"),
+    "consumer group": ("XREADGROUP GROUP g ada STREAMS log >", "XPENDING log g"),
+    "transaction": ("SET k new", "MULTI; GET j; GET k; EXEC"),
+    "script": ("SET k new", "EVAL_RO return(redis.call('GET','k')) 1 j"),
+    "pattern": ("SET k new", "SORT_RO list BY nosort GET *"),
+    "listing": ("SET other 1", "KEYS other"),
+    "refused write": ("SET other 1", "SET other 2 NX GET"),
+    "error": ("RPUSH other 1", "MULTI; STRLEN other; EXEC"),
+}
+# The keys b and {b}... are on the first shard, and a is on the second.
+ROUTED_READS: Final = {
+    "one shard": "GET b",
+    "optimistic": "MGET a b",
+    "locks": "EVAL_RO return(redis.call('MGET',KEYS[1],KEYS[2])) 2 a b",
+    "whole shard": "MULTI; GET a; KEYS b; EXEC",
+}
+
+
+def parse(text: str) -> list[list[str]]:
+    return [request.split() for request in text.split(";")]
+
+
+async def ask(server: Process, text: str, seconds: float = 0.2) -> str:
+    """Return the replies as text, which is empty if they take too long."""
+    replies = await attempt(server, *parse(text), seconds=seconds)
+    return repr(replies) if replies else ""
+
+
+def connect(shard: OneShard, node: Node) -> closing[AsyncConnection]:
+    address = Address(node.host, shard.simulation.port)
+    return closing(AsyncConnection(shard.simulation.connector, address, Credentials(), 60))
+
+
+async def restart_shard(shard: OneShard) -> Node:
+    """Cut the power of all nodes, and return the master once it serves again."""
+    cut_power(*shard.nodes)
+    for node in shard.nodes:
+        node.start()
+    await shard.verify(shard.nodes[0])
+    return shard.nodes[0]
+
+
+async def restart_cluster(scene: Scene) -> None:
+    cut_power(*scene.cluster.nodes)
+    scene.router.crash(power=False)
+    scene.cluster.repair()
+    await scene.cluster.settle()
+    scene.router.start()
+    await scene.cluster.order(scene.router, "MGET", "a", "b")
+
+
+async def receive_soon(client: AsyncConnection) -> Reply:
+    """Return the next reply or message, or None if there is none for a while."""
+    with trio.move_on_after(0.2):
+        return await client.read()
+    return None
+
+
+def play_on_shard(scenario, shard: str, *lines: str) -> None:
+    names, sentinels = SHARDS[shard]
+    one_shard.play(scenario, ALWAYS, *lines, names=names, sentinels=sentinels)
+
+
+def check_read(shard_name: str, change: str, read: str) -> None:
+    async def scenario(shard: OneShard, a: Node, *_others: Node) -> None:
+        assert await ask(a, SETUP)
+        stall_disks(*shard.nodes)
+        assert not await ask(a, change, 0.05)
+        seen = await ask(a, read)
+        kept = await ask(await restart_shard(shard), read)
+        assert kept
+        assert seen in ("", kept), "a client has seen a change that is lost"
+
+    play_on_shard(scenario, shard_name)
+
+
+@pytest.mark.parametrize("case", CHANGES_AND_READS)
+def test_a_read_at_a_standalone_node(case: str) -> None:
+    check_read("standalone", *CHANGES_AND_READS[case])
+
+
+@pytest.mark.parametrize("shard", ["sole member", "pair"])
+@pytest.mark.parametrize("case", ["set", "flush", "transaction"])
+def test_a_read_at_a_member(shard: str, case: str) -> None:
+    check_read(shard, *CHANGES_AND_READS[case])
+
+
+def test_a_read_after_more_changes_than_are_noted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(uncommitted_keys, "MAX_BYTES", 200)
+    check_read("standalone", "MSET x 1 y 1 z 1 k new", "GET k")
+
+
+@pytest.mark.parametrize("shard", ["standalone", "pair"])
+def test_a_key_that_changes_again_during_its_sync(shard: str) -> None:
+    async def scenario(shard: OneShard, a: Node, *_others: Node) -> None:
+        for node in shard.nodes:
+            node.disk.sync_seconds = (0.3, 0.3)
+        await ask(a, "SET k first", 0.15)
+        await ask(a, "SET k second", 0.2)
+        seen = await ask(a, "GET k", 0.05)
+        assert await ask(await restart_shard(shard), "GET k") == "[b'first']"
+        assert not seen, "a client has seen a change that is lost"
+
+    play_on_shard(scenario, shard)
+
+
+@pytest.mark.parametrize("shard", ["standalone", "pair"])
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("WATCH k; MULTI", "EXEC"),
+        ("SUBSCRIBE __keyspace@0__:k", ""),
+        ("HELLO 3; CLIENT TRACKING ON; EXISTS k", ""),
+        ("BLPOP k 0", ""),
+    ],
+    ids=["watch", "event", "invalidation", "pop"],
+)
+def test_a_client_that_waits_for_a_change(shard: str, before: str, after: str) -> None:
+    async def scenario(shard: OneShard, a: Node, *_others: Node) -> None:
+        with connect(shard, a) as client:
+            for request in parse(before):
+                await client.send(*request)
+                await receive_soon(client)
+            stall_disks(*shard.nodes)
+            await ask(a, "RPUSH k new", 0.05)
+            if after:
+                await client.send(after)
+            with trio.move_on_after(0.2):
+                pytest.fail(f"a client has been sent {await client.receive()!r}")
+        assert await ask(await restart_shard(shard), "EXISTS k") == "[0]"
+
+    play_on_shard(scenario, shard, "notify-keyspace-events KA")
+
+
+def play_routed(scenario, *lines: str) -> None:
+    async def prepare(scene: Scene, client: AsyncConnection) -> None:
+        scene.simulation.set_latency(LATENCY_SECONDS)
+        await client.call("MSET", "a", "old", "b", "old")
+        await trio.sleep(1.5)  # until the commit is on all disks, and forgotten
+        await scenario(scene, client)
+
+    routed.play(prepare, ALWAYS, *lines)
+
+
+async def compare_after_restart(scene: Scene, read: str, seen: Sequence[str]) -> None:
+    await restart_cluster(scene)
+    kept = await ask(scene.router, read, 5)
+    assert kept
+    assert set(seen) <= {"", kept}, "a client has seen a change that is lost"
+
+
+@pytest.mark.parametrize("case", ROUTED_READS)
+def test_a_read_through_the_router(case: str) -> None:
+    async def scenario(scene: Scene, _client: AsyncConnection) -> None:
+        read = ROUTED_READS[case]
+        assert await ask(scene.router, read)
+        stall_disks(*scene.cluster.first)
+        assert not await ask(scene.master, "DEL b", 0.05)
+        await compare_after_restart(scene, read, [await ask(scene.router, read)])
+
+    play_routed(scenario)
+
+
+def test_a_transaction_that_commits_on_one_shard_without_a_prepare() -> None:
+    """Its write is executed in one batch, and logged only in a later one."""
+    script = "redis.call('SET',KEYS[1],'new')return(redis.call('GET','a'))"
+
+    async def scenario(scene: Scene, _client: AsyncConnection) -> None:
+        stall_disks(*scene.cluster.first)
+        await ask(scene.router, f"EVAL {script} 1 b", 0.1)
+        await compare_after_restart(scene, "GET b", [await ask(scene.master, "GET b")])
+
+    play_routed(scenario)
+
+
+def test_a_pop_that_is_served_at_a_commit() -> None:
+    """The prepare has the push, but only the commit has the pop."""
+
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.send("BLPOP", "{b}jobs", 0)
+        await trio.sleep(0.1)
+        for node in scene.cluster.nodes:
+            node.disk.sync_seconds = (0.3, 0.3)
+        assert await ask(scene.router, "MULTI; RPUSH {b}jobs 1; SET a 1; EXEC", 0.35)
+        seen = [await ask(server, "LLEN {b}jobs", 0.01) for server in (scene.master, scene.router)]
+        popped = await receive_soon(client)
+        await compare_after_restart(scene, "LLEN {b}jobs", seen)
+        assert await ask(scene.router, "LLEN {b}jobs") == "[1]"
+        assert popped is None, "a job that was delivered is in the queue again"
+
+    play_routed(scenario)
