@@ -508,6 +508,8 @@ class Engine:
         The read is passed to the :class:`Offloader`, which runs it in a forked child and counts the
         call later, with :meth:`count_call`. If the fork fails, the read runs in this process.
         """
+        if session.marks.next == ACCESS_COMMITTED:
+            self._check_read(session, command, argv)  # starting the child uses up the mark
         offloading = self.offloading
         reply = offloading.start(session, command, argv)
         if reply is None:
@@ -515,8 +517,6 @@ class Engine:
             reply = self.call(session, command, argv)
             offloading.threshold_ns = threshold_ns
             return reply
-        if session.marks.next == ACCESS_COMMITTED:
-            self._check_read(session, command, argv)
         if reply is not CROWDED and not session.resumed:
             self.observers.announce(session, command, argv)
         if session.gate & GATE_READS and command.flags & READONLY:

@@ -19,6 +19,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.login import Credentials
 from sentrio.node.engine import uncommitted_keys
 from tests.simulation import routed
+from tests.simulation.checkouts import set_sync_time
 from tests.simulation.everything import Node
 from tests.simulation.routed import Scene
 from tests.simulation.safety import one_shard
@@ -99,7 +100,7 @@ def play_on_shard(scenario, shard: str, *lines: str) -> None:
     one_shard.play(scenario, ALWAYS, *lines, names=names, sentinels=sentinels)
 
 
-def check_read(shard_name: str, change: str, read: str) -> None:
+def check_read(shard_name: str, change: str, read: str, *lines: str) -> None:
     async def scenario(shard: OneShard, a: Node, *_others: Node) -> None:
         assert await ask(a, SETUP)
         stall_disks(*shard.nodes)
@@ -109,7 +110,7 @@ def check_read(shard_name: str, change: str, read: str) -> None:
         assert kept
         assert seen in ("", kept), "a client has seen a change that is lost"
 
-    play_on_shard(scenario, shard_name)
+    play_on_shard(scenario, shard_name, *lines)
 
 
 @pytest.mark.parametrize("case", CHANGES_AND_READS)
@@ -123,6 +124,11 @@ def test_a_read_at_a_member(shard: str, case: str) -> None:
     check_read(shard, *CHANGES_AND_READS[case])
 
 
+@pytest.mark.parametrize("shard", ["standalone", "pair"])
+def test_a_read_that_runs_in_a_child(shard: str) -> None:
+    check_read(shard, "RPUSH list new", "LRANGE list 0 -1", "slow-read-threshold 0")
+
+
 def test_a_read_after_more_changes_than_are_noted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(uncommitted_keys, "MAX_BYTES", 200)
     check_read("standalone", "MSET x 1 y 1 z 1 k new", "GET k")
@@ -131,8 +137,7 @@ def test_a_read_after_more_changes_than_are_noted(monkeypatch: pytest.MonkeyPatc
 @pytest.mark.parametrize("shard", ["standalone", "pair"])
 def test_a_key_that_changes_again_during_its_sync(shard: str) -> None:
     async def scenario(shard: OneShard, a: Node, *_others: Node) -> None:
-        for node in shard.nodes:
-            node.disk.sync_seconds = (0.3, 0.3)
+        set_sync_time(shard.nodes, 0.3)
         await ask(a, "SET k first", 0.15)
         await ask(a, "SET k second", 0.2)
         seen = await ask(a, "GET k", 0.05)
@@ -217,8 +222,7 @@ def test_a_pop_that_is_served_at_a_commit() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.send("BLPOP", "{b}jobs", 0)
         await trio.sleep(0.1)
-        for node in scene.cluster.nodes:
-            node.disk.sync_seconds = (0.3, 0.3)
+        set_sync_time(scene.cluster.nodes, 0.3)
         assert await ask(scene.router, "MULTI; RPUSH {b}jobs 1; SET a 1; EXEC", 0.35)
         seen = [await ask(server, "LLEN {b}jobs", 0.01) for server in (scene.master, scene.router)]
         popped = await receive_soon(client)
