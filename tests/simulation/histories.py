@@ -254,12 +254,12 @@ class Histories:
     def _take_beginning(self, machine: Machine, lineage: Lineage) -> None:
         """Take the beginning of a history whose master has started with another history's data.
 
-        Keys had expired in these data. The new history begins with their deletion, and the data in
-        between are unknown.
+        It has deleted expired keys, or run the writes that had been paused, and the data in between
+        are unknown.
         """
-        model = lineage.model
         self._extend(machine, lineage)
         for offset in lineage.fingerprints:
             lineage.fingerprints[offset] = UNKNOWN
-        model.fingerprint = fingerprint_of(machine.engine.keyspace)
+        model = Model.read(machine.engine.keyspace)
+        model.selected, lineage.model = lineage.model.selected, model
         lineage.fingerprints[lineage.length] = model.fingerprint
