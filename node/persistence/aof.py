@@ -184,7 +184,7 @@ class AppendOnlyFile(Component):
         )
         self.writer.on_progress.append(self._record_length)
         self.was_missing = False  # the AOF was enabled at startup, but no AOF existed on disk
-        self.engine.command_log.file_buffers.append(lambda: self.writer.buffered)
+        self.engine.command_log.file_buffers.append(self.writer.measure_memory)
         self.engine.command_log.on_file_message.append(self.writer.append_message)
         # Callbacks that run after loading, if the AOF records its replication position.
         self.on_position: list[Callable[[LoadedPosition], None]] = []
@@ -983,7 +983,7 @@ class AppendOnlyFile(Component):
 
     def _guard_writes(self) -> None:
         wanted = bool(self.writer.refusal)
-        self.engine.keyspace.inhibit_expiry(DISK_FAILING, wanted and self.writer.is_synchronous)
+        self.engine.keyspace.inhibit_expiry(DISK_FAILING, wanted and self.writer.keeps_reserve)
         if wanted and not self._guarding:
             self.engine.guards.add(STAGE_DISK, self.guard)
         elif self._guarding and not wanted:
@@ -1050,7 +1050,6 @@ class AppendOnlyFile(Component):
                 ("aof_base_size", self.base_size),
                 ("aof_pending_rewrite", int(self.state == WAIT_REWRITE)),
                 ("aof_buffer_length", writer.buffered),
-                ("aof_unsynced_length", writer.unsynced_size),
                 ("aof_pending_bio_fsync", writer.pending_syncs),
                 ("aof_delayed_fsync", writer.delayed),
             ]

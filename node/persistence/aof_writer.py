@@ -17,10 +17,10 @@ and does not report that again. So the writer keeps the unsynced bytes, and writ
 it retries. If it lacks some, nothing counts as durable until a rewrite has installed a new base.
 The server refuses writes until a retry succeeds. Texts follow aof.c and bio.c of Redis.
 
-With ``always``, either failure ends a server without synchronous replication, as in Redis. One
-with it stays. A change that cannot be written would hold up the reads of its keys, so the writer
-then keeps disk space reserved beyond the end of the file. Once it cannot renew that reserve, the
-server refuses writes, and the changes that it has already made still fit.
+With ``always``, either failure ends a server without synchronous replication, as in Redis. A full
+disk is rarely the cause, because the writer keeps disk space reserved beyond the end of the file,
+with that policy or with synchronous replication. Once it cannot renew that reserve, the server
+refuses writes, and the changes that it has already made still fit.
 """
 
 # Compiled by mypyc.
@@ -284,6 +284,15 @@ class AofWriter:
         """Bytes not written yet."""
         return sum(map(len, self.buffer))
 
+    def measure_memory(self) -> int:
+        """Return the bytes that are kept until they are written, or until they are synced."""
+        return self.buffered + self.unsynced_size
+
+    @property
+    def keeps_reserve(self) -> bool:
+        """Whether a change that cannot be written would hold up the reads of its keys."""
+        return self.is_synchronous or self.policy == ALWAYS
+
     @property
     def has_changes(self) -> bool:
         """Whether the buffer has anything besides what :meth:`append_message` lets wait."""
@@ -523,7 +532,7 @@ class AofWriter:
             self.unsynced_size += size
             self._trim_unsynced(MAX_UNSYNCED_BYTES)
         self._sealed = self._partial = 0
-        if self.is_synchronous and not self.space_error:
+        if self.keeps_reserve and not self.space_error:
             end = self.offset + RESERVE_BYTES
             used = end - self._reserved_to
             if used >= RESERVE_STEP_BYTES or ended - self._reserved_ns >= RESERVE_INTERVAL_NS:

@@ -59,6 +59,20 @@ def test_a_member_writes_anew_what_a_failed_fsync_has_dropped(names: str) -> Non
     play(scenario, "appendfsync always", names=names)
 
 
+def test_a_standalone_node_with_a_full_disk_refuses_writes_and_serves_reads() -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        a.fill_disk(True)
+        await shard.write(a)  # takes from the reserve
+        await shard.wait_for(a, "aof_last_write_status", "err")
+        assert not await shard.write(a)
+        assert await shard.read(a)
+        a.fill_disk(False)
+        await shard.wait_for(a, "aof_last_write_status", "ok")
+        assert await shard.write(a)
+
+    play(scenario, "appendfsync always", names="a", sentinels=0)
+
+
 def test_a_snapshot_whose_fsync_fails_is_not_sent_to_a_replica() -> None:
     async def scenario(shard: OneShard, a: Node) -> None:
         a.fail_syncs(STALL_SECONDS)
