@@ -386,6 +386,7 @@ def _end(server: Server, code: int) -> NoReturn:
     for connection in server.loop.connections.values():
         connection.unsent.clear()
         connection.session.out.clear()
+        connection.session.marks.clear()
     raise FatalError("the append-only file could not be written")
 
 

@@ -54,14 +54,9 @@ def test_waitaof_waits_for_the_local_fsync(start_node: StartServer) -> None:
         client("SET", "key", "in a transaction")
         client("WAITAOF", 1, 1, 0)
         assert client("EXEC") == [OK, [1, 0]]
-        # The node does not know when the kernel writes to disk, but a rewrite syncs all data.
         assert client("CONFIG", "SET", "appendfsync", "no") == OK
         client("SET", "key", "no")
-        assert client("WAITAOF", 1, 0, 50) == [0, 0]
-        client.send("WAITAOF", 1, 0, 0)
-        wait_until(lambda: blocked(other))
-        other("BGREWRITEAOF")
-        assert client.read() == [1, 0]
+        assert client("WAITAOF", 1, 0, 0) == [1, 0]
         # WAITAOF fails when the log is switched off.
         client("SET", "key", "off")
         client.send("WAITAOF", 1, 1, 0)

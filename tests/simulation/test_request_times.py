@@ -84,7 +84,7 @@ def test_a_router_measures_from_arrival_to_reply() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.call("CONFIG", "RESETSTAT")
         scene.simulation.delay(scene.master.host, scene.router.host, 0.2)
-        await client.pipeline([("GET", "{a}k"), ("PING",), ("SET", "{b}k", 1), ("INCR", "{b}k")])
+        await client.pipeline([("SET", "{b}k", 1), ("GET", "{a}k"), ("PING",), ("INCR", "{b}k")])
         reads = await read(scene, scene.router, "router_read_latency_usec")
         writes = await read(scene, scene.router, "router_write_latency_usec")
         assert (reads["count"], writes["count"]) == ("1", "2")

@@ -99,8 +99,7 @@ DIRECTIVES: Final = (
 
 def _describes_cache(config: Config) -> bool:
     """Return whether the operator has explicitly given up durability. Defaults do not count."""
-    is_log_off = "appendonly" in config.loaded and not config.boolean("appendonly")
-    return is_log_off and (not config.save_points() or config.text("appendfsync") == "no")
+    return "appendonly" in config.loaded and config.gives_up_durability()
 
 
 class SyncReplication(Component):

@@ -105,8 +105,8 @@ def check_read(shard_name: str, change: str, read: str, *lines: str) -> None:
         assert await ask(a, SETUP)
         stall_disks(*shard.nodes)
         assert not await ask(a, change, 0.05)
-        seen = await ask(a, read)
-        kept = await ask(await restart_shard(shard), read)
+        seen = await ask(a, read, 0.5)
+        kept = await ask(await restart_shard(shard), read, 5)
         assert kept
         assert seen in ("", kept), "a client has seen a change that is lost"
 
