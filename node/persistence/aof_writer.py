@@ -755,7 +755,8 @@ class AofWriter:
             self._files.fdatasync(self.descriptor)
         except OSError as error:
             failure = error
-        # The kernel reports a failure only once, so the thread's sync may have got this one's.
+            self._generation += 1  # so that the thread's success confirms nothing
+        # The kernel reports a failure only once, so either sync may have got the other's.
         self._await_thread()
         self._last_sync_ns = ended = self._clock.monotonic_ns()
         self._report_stall(b"aof-fsync-always", ended - began)

@@ -5,6 +5,9 @@ the content of its last flush, with any subset of the sectors written since. Los
 flushed length are zeros. A name refers to the file to which it referred when its folder was last
 flushed, or to one to which it was changed since. A new folder may vanish with all its files
 until its parent is flushed. A name may be a mount point, which no other file can replace.
+
+A failed flush marks the unwritten sectors as clean, as Linux does. They stay readable from the
+cache, but no later flush writes them unless they are written anew.
 """
 
 from __future__ import annotations
@@ -39,33 +42,63 @@ class _File:
     flush.
     """
 
-    __slots__ = ("content", "flushed", "reserved_to", "_stages")
+    __slots__ = ("content", "flushed", "reserved_to", "_stages", "_dropped")
 
     def __init__(self) -> None:
         self.content = bytearray()
         self.flushed = b""
         self.reserved_to = 0  # the length up to which the file can grow on a full disk
         self._stages: list[tuple[bytes, bytes]] = []
+        self._dropped: set[int] = set()  # the sectors that only the cache has, after a failed flush
+
+    def write(self, at: int, data: bytes) -> None:
+        """Change the content in the cache, which makes the sectors dirty."""
+        self.content.extend(bytes(max(0, at - len(self.content))))
+        self.content[at : at + len(data)] = data
+        if self._dropped and data:
+            self._dropped.difference_update(range(at - at % SECTOR, at + len(data), SECTOR))
 
     def resize(self, size: int) -> None:
         """Truncate the file to this length, or extend it with zeros."""
         self.reserved_to = 0
-        self._stages.append((self.flushed, bytes(self.content)))
+        self._stages.append((self.flushed, self._read_uncached()))
+        self._dropped = {at for at in self._dropped if at < size}
         self.flushed = self.flushed[:size].ljust(size, b"\0")
         self.content = self.content[:size].ljust(size, b"\0")
 
     def flush(self) -> None:
-        """Make everything permanent."""
-        self.flushed = bytes(self.content)
+        """Make everything permanent that no failed flush has dropped."""
+        self.flushed = self._read_uncached()
         self._stages = []
+
+    def fail_flush(self) -> None:
+        """Mark the dirty sectors as clean without writing them."""
+        for at in range(0, len(self.content), SECTOR):
+            if self.content[at : at + SECTOR] != self.flushed[at : at + SECTOR]:
+                self._dropped.add(at)
+
+    def drop_cache(self) -> None:
+        """Forget the clean sectors, so that reads show what a failed flush has left."""
+        if self._dropped:
+            self.content = bytearray(self._read_uncached())
+            self._dropped = set()
+
+    def _read_uncached(self) -> bytes:
+        content = bytearray(self.content)
+        for at in self._dropped:
+            end = min(at + SECTOR, len(content))
+            content[at:end] = self.flushed[at:end].ljust(end - at, b"\0")
+        return bytes(content)
 
     def revert(self) -> None:
         """Undo everything since the last flush."""
+        self._dropped = set()
         self.content = bytearray(self._stages[0][0] if self._stages else self.flushed)
         self.flush()
 
     def fall(self, draw: random.Random, orderly: bool) -> None:
         """Simulate a power failure: keep what was flushed, and perhaps some of the rest."""
+        self.drop_cache()
         flushed, content = draw.choice([*self._stages, (self.flushed, bytes(self.content))])
         length = draw.randint(len(flushed), len(content))
         if not orderly or not content.startswith(flushed):
@@ -95,6 +128,7 @@ class Disk:
         self.stalled_until = 0.0  # work in threads ends no earlier
         self.sync_seconds = (0.0, 0.002)  # the range of a sync that clients wait for
         self.has_failing_syncs = False
+        self.syncs_to_fail = 0  # so many of the next syncs of files fail in any case
         # Changes of names that are not permanent yet, in order: (folder, undo).
         self._unsettled: list[tuple[str, Callable[[], None]]] = []
 
@@ -408,9 +442,8 @@ class DiskFiles(Files):
 
         def write() -> None:
             file = self._opened(descriptor)
-            content = file.file.content
-            at = len(content) if file.appending else file.at
-            content[at : at + len(taken)] = taken
+            at = len(file.file.content) if file.appending else file.at
+            file.file.write(at, taken)
             file.at = at + len(taken)
 
         self._do(write)
@@ -431,12 +464,7 @@ class DiskFiles(Files):
         self._steps.append(step)
 
     def overwrite(self, descriptor: int, data: bytes, place: int) -> None:
-        def overwrite() -> None:
-            file = self._opened(descriptor).file
-            file.content.extend(bytes(max(0, place - len(file.content))))
-            file.content[place : place + len(data)] = data
-
-        self._do(overwrite)
+        self._do(lambda: self._opened(descriptor).file.write(place, data))
 
     def reserve(self, descriptor: int, offset: int, size: int) -> None:
         file = self._opened(descriptor).file
@@ -455,9 +483,12 @@ class DiskFiles(Files):
 
     def fsync(self, descriptor: int) -> None:
         def flush() -> None:
-            if self.disk.has_failing_syncs:
+            disk, file = self.disk, self._opened(descriptor).file
+            if disk.has_failing_syncs or disk.syncs_to_fail:
+                disk.syncs_to_fail = max(0, disk.syncs_to_fail - 1)
+                file.fail_flush()
                 raise _failure(errno.EIO)
-            self._opened(descriptor).file.flush()
+            file.flush()
 
         self._do(flush)
 
@@ -526,7 +557,7 @@ class DiskFiles(Files):
         self._do(lambda: self.disk.point(self._place(new), self._find(old)))
 
     def drop_cache(self, descriptor: int) -> None:
-        self._opened(descriptor)
+        self._opened(descriptor).file.drop_cache()
 
     def remove(self, path: str) -> None:
         def remove() -> None:

@@ -76,6 +76,25 @@ def test_any_sector_that_is_not_flushed_may_be_lost() -> None:
     assert found == {a, a + lost + lost, a + lost + b, a + b + lost, a + b + b}
 
 
+@pytest.mark.parametrize("is_written_anew", [False, True])
+def test_a_failed_flush_leaves_a_hole_that_the_cache_hides(is_written_anew: bool) -> None:
+    disk, files = open_disk(1)
+    a, b = b"a" * SECTOR, b"b" * SECTOR
+    descriptor = files.append("file")
+    files.sync_folder("")
+    files.write_all(descriptor, a)
+    disk.syncs_to_fail = 1
+    with pytest.raises(OSError, match="Input/output error"):
+        files.fsync(descriptor)
+    if is_written_anew:
+        files.overwrite(descriptor, a, 0)
+    files.write_all(descriptor, b)
+    files.fsync(descriptor)
+    assert reread(disk, "file") == a + b
+    disk.fail_power()
+    assert reread(disk, "file") == (a if is_written_anew else bytes(SECTOR)) + b
+
+
 def test_dead_process_cannot_change_files() -> None:
     disk, files = open_disk(1)
     descriptor = files.create("file")

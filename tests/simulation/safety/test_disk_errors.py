@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import errno
-import os
-
 import pytest
 import trio
 
-from tests.simulation.disk import DiskFiles
 from tests.simulation.everything import Node
 from tests.simulation.safety.faults import STALL_SECONDS, attempt, cut_power
 from tests.simulation.safety.one_shard import OneShard, play
@@ -16,17 +12,10 @@ from tests.simulation.safety.one_shard import OneShard, play
 
 def test_waitaof_confirms_no_write_that_a_failed_fsync_has_dropped() -> None:
     async def scenario(shard: OneShard, a: Node) -> None:
-        (log,) = (file for name, file in a.disk.names.items() if name.endswith("incr.aof"))
-
-        def fail(_files: DiskFiles, _descriptor: int) -> None:
-            log.revert()  # Linux gives up on the dirty pages, and reports that only once
-            raise OSError(errno.EIO, os.strerror(errno.EIO))
-
         async def rewrite() -> None:
             await trio.sleep(0.01)
-            with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(DiskFiles, "fdatasync", fail)
-                a.command("BGREWRITEAOF")
+            a.disk.syncs_to_fail = 1
+            a.command("BGREWRITEAOF")
             a.kill_child()
 
         a.stall_disk(0.1, blocks_writes=False)
@@ -44,10 +33,8 @@ def test_waitaof_confirms_no_write_that_a_failed_fsync_has_dropped() -> None:
 @pytest.mark.parametrize("names", ["a", "ab"], ids=["sole member", "pair"])
 def test_a_member_writes_anew_what_a_failed_fsync_has_dropped(names: str) -> None:
     async def scenario(shard: OneShard, a: Node, *_others: Node) -> None:
-        (log,) = (file for name, file in a.disk.names.items() if name.endswith("incr.aof"))
-        a.fail_syncs(0.01)
+        a.disk.syncs_to_fail = 1
         assert not await shard.write(a, seconds=0.1)
-        log.content = bytearray(log.flushed.ljust(len(log.content), b"\0"))
         with trio.fail_after(5):
             await shard.wait_for(a, "aof_last_write_status", "ok")
             assert [node for node in shard.nodes if await shard.write(node, seconds=2)]
