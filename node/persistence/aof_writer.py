@@ -349,7 +349,8 @@ class AofWriter:
         self.path = path
         self.annotations.is_due = True
         self._timestamp = 0
-        self.offset = self.synced = offset
+        self.offset = offset
+        self.synced = -1 if self.sync_error else offset  # only a sync ends the refusal of writes
         self._last_sync_ns = self._clock.monotonic_ns()
         self.annotate()
 
