@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -14,8 +13,7 @@ from tests.simulation import routed
 from tests.simulation.checkouts import CHECKOUT, HOT_READ, Checkouts, send, set_sync_time
 from tests.simulation.everything import Node
 from tests.simulation.routed import Scene, send_together
-from tests.simulation.safety import one_shard
-from tests.simulation.safety.faults import LATENCY_SECONDS, attempt, cut_power
+from tests.simulation.safety.faults import LATENCY_SECONDS, attempt
 from tests.simulation.safety.one_shard import OneShard
 from tests.simulation.safety.test_uncommitted_keys import ALWAYS, SHARDS, connect, play_on_shard
 from tests.simulation.test_slow_disks import COLD_READ, NEEDING_COLD_KEYS
@@ -150,31 +148,3 @@ def test_waitaof_waits_for_one_sync_at_most(shard: str, policy: str) -> None:
                 await trio.sleep(SYNC_SECONDS)
 
     play_on_shard(scenario, shard, f"appendfsync {policy}")
-
-
-@pytest.mark.parametrize("sentinels", [0, 3])
-@pytest.mark.parametrize("slow", ["master", "replica"])
-def test_a_restart_of_a_whole_shard_warns_of_no_loss(
-    slow: str, sentinels: int, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """The power fails when only one node has the last write on its disk."""
-
-    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
-        set_sync_time([a if slow == "master" else b], 0.3)
-        await shard.write(a, seconds=0.1)
-        capsys.readouterr()
-        cut_power(a, b)
-        a.start()
-        b.start()
-        await shard.verify(a, b)
-        master, replica = (a, b) if await shard.read(a) else (b, a)
-        await shard.follow(replica, master)  # as sentinels would that also monitor
-        await shard.wait_for(replica, "master_link_status", "up")
-        assert await shard.write(master, seconds=3)
-        await trio.sleep(1)
-        assert await shard.order(b, "DEBUG", "DIGEST") == await shard.order(a, "DEBUG", "DIGEST")
-
-    one_shard.play(scenario, ALWAYS, "enable-debug-command yes", sentinels=sentinels)
-    trace = capsys.readouterr().out
-    assert "starts at" in trace
-    assert re.findall("(?i) # .*(?:lost|loss|lack|has data).*", trace) == []

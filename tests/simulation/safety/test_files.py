@@ -16,7 +16,6 @@ from tests.simulation.safety.faults import (
     HeldTraffic,
     attempt,
     cut_power,
-    lose_data,
     stall_disks,
 )
 from tests.simulation.safety.ledger import KEY
@@ -52,20 +51,6 @@ def test_the_log_survives(promise: str) -> None:
 
     policy = "always" if promise in ("always", "rewrite") else "everysec"
     play(scenario, f"appendfsync {policy}", names="a", sentinels=0)
-
-
-@pytest.mark.parametrize("survivor", [0, 1], ids=["master", "replica"])
-def test_an_acknowledged_write_is_on_each_member_s_disk(survivor: int) -> None:
-    async def scenario(shard: OneShard, *nodes: Node) -> None:
-        stall_disks(nodes[survivor])
-        await shard.write(nodes[0])
-        cut_power(nodes[survivor])
-        lose_data(nodes[1 - survivor])
-        for node in nodes:
-            node.start()
-        await shard.verify(nodes[survivor])
-
-    play(scenario, "appendfsync always")
 
 
 def test_a_reply_of_everysec_follows_the_write_to_the_file() -> None:

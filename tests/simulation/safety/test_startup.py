@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import nullcontext
 from itertools import count
 
@@ -9,6 +10,7 @@ import pytest
 import trio
 
 from sentrio.node.persistence.aof_outdated import OutdatedMarker
+from tests.simulation.checkouts import set_sync_time
 from tests.simulation.everything import Node
 from tests.simulation.safety.faults import attempt, cut_power
 from tests.simulation.safety.one_shard import OneShard, play
@@ -133,3 +135,31 @@ def test_without_a_marker_the_positions_show_an_outdated_log(
     monkeypatch.setattr(OutdatedMarker, "describe", lambda _: {})
     with nullcontext() if takes_advice else pytest.raises(Broken, match="cannot be loaded"):
         play(scenario, "enable-debug-command yes", sentinels=sentinels)
+
+
+@pytest.mark.parametrize("sentinels", [0, 3])
+@pytest.mark.parametrize("slow", ["master", "replica"])
+def test_a_restart_of_a_whole_shard_warns_of_no_loss(
+    slow: str, sentinels: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The power fails when only one node has the last write on its disk."""
+
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        set_sync_time([a if slow == "master" else b], 0.3)
+        await shard.write(a, seconds=0.1)
+        capsys.readouterr()
+        cut_power(a, b)
+        a.start()
+        b.start()
+        await shard.verify(a, b)
+        master, replica = (a, b) if await shard.read(a) else (b, a)
+        await shard.follow(replica, master)  # as sentinels would that also monitor
+        await shard.wait_for(replica, "master_link_status", "up")
+        assert await shard.write(master, seconds=3)
+        await trio.sleep(1)
+        assert await shard.order(b, "DEBUG", "DIGEST") == await shard.order(a, "DEBUG", "DIGEST")
+
+    play(scenario, "appendfsync always", "enable-debug-command yes", sentinels=sentinels)
+    trace = capsys.readouterr().out
+    assert "starts at" in trace
+    assert re.findall("(?i) # .*(?:lost|loss|lack|has data).*", trace) == []

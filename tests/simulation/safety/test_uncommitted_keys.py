@@ -206,7 +206,7 @@ def test_a_read_through_the_router(case: str) -> None:
 
 def test_a_transaction_that_commits_on_one_shard_without_a_prepare() -> None:
     """Its write is executed in one batch, and logged only in a later one."""
-    script = "redis.call('SET',KEYS[1],'new')return(redis.call('GET','a'))"
+    script = "return(redis.call('APPEND',KEYS[1],'er')+redis.call('STRLEN','a'))"
 
     async def scenario(scene: Scene, _client: AsyncConnection) -> None:
         stall_disks(*scene.cluster.first)
