@@ -9,7 +9,7 @@ from typing import Any, Final
 import click
 
 from bench.benchmark import report_progress
-from bench.machine import describe_run
+from bench.machine import describe_run, note_origin
 from bench.programs import find_program, find_servers
 from bench.registry import MODULES, PUBLISHED, load_benchmark
 from bench.results import PUBLISHED_RUN, Result, Run
@@ -55,7 +55,7 @@ class Benchmarks(click.Group):
     "--json",
     "path",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="Save the results in this file. It keeps those of other benchmarks of the same commit.",
+    help="Save the results in this file. It keeps those of other benchmarks on this machine.",
 )
 def main(quick: bool, path: Path | None) -> None:
     """Compare the installed Sentrio with Redis 8 and Valkey 9.
@@ -105,6 +105,7 @@ def run_all(
         _resume(run, path)
     for result in results:
         report_progress(result.command)
+        note_origin(result)
         run_benchmark(result, servers, timeout, print_table)
         run.results[result.name] = result
         if path:
@@ -122,13 +123,12 @@ def _check_publishable(run: Run, quick: bool) -> None:
 
 
 def _resume(run: Run, path: Path) -> None:
-    """Keep the file's results if they are of the same code and machine. Raises ClickException."""
+    """Keep the file's results if machine and peers are the same. Raises ClickException."""
     try:
         if path.exists():
             old = Run.load(path)
-            if all(
-                getattr(old, name) == getattr(run, name)
-                for name in ("commit", "is_dirty", "machine", "versions")
+            if old.machine == run.machine and all(
+                old.versions[peer] == run.versions[peer] for peer in ("Redis", "Valkey")
             ):
                 run.results = old.results
         else:

@@ -10,18 +10,23 @@ import tempfile
 from pathlib import Path
 
 from bench.programs import Servers
-from bench.results import Run
+from bench.results import Result, Run
 from tests.support.checkout.installation import ROOT
 
 
-def describe_run(servers: Servers) -> Run:
-    """Return a run without results. Changes in `docs/`, where results go, do not make it dirty."""
+def note_origin(result: Result) -> None:
+    """Give a result its commit and date. Changes in `docs/`, where results go, do not count."""
     git = ["git", "-C", str(ROOT)]
+    result.commit = _read_output(*git, "rev-parse", "--short=10", "HEAD")
+    if _read_output(*git, "status", "--porcelain", "--", ":!docs"):
+        result.commit += "-dirty"
+    result.date = dt.datetime.now(dt.UTC).strftime("%Y-%m-%d")
+
+
+def describe_run(servers: Servers) -> Run:
+    """Return a run without results."""
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return Run(
-        commit=_read_output(*git, "rev-parse", "--short=10", "HEAD"),
-        is_dirty=bool(_read_output(*git, "status", "--porcelain", "--", ":!docs")),
-        date=dt.datetime.now(dt.UTC).strftime("%Y-%m-%d"),
         machine={
             "cores": str(os.cpu_count()),
             "processor": _name_processor(),

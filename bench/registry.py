@@ -10,6 +10,7 @@ from bench.benchmark import Benchmark
 # Subcommands, and the modules whose function `run` implements them. `publish` runs these, and
 # docs/performance.md shows them. With their default options, they take about an hour together.
 PUBLISHED: Final = {
+    "shop-durable": "bench.shop.durable",
     "shop": "bench.shop.latency",
     "shop-delays": "bench.shop.delays",
     "shop-overload": "bench.shop.overload",

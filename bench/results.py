@@ -122,7 +122,10 @@ class Table:
 
 @dataclass(slots=True)
 class Result:
-    """One benchmark's options and tables. If it has failed, ``error`` says why."""
+    """One benchmark's options and tables, and the ``commit`` that it has measured on a ``date``.
+
+    If it has failed, ``error`` says why.
+    """
 
     name: str
     description: str
@@ -130,6 +133,8 @@ class Result:
     tables: list[Table] = field(default_factory=list)
     seconds: int = 0
     error: str | None = None
+    commit: str = ""
+    date: str = ""
 
     def __getitem__(self, title: str) -> Table:
         return {table.title: table for table in self.tables}[title]
@@ -151,11 +156,8 @@ class Result:
 
 @dataclass(slots=True)
 class Run:
-    """The results of one commit on one machine. ``is_dirty``: with changes that it lacks."""
+    """The results of one machine, with one version of each peer."""
 
-    commit: str
-    is_dirty: bool
-    date: str
     machine: dict[str, str]
     versions: dict[str, str]
     results: dict[str, Result] = field(default_factory=dict)

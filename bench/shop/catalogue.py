@@ -56,18 +56,24 @@ class RequestKind(NamedTuple):
     templates: str
     replies: Sequence[bytes]
     is_transaction: bool = False
+    is_read: bool = False
 
 
 MIX: Final = (
-    RequestKind(35, "GET session:$user", [VALUE]),
-    RequestKind(10, "HGETALL user:$user", [array(BULK, VALUE, BULK, BULK)]),
-    RequestKind(5, "ZREVRANGE leaderboard 0 9", [bulks(10)]),
+    RequestKind(35, "GET session:$user", [VALUE], is_read=True),
+    RequestKind(10, "HGETALL user:$user", [array(BULK, VALUE, BULK, BULK)], is_read=True),
+    RequestKind(5, "ZREVRANGE leaderboard 0 9", [bulks(10)], is_read=True),
     RequestKind(12, f"SET session:$user $user{_PADDING} EX 86400", [OK]),
     RequestKind(7, "EVAL @limiter 1 limit:$user", [INTEGER]),
     RequestKind(3, "PUBLISH room:$room @payload", [INTEGER]),
-    RequestKind(10, f"MGET {repeat('product:$product#', 10)}", [array(*[VALUE] * 10)]),
     RequestKind(
-        8, "GET session:$user; HGETALL cart:$user; HGET user:$user name", [VALUE, _CART, VALUE]
+        10, f"MGET {repeat('product:$product#', 10)}", [array(*[VALUE] * 10)], is_read=True
+    ),
+    RequestKind(
+        8,
+        "GET session:$user; HGETALL cart:$user; HGET user:$user name",
+        [VALUE, _CART, VALUE],
+        is_read=True,
     ),
     RequestKind(
         7,

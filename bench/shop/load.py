@@ -38,10 +38,13 @@ UNLIMITED: Final = math.inf
 class Latencies:
     """Seconds from the arrival of each request to its last reply, or to its payload's delivery.
 
-    A request that has failed has its first error reply in ``errors`` instead.
+    A request that has failed has its first error reply in ``errors`` instead. ``reads`` and
+    ``writes`` divide the ``requests`` of a :class:`Shopper`.
     """
 
     requests: list[float] = field(default_factory=list)
+    reads: list[float] = field(default_factory=list)
+    writes: list[float] = field(default_factory=list)
     jobs: list[float] = field(default_factory=list)
     messages: list[float] = field(default_factory=list)
     errors: list[bytes] = field(default_factory=list)
@@ -74,6 +77,8 @@ class Shopper(LoadConnection):
             if match and match.groups() == request.groups:
                 end = match.end()
                 latencies.requests.append(now - arrival)
+                part = latencies.reads if request.kind.is_read else latencies.writes
+                part.append(now - arrival)
             else:
                 replies = ReplySplitter().feed(received[end:])[: request.trip.reply_count]
                 if len(replies) < request.trip.reply_count:

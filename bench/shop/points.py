@@ -42,7 +42,7 @@ class Point:
         self.side = side
         self._load = load
         self._rate = rate
-        self._latencies = Latencies()
+        self.latencies = Latencies()
         self._times: Counter[str] = Counter()  # µs, by role
         self._wake_ups = 0
         self._own_seconds = 0.0  # of the load's processor time
@@ -61,7 +61,7 @@ class Point:
 
     def take_turn(self, seconds: float) -> None:
         """Offer the rate for ``seconds``. Raises LoadFailed, OSError."""
-        side, latencies = self.side, self._latencies
+        side, latencies = self.side, self.latencies
         roles, earlier = side.find_roles(), len(latencies.requests)
         wake_ups, times = side.read_wake_ups(), side.read_times(roles)
         began, own = time.perf_counter(), time.process_time()
@@ -75,7 +75,7 @@ class Point:
 
     def tabulate(self) -> Table:
         """Return all figures. Processor time and wake-ups are per request."""
-        found, times, count = self._latencies, self._times, len(self._latencies.requests)
+        found, times, count = self.latencies, self._times, len(self.latencies.requests)
         rows = [] if self._rate == UNLIMITED else [Measurement(OFFERED, "/s", self._rate)]
         rows += [
             Measurement(SERVED, "/s", self.served_rate),

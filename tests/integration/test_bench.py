@@ -69,11 +69,11 @@ def test_a_benchmark_that_hangs_is_stopped() -> None:
 
 
 @pytest.mark.long
-def test_results_file_keeps_only_results_of_the_same_commit(path: Path) -> None:
+def test_results_file_keeps_only_results_of_the_same_machine(path: Path) -> None:
     assert bench(path, "first").exit_code == 0  # although it misses its target
     bench(path, "second")
     assert list(Run.load(path).results) == ["first", "second"]
-    replace(Run.load(path), commit="older").save(path)
+    replace(Run.load(path), machine={"cores": "0"}).save(path)
     bench(path, "second")
     assert list(Run.load(path).results) == ["second"]
 

@@ -4,8 +4,8 @@ The results in the text are filled in from that run. Word each sentence so that 
 whichever server is faster in the next run.
 
 - :mod:`.pages` assembles the page on performance, and the list of all measurements.
-- :mod:`.shop`, :mod:`.growth`, :mod:`.cluster` and :mod:`.features` write the sections, as
-  :mod:`.blocks`.
+- :mod:`.durable`, :mod:`.shop`, :mod:`.growth`, :mod:`.cluster` and :mod:`.features` write the
+  sections, as :mod:`.blocks`.
 - :mod:`.charts` draws their plots.
 - :mod:`.excerpts` updates the tables in pages that are written by hand.
 """

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from bench.results import Measurement, Result, Table, average_rows
-from docgen.pages.performance.blocks import MEAN, Block, ours, plot, ratio, tabulate, theirs
+from docgen.pages.performance.blocks import MEAN, Block, ours, plot, ratio, theirs
 
 # The operations in the charts. A label ends before the name's colon.
 COST_EXAMPLES: Final = (
@@ -108,17 +108,6 @@ def describe_uniform_load(result: Result) -> Iterator[Block]:
         This is the best case: each request has one key, and the clients never pause, so the servers
         handle many requests at once. The router is compared with one master and its replica, and
         the nodes with a cluster of three shards. Only Sentrio waits for its replicas."""
-
-
-def tabulate_uniform_load(result: Result) -> str:
-    """Return the rates under redis-benchmark as a table."""
-    rows = [
-        [name, ours(redis), theirs(redis), theirs(valkey)]
-        for name, redis, valkey in _pair_rates(result)
-    ]
-    return tabulate(
-        ["Best case: `redis-benchmark`, 50 clients", "Sentrio", "Redis", "Valkey"], rows
-    )
 
 
 def _pair_rates(result: Result) -> Iterator[tuple[str, Measurement, Measurement]]:

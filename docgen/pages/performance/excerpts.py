@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from bench.results import Result, Run
-from docgen.pages.performance import cluster, growth, shop
+from docgen.pages.performance import durable, growth
 from docgen.pages.performance.blocks import Block, format_blocks, ours, tabulate, theirs
 
 _GENERATED: Final = re.compile(r"(<!-- Generated .*?-->\n).*?(<!-- End)", re.DOTALL)
@@ -15,8 +15,7 @@ _GENERATED: Final = re.compile(r"(<!-- Generated .*?-->\n).*?(<!-- End)", re.DOT
 
 def _summarize(run: Run) -> Iterator[Block]:
     failover = _get_result(run, "failover")
-    yield shop.describe_highest_rates(_get_result(run, "shop"))
-    yield cluster.tabulate_uniform_load(_get_result(run, "cluster-throughput"))
+    yield from durable.tabulate_disks(_get_result(run, "shop-durable"))
     outages = {table.title: table["median outage"] for table in failover.tables[1:-1]}
     timeout = failover.options["timeout_ms"] / 1000
     yield tabulate(

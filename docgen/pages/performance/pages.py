@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from bench.results import Result, Run
-from docgen.pages.performance import cluster, features, shop
+from docgen.pages.performance import cluster, durable, features, shop
 from docgen.pages.performance.blocks import IMAGES, Block, Chart, format_blocks, tabulate
 
 PAGE: Final = "performance.md"
@@ -27,6 +27,7 @@ class Section(NamedTuple):
 
 
 SECTIONS: Final = (
+    Section("Durable writes", ["shop-durable"], durable.describe_durable_traffic),
     Section("Mixed traffic", shop.BENCHMARKS, shop.describe_mixed_traffic),
     Section("What the cluster costs", ["cost"], cluster.describe_cost),
     Section("Round trips", ["latency"], cluster.describe_round_trips),
@@ -111,13 +112,12 @@ def _introduce(run: Run) -> Iterator[Block]:
     machine = run.machine
     redis, valkey = (_find(r" v=(\S+)", run.versions[name]) for name in ("Redis", "Valkey"))
     python = _find(r" python=(\S+)", run.versions["Sentrio"])
-    changes = " with uncommitted changes" if run.is_dirty else ""
     yield "# Performance"
     yield _NOTICE
     yield f"""
-        *Measured on {run.date}: commit `{run.commit}`{changes}, compiled for Python {python},
-        beside Redis {redis} and Valkey {valkey}, on {machine["cores"]} cores of
-        {machine["processor"]} with {machine["memory"]} and {machine["system"]}.*"""
+        *Compiled for Python {python}, and measured beside Redis {redis} and Valkey {valkey}, on
+        {machine["cores"]} cores of {machine["processor"]} with {machine["memory"]} and
+        {machine["system"]}.*"""
     yield """
         Servers and clients share those cores, and all means are geometric. Even the ratios can
         differ twofold between processors, so run `./run bench` on your own hardware before you plan
@@ -136,7 +136,9 @@ def _write_section(section: Section, results: Sequence[Result]) -> Iterator[Bloc
 
 def _list_measurements(result: Result) -> Iterator[Block]:
     yield from result.description.split("\n\n")
-    yield f"To repeat it, in about {result.seconds} s:"
+    yield f"""
+        Measured on {result.date}, at commit `{result.commit}`. To repeat it, in about
+        {result.seconds} s:"""
     yield f"```text\n{result.command}\n```"
     if result.name in shop.BENCHMARKS_OF_POINTS:
         yield shop.tabulate_all_points(result)

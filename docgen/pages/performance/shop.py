@@ -39,7 +39,7 @@ def describe_mixed_traffic(
     yield _plot(shop, "shop", title, SIDES)
     yield f"""
         A shop's reads, writes, pipelines and transactions arrive at random, on 64 connections.
-        {describe_highest_rates(shop)} Latency rises steeply before saturation: of the plotted
+        {_describe_highest_rates(shop)} Latency rises steeply before saturation: of the plotted
         rates, {sustained:,.0f}/s is the highest that three shards keep up with. All processes share
         the same cores, so more shards add work here, but no capacity."""
     rate = delays.options["rate"]
@@ -55,7 +55,7 @@ def describe_mixed_traffic(
     yield from describe_growth(growth)
 
 
-def describe_highest_rates(shop: Result) -> str:
+def _describe_highest_rates(shop: Result) -> str:
     """Return two sentences with the highest rate of each side."""
     three, one, redis, valkey = (ours(_get_limit(shop, side)[SERVED]) for side in SIDES)
     return f"""

@@ -6,6 +6,7 @@ import doctest
 import inspect
 import json
 import math
+import re
 import xml.etree.ElementTree as ET
 from pathlib import Path
 
@@ -42,7 +43,7 @@ OUTAGES = Table(
 def make_run(*results: Result) -> Run:
     machine = {"cores": "2", "processor": "Z80", "memory": "1 GiB", "system": "Linux 6.1"}
     versions = {"Sentrio": "v=0.1 python=3.11", "Redis": "R v=8.8.0", "Valkey": "V v=9.1.0"}
-    return Run("abc", False, "2026-01-01", machine, versions, {each.name: each for each in results})
+    return Run(machine, versions, {each.name: each for each in results})
 
 
 @pytest.mark.slow
@@ -142,7 +143,7 @@ def test_pages_and_charts_are_fresh() -> None:
 @pytest.mark.parametrize("name", EXCERPTS)
 def test_excerpts_are_fresh(name: str) -> None:
     page = (PUBLISHED_RUN.parent / name).read_text(encoding="utf-8")
-    stale = page.replace("/s |", "/h |")
+    stale = re.sub(r"(\d)/s( \(| \|)", r"\1/h\2", page)
     assert stale != page == update_excerpt(name, stale, Run.load(PUBLISHED_RUN)), (
         "run python -m docgen.pages"
     )
