@@ -397,7 +397,7 @@ def _find_access(name: str, flags: int) -> int:
 def _reads_only_its_keys(spec: CommandSpec, flags: int) -> bool:
     if not flags & READONLY or spec.strategy is Strategy.SORT:
         return False
-    if flags & (MODULE | NO_MANDATORY_KEYS | TOUCHES_ARBITRARY_KEYS | FOLLOWS_LINKS):
+    if flags & (NO_MANDATORY_KEYS | TOUCHES_ARBITRARY_KEYS):
         return False
     return len(spec.keys) > 0 and all(each.is_key and not each.unknown for each in spec.keys)
 

@@ -79,6 +79,7 @@ class Handler:
         invocation = Invocation(session, command, argv, binding.pool, by_request)
         ctx = Context(binding.server, invocation)
         if self._is_async:
+            invocation.await_all_changes()  # its keys may change before it ends
             begin = partial(self._make_coroutine, ctx, argv)
             return binding.server._coroutines.execute(session, invocation, begin)
         if session.is_proxy and not session.in_exec and not command.spec.keys:

@@ -27,6 +27,7 @@ from sentrio.node.engine.command import (
 )
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_ROUTE
+from sentrio.node.engine.reply_marks import ACCESS_COMMITTED, ACCESS_READ
 from sentrio.node.engine.session import GATE_READS, GATE_RESTRICTED, MODULE_ADDRESS, Session
 from sentrio.node.engine.undo import keep_written_keys
 from sentrio.node.keyspace.database import EVENT_MODULE
@@ -137,6 +138,12 @@ class Invocation:
         if is_write and not self.command.flags & WRITE:
             raise ReplyError(NOT_A_WRITE % self.command.name)
 
+    def await_all_changes(self) -> None:
+        """Let the reply wait for the commit of all changes, and not only of those to its keys."""
+        marks = (self.session.caller or self.session).marks
+        if marks.next == ACCESS_COMMITTED:
+            marks.next = ACCESS_READ
+
     def _check_key(self, key: bytes, is_write: bool) -> None:
         self.check_access(is_write)
         _check_bytes("A key", key)
@@ -246,6 +253,7 @@ class Invocation:
             names = self.command.name, origin[:128], key[:128]
             raise ReplyError(refusals.MODULE_LINK_ACROSS_SLOTS % names)
         self._get_declared().add(key)
+        self.await_all_changes()
         db = session.db
         value = db.find_for_write(key) if self.command.flags & WRITE else db.peek(key)
         if value is None and cluster is not None and not session.is_replaying:

@@ -21,6 +21,10 @@ from tests.simulation.test_slow_disks import COLD_READ, NEEDING_COLD_KEYS
 SYNC_SECONDS: Final = 0.05
 MAX_COLD_SECONDS: Final = 0.01
 ONE_SYNC: Final = pytest.approx(SYNC_SECONDS, abs=MAX_COLD_SECONDS)
+NEEDING_NO_DISK: Final = (
+    *("GET cold", "MULTI; GET cold; TTL none; EXEC", "JSON.GET none", "BF.EXISTS none 1"),
+    *("PING", "INFO", "ROLE"),
+)
 COLD_READS: Final = [text for text in NEEDING_COLD_KEYS if not text.startswith("SET")]
 
 
@@ -47,7 +51,7 @@ def test_at_a_node_only_writes_wait_and_for_one_sync(shard: str) -> None:
             assert [await send(writer, "INCR hot") for _ in range(5)] == [ONE_SYNC] * 5
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(repeat, writer, "INCR hot")
-                for text in ("GET cold", "MULTI; GET cold; TTL none; EXEC", "PING", "INFO", "ROLE"):
+                for text in NEEDING_NO_DISK:
                     await trio.sleep(0.017)
                     assert await send(reader, text) < MAX_COLD_SECONDS, text
                 nursery.cancel_scope.cancel()

@@ -10,6 +10,7 @@ from tests.simulation.safety.faults import attempt
 from tests.workload.platform import Process
 
 KEY: Final = "{b}ledger"
+SCRIPT: Final = "return redis.call('LRANGE', KEYS[1], 0, -1)"
 
 
 class AppendLedger:
@@ -27,10 +28,14 @@ class AppendLedger:
             return True
         return False
 
-    async def read(self, node: Process, seconds: float = 0.3) -> bool:
-        """Check the list if the node answers as a master, and return whether it does."""
+    async def read(self, node: Process, seconds: float = 0.3, *, by_script: bool = False) -> bool:
+        """Check the list if the node answers as a master, and return whether it does.
+
+        A script's reply waits for all earlier changes, and not only for those of its key.
+        """
         expected = self.seen.copy()
-        replies = await attempt(node, ("ROLE",), ("LRANGE", KEY, 0, -1), seconds=seconds)
+        request = ("EVAL_RO", SCRIPT, 1, KEY) if by_script else ("LRANGE", KEY, 0, -1)
+        replies = await attempt(node, ("ROLE",), request, seconds=seconds)
         if not replies or replies[0][0] != b"master":
             return False
         found = set(map(int, replies[1]))

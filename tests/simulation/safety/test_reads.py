@@ -26,7 +26,8 @@ MGET: Final = ("MGET", "b", "a")  # on the first shard and on the second
 WITH_LOCKS: Final = "notify-keyspace-events Em"
 
 
-def test_a_master_that_was_cut_off_and_replaced_serves_no_stale_read() -> None:
+@pytest.mark.parametrize("by_script", [False, True], ids=["key", "script"])
+def test_a_master_that_was_cut_off_and_replaced_serves_no_stale_read(by_script: bool) -> None:
     async def scenario(cluster: TwoShards) -> None:
         (old, new), ledger = cluster.first, AppendLedger()
         assert await ledger.write(old)
@@ -34,7 +35,7 @@ def test_a_master_that_was_cut_off_and_replaced_serves_no_stale_read() -> None:
         await cluster.call(new, "CLUSTER", "FAILOVER", "FORCE")
         await ledger.verify(new)
         assert await ledger.write(new)
-        await ledger.read(old)
+        await ledger.read(old, by_script=by_script)
 
     run_scenario(scenario)
 

@@ -29,7 +29,10 @@ from tests.workload.platform import Process
 
 ALWAYS: Final = "appendfsync always"
 SHARDS: Final = {"standalone": ("a", 0), "sole member": ("a", 3), "pair": ("ab", 3)}
-SETUP: Final = "SET k old; SET j old; RPUSH list k; XADD log 1 f v; XGROUP CREATE log g 0"
+SETUP: Final = (
+    "SET k old; SET j old; RPUSH list k; XADD log 1 f v; XGROUP CREATE log g 0; "
+    "TS.CREATE series; TS.CREATE sums; TS.CREATERULE series sums AGGREGATION sum 10"
+)
 CHANGES_AND_READS: Final = {
     "set": ("SET k new", "GET k"),
     "second key": ("SET k new", "MGET j k"),
@@ -39,6 +42,8 @@ CHANGES_AND_READS: Final = {
     "flush": ("FLUSHALL", "GET k"),
     "swap": ("SWAPDB 0 1", "GET k"),
     "consumer group": ("XREADGROUP GROUP g ada STREAMS log >", "XPENDING log g"),
+    "document": ("JSON.SET doc $ 1", "JSON.GET doc"),
+    "link": ("TS.ADD series 1 1", "TS.GET sums LATEST"),
     "transaction": ("SET k new", "MULTI; GET j; GET k; EXEC"),
     "script": ("SET k new", "EVAL_RO return(redis.call('GET','k')) 1 j"),
     "pattern": ("SET k new", "SORT_RO list BY nosort GET *"),
