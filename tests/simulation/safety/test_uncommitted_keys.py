@@ -180,6 +180,16 @@ def test_a_client_that_waits_for_a_change(shard: str, before: str, after: str) -
     play_on_shard(scenario, shard, "notify-keyspace-events KA")
 
 
+def test_an_asynchronous_replica_does_not_get_ahead_of_its_master_s_disk() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        stall_disks(a)
+        assert not await ask(a, "SET k new")
+        seen = await ask(b, "GET k")
+        assert seen == await ask(await restart_shard(shard), "GET k")
+
+    one_shard.play(scenario, ALWAYS, sentinels=0)
+
+
 def play_routed(scenario, *lines: str) -> None:
     async def prepare(scene: Scene, client: AsyncConnection) -> None:
         scene.simulation.set_latency(LATENCY_SECONDS)
@@ -214,6 +224,7 @@ def test_a_transaction_that_commits_on_one_shard_without_a_prepare() -> None:
     script = "return(redis.call('APPEND',KEYS[1],'er')+redis.call('STRLEN','a'))"
 
     async def scenario(scene: Scene, _client: AsyncConnection) -> None:
+        assert await ask(scene.router, f"EVAL {script} 1 b")  # opens the router's connections
         stall_disks(*scene.cluster.first)
         await ask(scene.router, f"EVAL {script} 1 b", 0.1)
         await compare_after_restart(scene, "GET b", [await ask(scene.master, "GET b")])
