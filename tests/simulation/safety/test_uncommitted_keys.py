@@ -221,12 +221,15 @@ def test_a_read_through_the_router(case: str) -> None:
 
 def test_a_transaction_that_commits_on_one_shard_without_a_prepare() -> None:
     """Its write is executed in one batch, and logged only in a later one."""
-    script = "return(redis.call('APPEND',KEYS[1],'er')+redis.call('STRLEN','a'))"
+    script = "return(redis.call('APPEND','b','er')+redis.call('STRLEN','c'))"
 
     async def scenario(scene: Scene, _client: AsyncConnection) -> None:
-        assert await ask(scene.router, f"EVAL {script} 1 b")  # opens the router's connections
+        assert await ask(
+            scene.router, f"EVAL {script} 0"
+        )  # shows the router which shard only reads
+        await trio.sleep(1.5)  # until its commit is on all disks
         stall_disks(*scene.cluster.first)
-        await ask(scene.router, f"EVAL {script} 1 b", 0.1)
+        await ask(scene.router, f"EVAL {script} 0", 0.1)
         await compare_after_restart(scene, "GET b", [await ask(scene.master, "GET b")])
 
     play_routed(scenario)
