@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from sentrio.node.engine.fail_stop import FailStop
 from sentrio.node.protocol.resp import encode_request
 
 Reader = Callable[[bytes], None]
@@ -22,6 +23,8 @@ MESSAGE: Final = -1
 # or only for the append-only file.
 REPLICAS_ONLY: Final = 1 << 20
 FILE_ONLY: Final = 1 << 21
+
+NOT_LOGGED: Final = "a change could not be logged"
 
 _MULTI: Final = encode_request([b"MULTI"])
 _EXEC: Final = encode_request([b"EXEC"])
@@ -47,9 +50,12 @@ class CommandLog:
         "held",
         "file_buffers",
         "backlogs",
+        "fail_stop",
     )
 
     def __init__(self) -> None:
+        # A command that one reader lacks can be neither taken back nor repeated.
+        self.fail_stop = FailStop()
         self.readers: list[Reader] = []  # functions that take the encoded commands
         self.message_readers: list[Reader] = []  # the subset of `readers` that also gets PUBLISH
         # While `file_takes_messages` is set, the append-only file gets the messages that replicas
@@ -97,38 +103,54 @@ class CommandLog:
 
     def append_one(self, db: int, argv: list[bytes]) -> None:
         """Log one request that changes database ``db``. This is the fast path of :meth:`append`."""
-        if self.is_held:
-            self.held.append((db, argv))
-        elif db == self.selected:
-            wire = encode_request(argv)
-            for reader in self.readers:
-                reader(wire)
-        else:
-            self.append([(db, argv)])
+        try:
+            if self.is_held:
+                self.held.append((db, argv))
+            elif db == self.selected:
+                wire = encode_request(argv)
+                for reader in self.readers:
+                    reader(wire)
+            else:
+                self.append([(db, argv)])
+        except Exception:
+            self.fail_stop.stop(NOT_LOGGED)
+            raise
 
     def append(self, commands: list[tuple[int, list[bytes]]], *, atomic: bool = True) -> None:
         """Log (database, request) pairs. With ``atomic``, several are logged as a transaction.
 
         A request whose database is MESSAGE is passed on as by :meth:`append_message`.
         """
-        if self.is_held:
-            self.held.extend(commands)
-        else:
-            self._write(commands, atomic)
+        try:
+            if self.is_held:
+                self.held.extend(commands)
+            else:
+                self._write(commands, atomic)
+        except Exception:
+            self.fail_stop.stop(NOT_LOGGED)
+            raise
 
     def append_message(self, wire: bytes) -> None:
         """Pass encoded requests that change no data to the replicas, if any, and to the file."""
-        for reader in self.message_readers:
-            reader(wire)
-        if self.message_readers and self.file_takes_messages:
-            for reader in self.on_file_message:
+        try:
+            for reader in self.message_readers:
                 reader(wire)
+            if self.message_readers and self.file_takes_messages:
+                for reader in self.on_file_message:
+                    reader(wire)
+        except Exception:
+            self.fail_stop.stop(NOT_LOGGED)
+            raise
 
     def release(self) -> None:
         """Log the commands that have accumulated in ``held`` as one transaction."""
         held = self.held
         self.held = []
-        self._write(held, True)
+        try:
+            self._write(held, True)
+        except Exception:
+            self.fail_stop.stop(NOT_LOGGED)
+            raise
 
     def _write(self, commands: list[tuple[int, list[bytes]]], atomic: bool) -> None:
         if not self.readers or not commands:

@@ -33,10 +33,11 @@ from sentrio.node.engine.command import (
     Command,
     wrong_arity,
 )
-from sentrio.node.engine.command_log import CommandLog
+from sentrio.node.engine.command_log import NOT_LOGGED, CommandLog
 from sentrio.node.engine.command_table import CommandTable
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.durations import RequestTimes
+from sentrio.node.engine.failed_commands import log_failed_command
 from sentrio.node.engine.guards import Guards
 from sentrio.node.engine.links import ValueLinks
 from sentrio.node.engine.meter import OVERSIZED, SizeMeter, is_oversized
@@ -45,7 +46,7 @@ from sentrio.node.engine.offloading import Offloading, SlowRead
 from sentrio.node.engine.output_limits import OutputLimits
 from sentrio.node.engine.propagation import Propagation
 from sentrio.node.engine.proxies import CROWDED, is_shared
-from sentrio.node.engine.recording import Recorder
+from sentrio.node.engine.recording import RecordedStream, Recorder
 from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.engine.reply_marks import ACCESS_COMMITTED, ACCESS_READ
 from sentrio.node.engine.session import (
@@ -118,6 +119,7 @@ class Engine:
     propagation     collects the changes of commands, and appends them to `command_log`
     recorder        logs the replies to a router's writes together with their changes
     uncommitted     the keys whose reads must wait for a commit, while replies are marked
+    fail_stop       ends the process if a change cannot be logged
     output_limits   enforces client-output-buffer-limit
 
     Invariants:
@@ -127,7 +129,8 @@ class Engine:
     - ``keyspace.now`` (Unix milliseconds) is constant during a command or a transaction, so no key
       expires halfway through.
     - The changes of a command reach the command log before its reply is queued.
-    - An exception in a handler becomes an error reply. It never ends the server.
+    - An exception in a handler becomes an error reply. The server survives an exception only if all
+      its changes are logged (:mod:`.fail_stop`).
 
     Times whose names end in ``_ns`` are monotonic nanoseconds. :meth:`execute` corresponds to
     ``processCommand`` in Redis's server.c, and :meth:`call` to ``call``.
@@ -165,6 +168,7 @@ class Engine:
         # CONFIG RESETSTAT replaces this object, so do not keep a reference to it.
         self.statistics = EngineStatistics()
         self.command_log = CommandLog()
+        self.fail_stop = self.command_log.fail_stop
         self.propagation = Propagation(keyspace, self.command_log, self.blocking, self.suspension)
         self.tentative = Tentative(keyspace, self.propagation)
         self.links = ValueLinks()
@@ -360,8 +364,7 @@ class Engine:
                     if session.stream is None:
                         self._execute_gated(session, command, argv)
                     else:
-                        self.recorder.mark_running(session.stream)
-                        self._execute_recorded(session, command, argv)
+                        self._execute_recorded(session, session.stream, command, argv)
                     return
         reply = self.call(session, command, argv)
         start = len(session.out)
@@ -406,15 +409,29 @@ class Engine:
                 f"Connection from {session.socket.address.decode(errors='replace')} aborted."
             )
 
-    def _execute_recorded(self, session: Session, command: Command, argv: list[bytes]) -> None:
+    def _execute_recorded(
+        self, session: Session, stream: RecordedStream, command: Command, argv: list[bytes]
+    ) -> None:
         """Run a router's request, and log its reply with its changes (:mod:`.recording`)."""
         self.recorder.begin_request(command)
         try:
+            self.recorder.mark_running(stream, command, argv)
             self._execute_gated(session, command, argv)
             if session.blocked is not None:
                 self.recorder.note_blocked(session)
+        except Exception:
+            self._record_failure(session)
+            raise
         finally:
             self.recorder.end()
+
+    def _record_failure(self, session: Session) -> None:
+        """Record a request that has lost its reply as executed, or the router would repeat it."""
+        try:
+            self.recorder.note_early_reply(session, NO_REPLY)
+        except Exception:
+            self.fail_stop.stop(NOT_LOGGED)
+            raise
 
     def _execute_gated(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Run and reply to a command of a session in a special state (``gate`` is not 0)."""
@@ -464,38 +481,73 @@ class Engine:
         except SlowRead:
             return self._offload(session, command, argv)
         except Exception as bug:  # not named `error`, which mypyc has typed as ReplyError
+            self._log_failure(session, command, argv, bug)
             reply = self.report_bug(command, bug)
             command.failed += 1
             self.statistics.count_error(reply.text)
-        if session.marks.next == ACCESS_COMMITTED:
-            self._check_read(session, command, argv)
-        if self.observers.commands and not session.resumed:
-            self.observers.announce(session, command, argv)
-        if session.gate and session.gate & GATE_READS and command.flags & READONLY:
-            for observer in self.observers.reads:
-                observer(session, command, argv)
-        ended = int(self._monotonic() * 1e9 + 0.5)
-        duration_ns = ended - self.ended_ns
-        self.ended_ns = ended
-        statistics = self.statistics
-        statistics.spent_ns += duration_ns
-        if reply is NO_REPLY and session.blocked is not None:
-            session.blocked.spent += duration_ns  # all attempts count as one call
-            if session.marks.next and session.blocked.keys:
-                # A command that blocks on keys has only read so far, so mark it as a read.
-                session.marks.next = ACCESS_READ
-        else:
-            command.nanoseconds += duration_ns
-            command.histogram[duration_ns.bit_length()] += 1
-            statistics.executed += 1
-        if duration_ns > self.observers.slow_ns:
-            self.observers.report_slow(session, command, argv, duration_ns, reply)
+        try:
+            if session.marks.next == ACCESS_COMMITTED:
+                self._check_read(session, command, argv)
+            if self.observers.commands and not session.resumed:
+                self.observers.announce(session, command, argv)
+            if session.gate and session.gate & GATE_READS and command.flags & READONLY:
+                for observer in self.observers.reads:
+                    observer(session, command, argv)
+            ended = int(self._monotonic() * 1e9 + 0.5)
+            duration_ns = ended - self.ended_ns
+            self.ended_ns = ended
+            statistics = self.statistics
+            statistics.spent_ns += duration_ns
+            if reply is NO_REPLY and session.blocked is not None:
+                session.blocked.spent += duration_ns  # all attempts count as one call
+                if session.marks.next and session.blocked.keys:
+                    # A command that blocks on keys has only read so far, so mark it as a read.
+                    session.marks.next = ACCESS_READ
+            else:
+                command.nanoseconds += duration_ns
+                command.histogram[duration_ns.bit_length()] += 1
+                statistics.executed += 1
+            if duration_ns > self.observers.slow_ns:
+                self.observers.report_slow(session, command, argv, duration_ns, reply)
+        except Exception:
+            # The handler has ended, so its changes can be logged as usual.
+            if self.keyspace.pending:
+                self.propagation.settle(session, argv)
+            raise
         if self.keyspace.pending:
             self.propagation.settle(session, argv)
         session.running = None
         if ended > self._refresh_ns and not session.in_exec:
             self.refresh()
         return reply
+
+    def _log_failure(
+        self, session: Session, command: Command, argv: list[bytes], bug: Exception
+    ) -> None:
+        """Log the changes of a handler that has raised ``bug``, or else end the server."""
+        self.fail_stop.raise_if_stopped()
+        try:
+            log_failed_command(session, command, argv, bug)
+        except Exception:
+            self.fail_stop.stop("a command has failed halfway, and its changes cannot be logged")
+            raise
+
+    def check_logged(self) -> None:
+        """End the server unless all its changes are logged. No handler may be running.
+
+        Call this before surviving an unexpected exception. Deletions by expiry or eviction are
+        logged now. In a test's process, raise AssertionError instead of exiting.
+        """
+        fail_stop, propagation = self.fail_stop, self.propagation
+        if not self.suspension.is_active:
+            if propagation.in_unit or self.keyspace.undo_log is not None:
+                fail_stop.stop("an unexpected error has left a transaction open")
+            elif propagation.has_unlogged_command and self.command_log.readers:
+                fail_stop.stop(NOT_LOGGED)
+            elif self.keyspace.pending and not fail_stop.reason:
+                propagation.settle_background()
+            fail_stop.is_check_due = fail_stop.reason != ""
+        fail_stop.raise_if_stopped()
 
     def _check_read(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Let a read's reply wait if a key is uncommitted, if only by the read's own expiry."""
@@ -582,6 +634,9 @@ class Engine:
         self.recorder.begin()
         try:
             self._run_again(wait)
+        except Exception:
+            self.fail_stop.stop("a blocked request may have run, but its reply is not recorded")
+            raise
         finally:
             self.recorder.end()
 
@@ -604,8 +659,10 @@ class Engine:
     def report_bug(self, command: Command, error: Exception) -> Error:
         """Log an unexpected exception of a handler, and return an error that points to the log.
 
-        A bug in one command must not end the server.
+        A bug in one command must not end the server. But this command may be part of another, so
+        :meth:`check_logged` has to wait until the batch's replies are due.
         """
+        self.fail_stop.is_check_due = True
         self.statistics.unexpected += 1
         details = "".join(traceback.format_exception(error))
         self.log.unexpected_error(f"'{command.name.decode()}'", details)

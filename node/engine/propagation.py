@@ -15,7 +15,13 @@ from sentrio.node.engine.blocking import Blocking
 from sentrio.node.engine.command import (
     TOUCHES_ARBITRARY_KEYS,
 )
-from sentrio.node.engine.command_log import FILE_ONLY, MESSAGE, REPLICAS_ONLY, CommandLog
+from sentrio.node.engine.command_log import (
+    FILE_ONLY,
+    MESSAGE,
+    NOT_LOGGED,
+    REPLICAS_ONLY,
+    CommandLog,
+)
 from sentrio.node.engine.session import (
     Session,
 )
@@ -30,7 +36,8 @@ class Propagation(KeyspaceObserver):
     """Collects the changes of one keyspace and appends them to the command log.
 
     Code that changes the data must call :meth:`settle` or :meth:`settle_background` before anything
-    else runs. ``Keyspace.pending`` is set until then.
+    else runs. ``Keyspace.pending`` is set until then. An exception while changes are logged, or
+    while blocked clients are served, ends the server (:mod:`.fail_stop`).
     """
 
     __slots__ = (
@@ -68,6 +75,18 @@ class Propagation(KeyspaceObserver):
 
         Within a transaction, changes are collected, and :meth:`end_unit` does the rest.
         """
+        try:
+            self._settle(session, argv)
+        except Exception:
+            self._log.fail_stop.stop(NOT_LOGGED)
+            raise
+
+    @property
+    def has_unlogged_command(self) -> bool:
+        """True if a command has reported a change, and :meth:`settle` has not been called since."""
+        return self._keyspace.pending and self._keyspace.dirty != self._dirty_seen
+
+    def _settle(self, session: Session, argv: list[bytes]) -> None:
         keyspace = self._keyspace
         keyspace.pending = False
         if not self._log.readers:
@@ -112,18 +131,22 @@ class Propagation(KeyspaceObserver):
 
     def settle_background(self) -> None:
         """Log the changes of background work (expiry, eviction), then serve blocked clients."""
-        if self._keyspace.pending and self._suspension.is_active:
-            self._suspension.report_change()
-        self._keyspace.pending = False
-        changes = self._deletions
-        if changes:
-            self._deletions = []
-            if self._unit is None:
-                self._log.append(changes, atomic=False)
-            else:
-                self._unit.extend(changes)  # log them after the transaction's changes so far
-        if self._keyspace.ready and self._unit is None:
-            self._blocking.serve()
+        try:
+            if self._keyspace.pending and self._suspension.is_active:
+                self._suspension.report_change()
+            self._keyspace.pending = False
+            changes = self._deletions
+            if changes:
+                self._deletions = []
+                if self._unit is None:
+                    self._log.append(changes, atomic=False)
+                else:
+                    self._unit.extend(changes)  # log them after the transaction's changes so far
+            if self._keyspace.ready and self._unit is None:
+                self._blocking.serve()
+        except Exception:
+            self._log.fail_stop.stop(NOT_LOGGED)
+            raise
 
     def log_background(self, db: Database, argv: list[bytes]) -> None:
         """Log a change that was made while no command was running, as the request ``argv``."""
@@ -134,14 +157,18 @@ class Propagation(KeyspaceObserver):
 
     def log_entry(self, name: bytes, entry: bytes) -> None:
         """Log a change of a :class:`LoggedState` after all earlier changes, even mid-command."""
-        argv = encode_entry(name, entry)
-        # The entry belongs to no database. Using the log's current one avoids a SELECT.
-        db = max(self._log.selected, 0)
-        if self._keyspace.pending or self._unit is not None:
-            self._deletions.append((db, argv))
-            self._keyspace.pending = True
-        else:
-            self._log.append_one(db, argv)
+        try:
+            argv = encode_entry(name, entry)
+            # The entry belongs to no database. Using the log's current one avoids a SELECT.
+            db = max(self._log.selected, 0)
+            if self._keyspace.pending or self._unit is not None:
+                self._deletions.append((db, argv))
+                self._keyspace.pending = True
+            else:
+                self._log.append_one(db, argv)
+        except Exception:
+            self._log.fail_stop.stop(NOT_LOGGED)
+            raise
 
     def log_message(self, argv: list[bytes], *, skips_file: bool = False) -> None:
         """Send a request to replicas although it changes no data (PUBLISH).
@@ -219,12 +246,16 @@ class Propagation(KeyspaceObserver):
         """Log the changes since :meth:`begin_unit`, then serve clients blocked on new keys."""
         changes = self._unit
         self._unit = None
-        if changes:
-            self._log.append(changes)
-        while self._after_unit:
-            self._after_unit.pop(0)()
-        if self._keyspace.ready:
-            self._blocking.serve_after_unit()
+        try:
+            if changes:
+                self._log.append(changes)
+            while self._after_unit:
+                self._after_unit.pop(0)()
+            if self._keyspace.ready:
+                self._blocking.serve_after_unit()
+        except Exception:
+            self._log.fail_stop.stop(NOT_LOGGED)
+            raise
 
     def deleted_automatically(self, db: Database, request: list[bytes]) -> None:
         if self._log.readers:

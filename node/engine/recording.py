@@ -21,7 +21,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
-from sentrio.node.engine.command import NO_MANDATORY_KEYS, Command
+from sentrio.node.engine.command import NO_MANDATORY_KEYS, READONLY, Command
+from sentrio.node.engine.command_log import NOT_LOGGED
 from sentrio.node.engine.meter import is_oversized
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply, encode
@@ -42,6 +43,9 @@ INDEX_BYTES: Final = 40  # the memory of one reply index: an int and its list sl
 # Recorded in place of the reply if a request was executed, but its reply is not kept.
 NOT_KEPT: Final = b""
 MINUS: Final = 45
+
+# The start of the push message with which a dying master names a request. The index follows.
+FATAL_REQUEST: Final = b">2\r\n+fatal\r\n:"
 
 STREAM_ENDED: Final = Error(b"TRYAGAIN The node's role has changed. Open a new connection")
 
@@ -180,6 +184,34 @@ class RecordedStream:
         return records
 
 
+class StreamRequest:
+    """A router's request, with the index of its reply."""
+
+    __slots__ = ("stream", "index", "command", "argv", "transaction")
+
+    def __init__(
+        self, stream: RecordedStream, index: int, command: Command, argv: list[bytes]
+    ) -> None:
+        self.stream = stream
+        self.index = index
+        self.command = command
+        self.argv = argv
+        self.transaction = stream.session.transaction  # the queued commands, if it is an EXEC
+
+
+def _may_write(request: StreamRequest) -> bool:
+    command = request.command
+    return request.transaction is not None or (
+        command.needs_stream and not command.flags & READONLY
+    )
+
+
+def _measure_request(request: StreamRequest) -> int:
+    queue = [] if request.transaction is None else request.transaction.queue
+    requests = [request.argv, *[queued.argv for queued in queue]]
+    return sum([len(word) for argv in requests for word in argv])
+
+
 class Recorder:
     """Holds back the command log while a router's requests run, and adds their replies to it.
 
@@ -196,6 +228,8 @@ class Recorder:
         "_depth",
         "_writers",
         "_is_due",
+        "_batch",
+        "_is_running",
     )
 
     def __init__(self, log: CommandLog, stall_watch: StallWatch | None) -> None:
@@ -210,6 +244,9 @@ class Recorder:
         # last logged.
         self._writers: list[RecordedStream] = []
         self._is_due = False  # replies must be logged even if the data have not changed
+        # The requests since the barriers last ran, one of which may be to blame for a failure.
+        self._batch: list[StreamRequest] = []
+        self._is_running = False  # the last of them has begun, and is not being logged yet
 
     def begin(self) -> None:
         """Buffer new commands instead of logging them, until the matching :meth:`end`."""
@@ -222,12 +259,33 @@ class Recorder:
         if mark is not None:
             mark(tag, index)
 
-    def mark_running(self, stream: RecordedStream) -> None:
-        """Tell the watchdog that detects a stuck server which router request is about to run.
+    def mark_running(self, stream: RecordedStream, command: Command, argv: list[bytes]) -> None:
+        """Note which router request is about to run, in case it hangs or ends the server.
 
         The outermost :meth:`end` tells the watchdog that no request is running any more.
         """
-        self.mark(stream.tag, stream.next_index)
+        index = stream.next_index
+        self.mark(stream.tag, index)
+        self._batch.append(StreamRequest(stream, index, command, argv))
+        self._is_running = True
+
+    def end_batch(self) -> None:
+        """Forget the requests so far, because the barriers have passed their changes on."""
+        if self._batch:
+            self._batch = []
+            self._is_running = False
+
+    def find_suspect(self, is_out_of_memory: bool) -> StreamRequest | None:
+        """Return the request that has probably caused the exception that is being handled.
+
+        Once the writes of a batch are logged together, only their size tells them apart.
+        """
+        if self._is_running:
+            return self._batch[-1]
+        writes = [each for each in self._batch if _may_write(each)]
+        if len(writes) == 1 or (writes and is_out_of_memory):
+            return max(writes, key=_measure_request)
+        return None
 
     def begin_request(self, command: Command) -> None:
         """Start buffering a request's changes instead of logging them, as :meth:`begin` does.
@@ -253,10 +311,15 @@ class Recorder:
 
     def _release(self) -> None:
         log = self._log
+        self._is_running = False
         if self._writers:
             if log.held or self._is_due:
-                for stream in self._writers:
-                    log.held.append((stream.session.db.index, stream.make_entry(stream)))
+                try:
+                    for stream in self._writers:
+                        log.held.append((stream.session.db.index, stream.make_entry(stream)))
+                except Exception:
+                    log.fail_stop.stop(NOT_LOGGED)
+                    raise
             self._writers = []
             self._is_due = False
         if log.held:

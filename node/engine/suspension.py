@@ -213,7 +213,7 @@ class Suspension:
         began = engine.ended_ns
         if session.stream is not None:
             engine.recorder.begin()
-            engine.recorder.mark_running(session.stream)
+            engine.recorder.mark_running(session.stream, wait.command, wait.argv)
         outcome = self._enter()
         if session.stream is not None:
             # Record the reply for the router before it is queued, so that the handler's changes are
@@ -259,6 +259,7 @@ class Suspension:
         elif isinstance(outcome.error, ReplyError):
             engine.blocking.finish(wait, Error(outcome.error.text))
         else:
+            engine.check_logged()
             engine.blocking.finish(wait, engine.report_bug(wait.command, outcome.error))
         if session.deferred:
             session.send_deferred()

@@ -83,6 +83,13 @@ class Tentative:
         if not self.is_open:
             return reply
         self.is_open = False
+        try:
+            return self._conclude(session, reply)
+        except Exception:
+            session.engine.fail_stop.stop("a request is neither committed nor rolled back")
+            raise
+
+    def _conclude(self, session: Session, reply: Reply) -> Reply:
         if self.has_failed:
             self.has_failed = False
             self.messages = []

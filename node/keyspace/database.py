@@ -327,9 +327,9 @@ class Database:
         keyspace = self.keyspace
         self.delete(key)
         keyspace.pending = True
+        keyspace.report_deletion(self, [command, key])  # first, in case an observer fails
         if self.has_observers:
             self._report_change(key, is_automatic=True)
-        keyspace.report_deletion(self, [command, key])
         if keyspace.notify_flags & event_class:
             keyspace.emit(self, key, event_class, event)
 

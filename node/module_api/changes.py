@@ -92,7 +92,14 @@ class OpenValue:
         self._loaded = []
         self.is_set = False
         if self.saved is not None:
-            self.value.content = self.methods.load(self.saved)
+            try:
+                self.value.content = self.methods.load(self.saved)
+            except Exception:
+                if session.engine.command_log.readers:
+                    session.engine.fail_stop.stop(
+                        "a module's change can be neither logged nor undone"
+                    )
+                raise
         elif session.db.delete(self.key):
             # Delete the new key, because a value that cannot be saved would fail every snapshot.
             session.propagate([b"DEL", self.key])

@@ -148,9 +148,19 @@ class StreamExecutor:
                 effects, log.held = log.held, []
                 self._log_verbatim(applied, bool(effects))
             return applied
+        except Exception:
+            self.stop_server()
+            raise
         finally:
             log.is_held = False
             log.release()
+
+    def stop_server(self) -> None:
+        """End the server, because its offset does not count requests that it has executed.
+
+        After a partial resync, they would be executed again.
+        """
+        self._engine.fail_stop.stop("the master's stream was executed, but not logged")
 
     def _execute_all(self, requests: list[list[bytes]]) -> bytes:
         engine = self._engine

@@ -122,7 +122,8 @@ class EventLoop(ConnectionOwner):
       the ``confirmer`` has released it.
     - One client cannot starve the others: requests that exceed its share of a turn go to its
       backlog, and are executed in later turns.
-    - An unexpected exception while serving a client disconnects only that client.
+    - An unexpected exception while serving a client disconnects only that client, unless it leaves
+      a change unlogged. Then the server ends, and no further reply is sent.
 
     Components extend the event loop through ``barriers``, ``accept_checks`` and ``on_accept``, and
     have their own sockets polled through ``read_handlers`` and ``event_handlers``. No method
@@ -1039,7 +1040,10 @@ class EventLoop(ConnectionOwner):
 
     def _send_pending(self) -> None:
         """Run the :mod:`.barriers`, such as the AOF write, and then send the batch's replies."""
+        if self.engine.fail_stop.is_check_due:
+            self.engine.check_logged()
         self.barriers.run()
+        self.engine.recorder.end_batch()
         batch = self.pending
         self.pending = []
         for connection in batch:
@@ -1128,6 +1132,7 @@ class EventLoop(ConnectionOwner):
 
     def _drop_after_bug(self, connection: Connection) -> None:
         """Log an exception that was raised outside a command handler, and drop the client."""
+        self.engine.check_logged()
         self.engine.statistics.unexpected += 1
         self.engine.log.unexpected_error(
             f"the connection of client id={connection.session.id}, which is closed",
@@ -1318,11 +1323,14 @@ class EventLoop(ConnectionOwner):
                 os.close(fd)
 
     def close(self) -> None:
-        """Close all sockets, after one attempt to send the remaining replies."""
+        """Close all sockets. Unless the server has failed, try once to send the last replies."""
         self._wake_sent = True  # prevents writes to the closed pair of sockets
         self.remove_listeners()
         for connection in list(self.connections.values()):
-            self.send_rest_and_drop(connection)
+            if self.engine.fail_stop.reason:
+                self.drop(connection)
+            else:
+                self.send_rest_and_drop(connection)
         self.poller.close()
         self._wake_receiver.close()
         self._wake_sender.close()

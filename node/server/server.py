@@ -7,6 +7,7 @@ import os
 import shutil
 import signal
 import socket
+import sys
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property, partial
@@ -31,6 +32,7 @@ from sentrio.node.keyspace.database import CLIENTS_PAUSED
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.protocol.resp import NO_REPLY, Reply
 from sentrio.node.server.event_loop import EventLoop
+from sentrio.node.server.fatal_requests import report_fatal_request
 from sentrio.node.server.handshakes import TlsHandshakes
 from sentrio.node.server.tls import Tls
 from sentrio.node.server.version_check import VersionCheck
@@ -172,6 +174,7 @@ class Server:
         self.engine = Engine(config, clock, log, keyspace, self.stall_watch)
         self.run_id = f"{keyspace.random.getrandbits(160):040x}"  # the `run_id` in INFO
         self.loop = EventLoop(self.engine, network)
+        self.engine.fail_stop.on_stop += [partial(report_fatal_request, self.loop), self._log_cause]
         self.tls = Tls(config, log, network)
         self.versions = VersionCheck(log, clock)
         self._handshakes = TlsHandshakes(self.loop, self.tls)
@@ -443,11 +446,9 @@ class Server:
         try:
             self.listen()
             async with trio.open_nursery() as nursery:
-                for component in self.engine.components:
-                    nursery.start_soon(component.run)
-                nursery.start_soon(self._run_timers)
-                nursery.start_soon(self._run_ticks)
-                nursery.start_soon(self._serve_clients)
+                tasks = [component.run for component in self.engine.components]
+                for task in (*tasks, self._run_timers, self._run_ticks, self._serve_clients):
+                    nursery.start_soon(self._run_task, task, name=task)
                 if initialized is not None:
                     initialized()
                 try:
@@ -468,6 +469,22 @@ class Server:
             self.stall_watch.stop()
         if failed:
             raise LoadFailed
+
+    async def _run_task(self, task: Callable[[], Awaitable[None]]) -> None:
+        """Run a task, and end the process at once if it fails.
+
+        A barrier may have failed halfway. While the exception made its way out, other tasks and
+        their ``finally`` clauses would write files and send replies.
+        """
+        try:
+            await task()
+        except Exception as error:
+            self.engine.fail_stop.stop(f"a task has failed with {error!r}")
+            raise
+
+    def _log_cause(self) -> None:
+        if sys.exception() is not None:
+            self.log.warning(f"This error ends the server:\n{traceback.format_exc()}")
 
     async def load(self) -> None:
         """Load the data from disk. Raises LoadFailed."""
@@ -702,8 +719,12 @@ class Server:
                     component.keep_alive(now)
                 else:
                     component.tick(now)
-            except Exception:
-                # A bug in one component must not end the server.
+            except Exception as error:
+                # A bug in one component must not end the server. But memory can run out at any
+                # point, even before a change is reported.
+                if isinstance(error, MemoryError) and engine.command_log.readers:
+                    engine.fail_stop.stop("periodic work has run out of memory")
+                engine.check_logged()
                 engine.statistics.unexpected += 1
                 self.log.unexpected_error(
                     f"the periodic work of {type(component).__name__}", traceback.format_exc()

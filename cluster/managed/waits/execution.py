@@ -75,6 +75,10 @@ class WaitExecutor:
             propagation.begin_unit()
             try:
                 wire = self._deliver(waiter, argv)
+            except Exception:
+                if propagation.unit_size:
+                    self._engine.fail_stop.stop("a blocked client's reply could not be recorded")
+                raise
             finally:
                 propagation.end_unit()
         waiter.is_running = False

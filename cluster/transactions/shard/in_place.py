@@ -264,7 +264,11 @@ class InPlaceWrites:
         if applied is None:
             return
         if applied.count or applied.is_dirty:
-            applied.undo.roll_back()
+            try:
+                applied.undo.roll_back()
+            except Exception:
+                self._engine.fail_stop.stop("the rollback of a transaction has failed halfway")
+                raise
         else:
             # A rollback would invalidate the unchanged keys. A blocked command whose attempt has
             # found nothing would thereby wake itself.

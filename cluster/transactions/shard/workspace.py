@@ -575,10 +575,10 @@ class Workspace:
         replies: list[bytes] = []
         now = keyspace.now
         keyspace.now = part.time or now
-        applied = self.in_place.commit(part)
-        self.transfers.discard(part)
-        engine.propagation.begin_unit()
         try:
+            applied = self.in_place.commit(part)
+            self.transfers.discard(part)
+            engine.propagation.begin_unit()
             for at in order_changes(part):
                 change = part.changes[at]
                 if at < applied and change[0] == EFFECT:
@@ -601,6 +601,9 @@ class Workspace:
                 engine.propagation.log_entry(LOG_NAME, entry)
             if keyspace.pending:
                 engine.propagation.settle_background()
+        except Exception:
+            engine.fail_stop.stop("the commit of a transaction has failed halfway")
+            raise
         finally:
             self._routed.is_muted = False
             keyspace.now = now

@@ -1,0 +1,45 @@
+"""Ends the server when an unexpected exception may have left its data and its log apart.
+
+The rule: **a server survives an exception only if all its changes are logged.** Code that logs, or
+that makes a change which cannot be left half done, calls :meth:`FailStop.stop` when it fails. Code
+that swallows an exception first calls ``Engine.check_logged``.
+"""
+
+# Compiled by mypyc.
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+
+from sentrio.node.system.assertions import fatal
+
+
+class FailStop:
+    """Ends the process before another reply leaves.
+
+    A server inside a test's process cannot exit. There :meth:`stop` returns, and the caller lets
+    its exception propagate. Nothing may then swallow an exception, so ``Server.run`` raises it.
+    """
+
+    __slots__ = ("reason", "is_check_due", "on_stop")
+
+    def __init__(self) -> None:
+        self.reason = ""  # why the server has stopped, or "" while it runs
+        self.is_check_due = False  # the next replies must wait for ``Engine.check_logged``
+        self.on_stop: list[Callable[[], None]] = []  # called while the exception is being handled
+
+    def stop(self, reason: str) -> None:
+        """End the process, without writing buffered changes or sending replies."""
+        if self.reason:
+            return
+        self.reason = reason
+        self.is_check_due = True
+        for notify in self.on_stop:
+            with contextlib.suppress(Exception):  # memory may be exhausted
+                notify()
+        fatal(reason)
+
+    def raise_if_stopped(self) -> None:
+        """Raise AssertionError if :meth:`stop` has been called."""
+        if self.reason:
+            raise AssertionError(self.reason)
