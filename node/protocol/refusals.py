@@ -177,8 +177,13 @@ RUNAWAY_SCRIPT: Final = (
     b"and sync-busy-timeout."
 )
 RUNAWAY_REQUEST: Final = (
-    b"REFUSED The request hung or ran for longer than sync-busy-timeout, and its master was "
-    b"replaced. It had no effect, and was not sent again. Shorten it, or raise that timeout."
+    b"REFUSED The request ran for longer than sync-busy-timeout, or crashed its master, as by "
+    b"exhausting its memory. It had no effect, and was not sent again. See that node's log, and "
+    b"shorten the request or raise the limit."
+)
+TWO_MASTERS_LOST: Final = (
+    b"REFUSED Two masters in turn were lost with the request in flight, so it may be the cause. It "
+    b"had no effect, and was not sent again. See their logs before you repeat it."
 )
 TOO_MANY_SLOW_READS: Final = (
     b"REFUSED Other slow reads have kept the node busy for router-timeout. Send fewer at a time, "

@@ -25,6 +25,7 @@ from __future__ import annotations
 from bisect import insort
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -32,6 +33,7 @@ import trio
 from sentrio.cluster.router.upstream.errors import (
     DROPPED,
     RUNAWAY,
+    RUNAWAY_REQUEST,
     SKIPPED,
     UNBOUND,
 )
@@ -46,6 +48,7 @@ from sentrio.cluster.router.upstream.request import (
 )
 from sentrio.cluster.router.upstream.sequence import is_worth_a_transaction, must_wait
 from sentrio.cluster.router.upstream.slot_map import SlotMap
+from sentrio.node.engine.recording import FATAL_REQUEST
 
 if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
@@ -87,6 +90,8 @@ class Dispatcher(PoolDriver):
         super().__init__(engine, loop)
         self.slots = SlotMap(engine)
         self.timeout_ns = 0  # the value of `router-timeout`
+        # The stream and the index of the request that each dying master has named.
+        self.fatal_requests: dict[UpstreamNode, tuple[bytes, int]] = {}
         self.pools: dict[Pool, None] = {}  # all open pools
         self.shared = self.open_pool()  # for the requests of all clients
         self.shared.takes_late_replies = True
@@ -110,9 +115,16 @@ class Dispatcher(PoolDriver):
         on_loss: Callable[[UpstreamNode], None] | None = None,
     ) -> Pool:
         """Return a new pool, whose connections log in as the router."""
-        pool = Pool(self, on_push, on_loss)
+        pool = Pool(self, partial(self._take_push, on_push), on_loss)
         self.pools[pool] = None
         return pool
+
+    def _take_push(self, on_push: Callable[[bytes], None] | None, wire: bytes) -> None:
+        source = self.source
+        if source is not None and wire.startswith(FATAL_REQUEST):
+            self.fatal_requests[source.target] = source.stream, int(wire[len(FATAL_REQUEST) :])
+        elif on_push is not None:
+            on_push(wire)
 
     def close_pool(self, pool: Pool) -> None:
         """Close a pool. Pending requests get no reply."""
@@ -174,6 +186,8 @@ class Dispatcher(PoolDriver):
     def post(self, upstream: Upstream, request: Request) -> None:
         """Queue a request on a connection, and let its client's next request follow."""
         request.connection = upstream
+        if request.has_retry_state and request.retry.deaths is not None:
+            request.retry.deaths.note_sending(upstream.target, self.engine.clock.monotonic_ns())
         upstream.post(request)
         if request.later is not None:
             request.release_later()
@@ -293,13 +307,16 @@ class Dispatcher(PoolDriver):
         """Drop an unsent request that must not be sent. Return whether it was dropped.
 
         A request is dropped if its client has disconnected during an outage, if it was cancelled,
-        or if it has already hung a master.
+        or if it has already hung or ended a master.
         """
         is_stalled = False
         if request.has_retry_state:
             retry = request.retry
             if retry.is_runaway or retry.is_cancelled:
                 request.answer(RUNAWAY if retry.is_runaway else DROPPED)
+                return True
+            if retry.is_fatal:
+                request.answer(RUNAWAY_REQUEST)
                 return True
             is_stalled = retry.is_stalled
         sender = request.sender

@@ -19,6 +19,7 @@ DROPPED: Final = (
 )
 RUNAWAY: Final = encode_error(refusals.RUNAWAY_SCRIPT)
 RUNAWAY_REQUEST: Final = encode_error(refusals.RUNAWAY_REQUEST)
+TWO_MASTERS_LOST: Final = encode_error(refusals.TWO_MASTERS_LOST)
 TOO_MANY_SLOW_READS: Final = encode_error(refusals.TOO_MANY_SLOW_READS)
 CONNECTION_KEEPS_CLOSING: Final = encode_error(refusals.CONNECTION_KEEPS_CLOSING)
 # A placeholder for a reply that was discarded, because no client will receive it.

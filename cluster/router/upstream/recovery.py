@@ -5,6 +5,9 @@ shard's master, which may be a new one, and holds the requests' slots until it h
 request with a completion record gets the recorded reply. A request without a record was not
 executed, and is sent again. If the shard has discarded the records, or has no master within
 ``router-timeout``, the reply is UNCONFIRMED.
+
+One request must not end a whole shard. So it is not resent if its dying master has named it, or if
+it was in flight at the deaths of two (:mod:`.deaths`).
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from sentrio.cluster.router.upstream.errors import (
     CONNECTION_KEEPS_CLOSING,
     OVERTAKEN,
     RUNAWAY_REQUEST,
+    TWO_MASTERS_LOST,
     UNBOUND,
     UNCERTAIN,
 )
@@ -259,10 +263,15 @@ class Recovery(RecordFetch):
             request.answer(wire)
         for request in repeated:
             is_late = dispatcher.record_failure(request)
-            if request.pinned or is_late:
+            deaths = request.retry.deaths
+            if request.retry.is_fatal:
+                request.answer(RUNAWAY_REQUEST)
+            elif request.pinned or is_late:
                 request.answer(UNBOUND)
             elif request in overtaken:
                 request.answer(UNCERTAIN if request.is_retryable else OVERTAKEN)
+            elif deaths is not None and deaths.is_exhausted(is_same_server):
+                request.answer(TWO_MASTERS_LOST)
             elif request.retry.connection_losses >= MAX_CONNECTION_LOSSES:
                 request.answer(CONNECTION_KEEPS_CLOSING)
             else:

@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable
 from typing import Final
 
+from sentrio.cluster.router.upstream.deaths import DeathCount
 from sentrio.cluster.router.upstream.identity import NEW_CLIENT, ROUTER, Identity
 from sentrio.cluster.transactions.protocol.steps import Execution, Plan, ScriptState
 from sentrio.node.engine.command_table import CommandTable
@@ -171,6 +172,8 @@ class RetryState:
     - ``failed_ns``: the time of the last failed attempt, or 0.
     - ``deadline``: when retries stop, or 0 if that is not decided yet.
     - ``connection_losses``: how many connections broke while carrying the request.
+    - ``deaths``: the servers to which those connections led, or None before the first.
+    - ``is_fatal``: a dying master has named it as the cause, so it is not resent.
     - ``is_stalled``: it has waited for a shard without a master, or for the end of a pause.
     - ``is_runaway``: it is a script that has made its node reply BUSY to other requests. Sentinels
       replace such a master, and the script is not resent to the successor.
@@ -181,7 +184,7 @@ class RetryState:
     """
 
     __slots__ = (
-        *("failed_ns", "deadline", "connection_losses"),
+        *("failed_ns", "deadline", "connection_losses", "deaths", "is_fatal"),
         *("is_stalled", "is_runaway", "is_cancelled", "has_turn", "is_called", "script_state"),
     )
 
@@ -189,6 +192,8 @@ class RetryState:
         self.failed_ns = 0
         self.deadline = 0
         self.connection_losses = 0
+        self.deaths: DeathCount | None = None
+        self.is_fatal = False
         self.is_stalled = False
         self.is_runaway = False
         self.is_cancelled = False
@@ -269,6 +274,11 @@ class Request:
     def encode(self) -> bytes:
         """Return the RESP encoding of the request, or of its group."""
         return encode_request(self.argv) if self.group is None else self.group.encode()
+
+    def measure(self) -> int:
+        """Return the bytes of the arguments of the request, or of its group."""
+        requests = [self.argv] if self.group is None else self.group.requests
+        return sum([len(word) for argv in requests for word in argv])
 
     def cancel(self) -> bool:
         """Stop retrying an unanswered request. Return True if it is certain to have no effect."""

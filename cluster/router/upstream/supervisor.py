@@ -18,6 +18,7 @@ from functools import partial
 from typing import Final
 
 from sentrio.cluster.router.upstream.connector import PoolConnector
+from sentrio.cluster.router.upstream.deaths import DeathCount
 from sentrio.cluster.router.upstream.dispatcher import (
     DRAIN_TIMEOUT_NS,
     MAX_CONNECTION_LOSSES,
@@ -29,12 +30,14 @@ from sentrio.cluster.router.upstream.errors import (
     NEEDS_TRANSACTION,
     NO_CHILD,
     OVERTAKEN,
+    RUNAWAY_REQUEST,
     SKIPPED,
     TOO_MANY_SLOW_READS,
     UNBOUND,
     UNCERTAIN,
 )
 from sentrio.cluster.router.upstream.identity import HELLO
+from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.overtaking import (
     find_overtaken,
     is_administrative,
@@ -82,6 +85,7 @@ class ConnectionSupervisor:
         self._slots = dispatcher.slots
         self._connector = connector
         self._start = start
+        self._heard_ns: dict[UpstreamNode, int] = {}  # on connections that have since broken
         dispatcher.on_open.append(self._connect)
         dispatcher.on_stop.append(self._resume)
         dispatcher.on_failure.append(self._reroute)
@@ -271,12 +275,20 @@ class ConnectionSupervisor:
         if was_silent and target not in self._slots.owners:
             for request in upstream.list_unexecuted():
                 request.note_stall()
-        must_ask = False
         uncertain: list[Request] = []
         # The requests that can be resent or whose outcome can be recovered, each with the index of
         # its last reply.
         sent: list[tuple[int, Request]] = []
+        must_ask = self._count_death(upstream)
+        fatal_index = self._take_fatal_index(upstream)
+        fatal_read: Request | None = None
         for index, request in upstream.take_sent():
+            if index - request.reply_count < fatal_index <= index:
+                if request.is_retryable:
+                    fatal_read = request
+                    continue
+                # The decision of a transaction must reach the next master, whatever it has caused.
+                request.retry.is_fatal = request.pinned or not is_from_coordinator(request)
             if not (upstream.stream or upstream.is_outdated):
                 is_uncertain = not request.is_retryable
             elif may_write(table, request) or (has_suspect_steps and is_step(request)):
@@ -291,11 +303,13 @@ class ConnectionSupervisor:
                 sent.append((index, request))
         upstream.executed_while_stopped += uncertain
         repeatable: list[Request] = []
-        if upstream.stream and must_ask:
+        if upstream.stream and must_ask and sent:
             self.recoveries.begin(upstream, sent)
         else:
             repeatable = [each for each, _ in upstream.refused] + [each for _, each in sent]
         overtaken = find_overtaken(table, repeatable, upstream.executed_while_stopped)
+        if fatal_read is not None:
+            fatal_read.answer(RUNAWAY_REQUEST)
         for request in uncertain:
             request.answer(SKIPPED if request.is_optional and target.is_failed else UNCERTAIN)
         for request in repeatable:
@@ -313,6 +327,38 @@ class ConnectionSupervisor:
             self._dispatcher.delay(pool, request, UNBOUND, is_outage)
         for hold in upstream.take_holds():
             self._dispatcher.release(hold)
+
+    def _count_death(self, upstream: Upstream) -> bool:
+        """Note the loss in the requests in flight. Return whether a death would exhaust any.
+
+        Only the shard can tell whether the server has died.
+        """
+        target = upstream.target
+        others = [pool.upstreams.get(target) for pool in self._dispatcher.pools]
+        times = [each.last_read_ns for each in [upstream, *others] if each is not None]
+        heard_ns = self._heard_ns[target] = max(self._heard_ns.get(target, 0), *times)
+        first = upstream.get_running()
+        if first is None or not upstream.stream:
+            return False
+        requests = upstream.list_unexecuted()
+        end = len(requests) - len(upstream.queue) - len(upstream.refused)
+        is_decisive = False
+        # The requests before the first have run, and only their replies are late.
+        for request in requests[requests.index(first) : end]:
+            if _is_bound_to_shard(request) and not request.pinned:
+                deaths = request.retry.deaths = request.retry.deaths or DeathCount()
+                deaths.note_loss(upstream.process.run_id, heard_ns, request.measure())
+                is_decisive |= deaths.is_exhausted(False)
+        return is_decisive
+
+    def _take_fatal_index(self, upstream: Upstream) -> int:
+        """Return the index that a dying master has named on this connection, or -1."""
+        named = self._dispatcher.fatal_requests
+        stream, index = named.get(upstream.target, (b"", -1))
+        if not stream or stream != upstream.stream:
+            return -1
+        del named[upstream.target]
+        return index
 
 
 def _is_bound_to_shard(request: Request) -> bool:
