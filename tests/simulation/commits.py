@@ -31,17 +31,19 @@ from tests.workload.ledger import Ledger
 from tests.workload.platform import Broken, Process, compare_data
 from tests.workload.requests import Requests
 from tests.workload.shop import Shop
-from tests.workload.shop_clients import ShopClient
+from tests.workload.shop_clients import ShopClient, ShopListener
 
 # Their number and that of the skews have no common factor, so the seeds try all pairs in turn.
 FAULTS: Final = (
     *("cut shard power", "cut all power", "kill master", "kill router"),
     *("kill master and router", "move slot", "reset connections"),
+    *("cut any power", "cut power after a pop"),
 )
 MAX_STEPS: Final = 24
 """A node prepares or ends a transaction at most so many times before the fault."""
 LATE_ACTIONS: Final = 4  # of each client, after the fault
 THINK_SECONDS: Final = 0.004  # the mean
+POLL_SECONDS: Final = 0.0005
 TIMEOUT_SECONDS: Final = 20.0
 PRICES: Final = [tag + b"price" for tag in TAGS]
 """One MSET writes all of these."""
@@ -75,7 +77,7 @@ class ShopCluster(TwoShards):
     def __init__(self, simulation: Simulation, seed: int) -> None:
         super().__init__(simulation, seed)
         simulation.max_skew_seconds = SHOP_SKEWS_SECONDS[seed % len(SHOP_SKEWS_SECONDS)]
-        self.persistence = self.draw.choice(["everysec", "everysec", "everysec", "always"])
+        self.persistence = self.draw.choice(["always", "always", "everysec"])
         self._shop = Shop(1)
         self._struck_at = 0.0
         self._victims: list[Process] = []
@@ -143,13 +145,18 @@ class CommitsWorld(ShopCluster):
 
     async def run(self) -> dict[str, int]:
         """Return how often each kind of event has happened. Raises Broken."""
-        await self._build()
+        await self._build("notify-keyspace-events K$")
         common = (self, Ledger(), Requests(random.Random(0)), self._shop)
-        async with trio.open_nursery() as nursery:
-            for at, router in enumerate([*self.routers * 3, None]):
-                client = CommitClient(f"c{at}", *common, router=router, timeout=TIMEOUT_SECONDS)
-                nursery.start_soon(self._work, client)
-            await self._cause_fault()
+        listener = ShopListener("listener", self, self._shop, self.routers[0])
+        async with trio.open_nursery() as outer:
+            outer.start_soon(listener.listen)
+            async with trio.open_nursery() as nursery:
+                for at, router in enumerate([*self.routers * 3, None]):
+                    client = CommitClient(f"c{at}", *common, router=router, timeout=TIMEOUT_SECONDS)
+                    nursery.start_soon(self._work, client)
+                await self._cause_fault()
+            outer.cancel_scope.cancel()
+        await listener.close()
         await self.settle()
         await self.insist(self._check_at_rest)
         losses = await self._check_shop()
@@ -157,6 +164,7 @@ class CommitsWorld(ShopCluster):
         if failures and not losses and set(self.routers).isdisjoint(self._victims):
             raise Broken(f"{failures[0]} has failed, although its router was alive")
         orders = Counter(f"orders {order.outcome.value}" for order in self._shop.history)
+        orders["orders announced"] = len(self._shop.announced)
         return {self._fault: 1, "losses reported": losses, **orders}
 
     async def _work(self, client: CommitClient) -> None:
@@ -173,7 +181,13 @@ class CommitsWorld(ShopCluster):
         with trio.fail_after(TIMEOUT_SECONDS):
             for _ in range(draw.randrange(MAX_STEPS)):
                 await self._at_next_step(node, lambda: None)
-            await self._at_next_step(node, self._strike)
+            if self._fault == "cut power after a pop":
+                delivered = len(self._shop.deliveries)
+                while len(self._shop.deliveries) == delivered:  # noqa: ASYNC110 it has no event
+                    await trio.sleep(POLL_SECONDS)
+                self._strike()
+            else:
+                await self._at_next_step(node, self._strike)
         if self._fault == "move slot":
             await self.move(self.second, key_by_key=draw.random() < 0.5)
         self._has_struck = True
@@ -191,9 +205,12 @@ class CommitsWorld(ShopCluster):
         if fault == "reset connections":
             for peer in draw.sample([*self.routers, replica], 2):
                 self._simulation.reset(master.host, peer.host)
+        servers = [*self.nodes, *self.routers, self.sentinel]
         self._victims = {
             "cut shard power": shard,
-            "cut all power": [*self.nodes, *self.routers, self.sentinel],
+            "cut all power": servers,
+            "cut any power": draw.sample(servers, draw.randint(2, len(servers) - 1)),
+            "cut power after a pop": self.nodes,
             "kill master": [master],
             "kill router": [router],
             "kill master and router": [master, router],

@@ -43,12 +43,11 @@ from tests.workload.rejoins import RejoinWorkload
 from tests.workload.rounds import Workload, draw_deployment
 from tests.workload.search_rounds import SearchWorkload, SyncSearchWorkload
 from tests.workload.series_rounds import SeriesWorkload, SyncSeriesWorkload
-from tests.workload.sync_deployment import SyncCluster, SyncDeployment
+from tests.workload.sync_deployment import SyncDeployment
 from tests.workload.sync_rounds import (
     BackupWorkload,
     FailoverWorkload,
     KillWorkload,
-    PowerCutWorkload,
     ShopWorkload,
     SyncWorkload,
     draw_sync_deployment,
@@ -71,6 +70,10 @@ PROTECTED_SEED: Final = 3
 SCRUBBING_SEED: Final = 7
 """With this seed and its multiples, the scrub makes a pass about every second."""
 SCRUBBING: Final = ("--scrub-cpu-permille", "100")
+SLOW_SYNC_SECONDS: Final = (0.004, 0.01, 0.025, 0.05)
+"""The longest sync of a slow disk. Each node draws its own."""
+SLOW_DISK_SHARE: Final = 0.5
+"""The share of seeds with slow disks in most worlds with synchronous replication."""
 HOLD: Final = re.compile(rb"hold:(runnable|sleeping|blocked):([0-9.]+)$")
 OFFLOADING: Final = ("--slow-read-threshold", "0", "--slow-read-max-children", "1")
 
@@ -147,6 +150,7 @@ class Simulation:
         self.processes: list[Process] = []
         self.offloads_reads = False
         self.scrubs = False
+        self.has_slow_disks = False
         self.max_skew_seconds = SMALL_SKEW_SECONDS
         self.watch = Watch()
         self.masters = MasterWatch()
@@ -165,6 +169,8 @@ class Simulation:
         process.clock_rate = self._draw.choice(CLOCK_RATES)
         if isinstance(process, Helper):
             process.program = program
+        elif self.has_slow_disks:
+            process.disk.sync_seconds = (SLOW_SYNC_SECONDS[0], draw.choice(SLOW_SYNC_SECONDS))
         process.processor.after_step = lambda: self._inspect(process)
         self._nursery.start_soon(process.live)
         return process
@@ -298,13 +304,22 @@ def run_synchronous(
     seed: int, echo: TextIO | None, plan: Sequence[Sequence[str]] = ()
 ) -> tuple[Trace, dict[str, int]]:
     """Like :func:`run_everything`, with synchronous replication."""
-    return run_workload(seed, echo, lambda on: SyncWorkload(_draw_protected(on, seed, 0.4)), plan)
+    return run_workload(
+        seed,
+        echo,
+        lambda on: SyncWorkload(_draw_protected(on, seed, 0.4)),
+        plan,
+        slow_share=SLOW_DISK_SHARE,
+    )
 
 
 def run_failovers(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
     """Like :func:`run_synchronous`, with a long series of failovers, and fewer clusters."""
     return run_workload(
-        seed, echo, lambda on: FailoverWorkload(draw_sync_deployment(on, seed, 0.15))
+        seed,
+        echo,
+        lambda on: FailoverWorkload(draw_sync_deployment(on, seed, 0.15)),
+        slow_share=SLOW_DISK_SHARE,
     )
 
 
@@ -315,16 +330,7 @@ def run_shop(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
         echo,
         lambda on: ShopWorkload(_draw_protected(on, seed, 1.0)),
         skews=SHOP_SKEWS_SECONDS,
-    )
-
-
-def run_power_cuts(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
-    """Like :func:`run_shop`, with power cuts, which must not tear a transaction."""
-    return run_workload(
-        seed,
-        echo,
-        lambda on: PowerCutWorkload(SyncCluster(on, random.Random(seed), "everysec")),
-        skews=SHOP_SKEWS_SECONDS,
+        slow_share=SLOW_DISK_SHARE,
     )
 
 
@@ -335,7 +341,7 @@ def run_backups(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
 
 def run_kills(seed: int, echo: TextIO | None) -> tuple[Trace, dict[str, int]]:
     """Kill masters under clients of the router, which must get no error."""
-    return run_workload(seed, echo, lambda on: KillWorkload(on, seed))
+    return run_workload(seed, echo, lambda on: KillWorkload(on, seed), slow_share=SLOW_DISK_SHARE)
 
 
 def run_rejoins(
@@ -373,12 +379,17 @@ def run_workload(
     make: Callable[[Simulation], Workload],
     plan: Sequence[Sequence[str]] = (),
     skews: Sequence[float] = (SKEW_SECONDS,),
+    slow_share: float = 0.0,
 ) -> tuple[Trace, dict[str, int]]:
-    """Like :func:`run_everything`, with the workload that ``make`` returns."""
+    """Like :func:`run_everything`, with the workload that ``make`` returns.
+
+    ``slow_share`` is the share of seeds that have slow disks.
+    """
 
     async def work(simulation: Simulation) -> dict[str, int]:
         simulation.offloads_reads = seed % OFFLOADING_SEED == 0
         simulation.scrubs = seed % SCRUBBING_SEED == 0
+        simulation.has_slow_disks = random.Random(f"disks {seed}").random() < slow_share
         simulation.max_skew_seconds = skews[seed % len(skews)]
         workload = make(simulation)
         await workload.run(plan)

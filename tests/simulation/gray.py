@@ -338,7 +338,7 @@ class GrayWorkload(SyncWorkload):
         turn, number = divmod(seed, len(FAULTS))
         self._fault = list(FAULTS)[number]
         kind = SyncCluster if turn % 2 else SyncMonitored
-        deployment = kind(platform, draw, draw.choice(("always", "everysec", "everysec")))
+        deployment = kind(platform, draw, draw.choice(("always", "always", "everysec")))
         # Each of these could demand an error, or stop the shard for another shard's sake.
         deployment.min_sync_replicas = deployment.min_replicas = 0
         deployment.node_lines += ["min-replicas-to-write 0", "busy-reply-threshold 5000"]

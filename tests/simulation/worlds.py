@@ -19,7 +19,6 @@ from tests.simulation.everything import (
     run_everything,
     run_failovers,
     run_kills,
-    run_power_cuts,
     run_rejoins,
     run_search,
     run_series,
@@ -29,6 +28,7 @@ from tests.simulation.everything import (
 from tests.simulation.gray import run_gray
 from tests.simulation.in_sync.world import SyncWorld
 from tests.simulation.moves import MovesWorld
+from tests.simulation.power_cuts import run_power_cuts, run_standalone
 from tests.simulation.progress import run_progress
 from tests.simulation.replication import run_replication
 from tests.simulation.sentinel import SentinelWorld
@@ -58,6 +58,7 @@ WORLDS: Final[dict[str, World]] = {
     "sentinel": SentinelWorld.run_seed,
     "shop": run_shop,
     "slow-commits": run_slow_commits,
+    "standalone": run_standalone,
     "sync": SyncWorld.run_seed,
     "ten-shards": run_ten_shards,
 }

@@ -18,5 +18,6 @@ processes (`tests/chaos/test_everything.py`).
 Synchronous replication promises more. Its deployments, clients, faults and rounds extend these, in
 the modules that begin with ``sync_``, and :mod:`.observations` checks what clients have read. Those
 that begin with ``search_`` add indexes and queries to both kinds of runs. :mod:`.damage` is a small
-workload of its own, on files that are damaged.
+workload of its own, on files that are damaged. :mod:`.witnesses` and :mod:`.standalone` serve the
+simulation of power cuts.
 """

@@ -319,6 +319,13 @@ class Client:
             write.abandoned_at = trio.current_time()
         raise Disconnected
 
+    async def _read_or_ping(self, link: Link) -> Reply:
+        """Return the next message. Only a PING reveals that the server's host has lost power."""
+        while True:
+            with trio.move_on_after(self._timeout):
+                return await link.read()
+            await link.send([("PING",)])
+
     def _follow(self, tag: bytes, error: ErrorReply) -> None:
         """Note where an error says that the keys with a hash tag are."""
         if error.code not in ("MOVED", "ASK"):

@@ -30,7 +30,7 @@ RECOVERY_TIMEOUTS: Final = 40
 """How many of the platform's timeouts the servers may take to recover."""
 
 PERSISTENCE: Final = {
-    "none": ['save ""'],
+    "none": ['save ""', "appendonly no"],
     "snapshots": ["save 1 1", "appendonly no"],
     "everysec": [
         'save ""',

@@ -122,13 +122,6 @@ class MessageClient(Client):
                 self._messages.connected.remove(subscription)
         raise Disconnected
 
-    async def _read_or_ping(self, link: Link) -> Reply:
-        """Return the next message. Only a PING reveals that the router's host has lost power."""
-        while True:
-            with trio.move_on_after(self._timeout):
-                return await link.read()
-            await link.send([("PING",)])
-
     async def _publish(self, link: Link, tag: bytes) -> None:
         tokens: list[bytes] = []
         requests = [self._draw_request(link, tokens) for _ in range(self._draw.randint(1, 5))]

@@ -57,6 +57,7 @@ class Shop:
         self.lists = [*map(name_journal, self.accounts), self.queue, self.done, *self.shelves]
         self.history: list[Order] = []
         self.deliveries: list[bytes] = []
+        self.announced: set[bytes] = set()  # tokens of transfers, from messages and events
         self.sums: list[tuple[Order, int]] = []  # of all counters, by MGET
         self.failures: list[Order] = []  # errors and timeouts that clients of routers have had
 
@@ -68,6 +69,9 @@ class Shop:
         for read, total in self.sums:
             if total:
                 raise Broken(f"{read} is not atomic: the accounts are off by {total}")
+        for order in self.history:
+            if order.token in self.announced and order.token not in lists[order.appends[0]]:
+                raise Broken(f"a subscriber has heard of {order}, which is rolled back")
         # Moves keep the order, so the queue and its successor are one list that only grows.
         journals = {**lists, self.queue: lists[self.done] + lists[self.queue]}
         del journals[self.done]
@@ -110,6 +114,7 @@ class Shop:
             # The history does not say on which shard the moving journal has been.
             elif all(key.startswith(prefixes) or key in self.shelves for key in order.appends):
                 order.outcome = Outcome.UNKNOWN
+                self.announced.discard(order.token)
 
     def check_survival(self, lists: Mapping[bytes, list[bytes]], tags: Iterable[bytes]) -> None:
         """Raise Broken if the accounts with these tags lack an acknowledged transfer."""

@@ -10,12 +10,15 @@ import trio
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.errors import ErrorReply
 from tests.workload.clients import REFUSALS, UNKNOWN_OUTCOME_ERRORS, Client, Disconnected, Link
-from tests.workload.deployment import Deployment
+from tests.workload.deployment import TAGS, Deployment
 from tests.workload.ledger import Ledger, Outcome
 from tests.workload.platform import Broken, Process
 from tests.workload.requests import Requests
 from tests.workload.shop import OPENING_BALANCE, Order, Shop, name_journal
 
+CHANNEL: Final = b"orders"
+MARK: Final = b"order="  # and a token: a key whose event shows that the order has been executed
+RECONNECT_SECONDS: Final = 0.2
 # KEYS are two accounts and their journals. ARGV are a token, an amount and the opening balance.
 TRANSFER: Final = b"""
 local source = tonumber(redis.call('GET', KEYS[1]) or 0)
@@ -133,7 +136,12 @@ class ShopClient(Client):
         order = self._begin_transfer(link, tag, "MULTI")
         order.may_overdraw = True
         source, target = order.accounts
-        changes = [("DECRBY", source, order.amount), ("INCRBY", target, order.amount)]
+        changes: list[Sequence[Word]] = [("DECRBY", source, order.amount)]
+        changes.append(("INCRBY", target, order.amount))
+        if self._router is not None:
+            mark = tag + MARK + order.token
+            message, event = [("PUBLISH", CHANNEL, order.token)], [("SET", mark, ""), ("DEL", mark)]
+            changes += self._draw.choice([[], message, event])
         reply = await self._request(link, tag, order, _make_transaction(order, changes))
         if reply is not None:
             _note(order, reply[:2], [reply[2] + order.amount, reply[3] - order.amount])
@@ -246,6 +254,30 @@ class ShopClient(Client):
         reply = await self._request(link, tag, self._begin_order(link, name), [request])
         if reply is not None:
             self._shop.deliveries.append(reply)
+
+
+class ShopListener(Client):
+    """Notes the transfers that a router announces. Nodes must emit `K$` events."""
+
+    def __init__(self, name: str, deployment: Deployment, shop: Shop, router: Process) -> None:
+        timeout = deployment.platform.timeout
+        requests = Requests(deployment.draw)
+        super().__init__(name, deployment, Ledger(), requests, is_routed=True, timeout=timeout)
+        self._router = router
+        self._shop = shop
+
+    async def listen(self) -> None:
+        """Subscribe, and do so again after each disconnection."""
+        while True:
+            await self._attempt(self._subscribe, TAGS[0])
+            await trio.sleep(RECONNECT_SECONDS)
+
+    async def _subscribe(self, link: Link, tag: bytes) -> None:
+        await link.send([("SUBSCRIBE", CHANNEL), ("PSUBSCRIBE", b"__keyspace@0__:*%b*" % MARK)])
+        while not isinstance(reply := await self._read_or_ping(link), ErrorReply):
+            if reply[0].endswith(b"message"):
+                self._shop.announced.add(reply[-2].partition(MARK)[2] or reply[-1])
+        raise Disconnected
 
 
 def _name_score(account: bytes) -> bytes:

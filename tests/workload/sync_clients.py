@@ -58,20 +58,25 @@ class SyncClient(Client):
     def _describe(self, link: Link, request: str) -> str:
         return f"{request} (sent to {link.host} over {link.name})"
 
-    async def _read(self, link: Link, tag: bytes, command: str = "EVAL") -> None:
-        """Read a journal in one of several ways. ``command`` runs a script.
+    async def _check_role(self, link: Link, tag: bytes) -> None:
+        """Raise Disconnected if a replica would answer reads.
 
         Only in a cluster do replicas redirect reads. Elsewhere a new connection first asks for the
         role. From then on, the server must close the connection rather than answer as a replica.
         """
-        journal = tag + JOURNAL
-        length: Sequence[Word] = ("LLEN", journal)
-        last: Sequence[Word] = ("LINDEX", journal, -1)
         if self._deployment.router is None and not link.has_met_master:
-            *_, reply = await self._exchange(link, tag, [("MULTI",), ("ROLE",), length, ("EXEC",)])
+            pipeline = [("MULTI",), ("ROLE",), ("LLEN", tag + JOURNAL), ("EXEC",)]
+            *_, reply = await self._exchange(link, tag, pipeline)
             if not isinstance(reply, list) or reply[0][0] != b"master":
                 raise Disconnected
             link.has_met_master = True
+
+    async def _read(self, link: Link, tag: bytes, command: str = "EVAL") -> None:
+        """Read a journal in one of several ways. ``command`` runs a script."""
+        await self._check_role(link, tag)
+        journal = tag + JOURNAL
+        length: Sequence[Word] = ("LLEN", journal)
+        last: Sequence[Word] = ("LINDEX", journal, -1)
         pipelines: list[list[Sequence[Word]]] = [
             [length],
             [last],
@@ -116,7 +121,7 @@ class SyncClient(Client):
                 raise Disconnected
             token = message[2].rpartition(MARK)[2]
             write = self._ledger.find_write(token)
-            if write.host != link.host:
+            if self._router is None and write.host != link.host:
                 continue  # the server may have got it as a replica
             source = self._describe(link, "an event")
             # It says what has happened since the write was sent, not what is current.

@@ -185,7 +185,7 @@ async def kill_during_colocation(round: Round) -> None:
     assert isinstance(cluster, Cluster)
 
     async def watch(source: Process) -> None:
-        await _wait_for_move(cluster, source)
+        await wait_for_move(cluster, source)
         nursery.cancel_scope.cancel()
 
     with trio.move_on_after(COLOCATION_SECONDS):
@@ -229,14 +229,14 @@ async def _interrupt_moves(round: Round) -> None:
             is_by_key = draw.random() < 0.5
             nursery.start_soon(partial(move_slot, cluster, slot, shards[1], key_by_key=is_by_key))
             with trio.move_on_after(MAX_FAILOVER_TIMEOUTS * round.platform.timeout):
-                await _wait_for_move(cluster, masters[0])
+                await wait_for_move(cluster, masters[0])
             await round.wait(0, 0.005, 0.02, 0.06)
             attack = draw.choice([*QUICK_ATTACKS, draw.choice(SILENCES)])
             await _replace_master(attack, round.aim_at(draw.choice(masters)))
         shards.reverse()
 
 
-async def _wait_for_move(cluster: Cluster, source: Process) -> None:
+async def wait_for_move(cluster: Cluster, source: Process) -> None:
     """Return when a master has begun to move a slot."""
     with contextlib.suppress(NotYet):
         while True:

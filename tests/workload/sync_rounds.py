@@ -36,7 +36,7 @@ from tests.workload.platform import Broken, Platform
 from tests.workload.restores import RestoreClient
 from tests.workload.rounds import Workload
 from tests.workload.shop import Shop
-from tests.workload.shop_clients import ShopClient
+from tests.workload.shop_clients import ShopClient, ShopListener
 from tests.workload.sync_clients import GROUP, SyncClient
 from tests.workload.sync_deployment import SyncCluster, SyncDeployment, SyncMonitored
 from tests.workload.sync_faults import (
@@ -48,7 +48,7 @@ from tests.workload.sync_faults import (
 )
 
 READ_INTERVAL_SECONDS: Final = 0.06  # the mean
-PERSISTENCE: Final = ("always", "always", "everysec", "everysec", "everysec", "snapshots", "none")
+PERSISTENCE: Final = (*["always"] * 6, "everysec", "everysec", "snapshots", "none")
 MAX_PENDING: Final = 1_000_000
 MAX_DELAY_TIMEOUTS: Final = 10.0  # how long a client waits that is to get every reply
 
@@ -79,6 +79,7 @@ class SyncWorkload(Workload):
         self._deployment: SyncDeployment = deployment
         self._observations = Observations()
         self._losses: list[str] = []  # what each shard had reported before the round
+        self._jobs = Jobs(0)  # of the current round
         self._read_at = 0.0  # when the journals were last read
         self._taken: dict[bytes, set[bytes]] = {}  # what consumers have taken, by journal
 
@@ -129,8 +130,11 @@ class SyncWorkload(Workload):
         messages, routers = Messages(), deployment.routers
         publishers = [MessageClient(f"pub{number}", deployment, messages, r) for r in routers[:1]]
         listeners = [MessageClient(f"sub{number}", deployment, messages, r) for r in routers[-1:]]
+        auditors = [
+            ShopListener(f"auditor{number}", deployment, shop, router) for router in routers[-1:]
+        ]
         cache = CachingClient(deployment, self._ledger, self._requests, list(shop.accounts))
-        jobs = Jobs(number)
+        jobs = self._jobs = Jobs(number)
         workers = [
             JobClient(f"job{number}{letter}", deployment, self._ledger, self._requests, jobs, each)
             for letter, each in zip("abc", routers * 2, strict=False)
@@ -153,7 +157,7 @@ class SyncWorkload(Workload):
                     outer.start_soon(cache.keep_reading, is_over)
                 nursery.start_soon(read)
                 nursery.start_soon(listen)
-                for listener in listeners:
+                for listener in (*listeners, *auditors):
                     nursery.start_soon(listener.listen)
                 await super()._run_round(round, [*clients, *shop_clients, *publishers, *workers])
                 await deployment.insist(messages.check)
@@ -161,7 +165,8 @@ class SyncWorkload(Workload):
                 is_over.set()
                 nursery.cancel_scope.cancel()
         finally:
-            for client in (reader, subscriber, *shop_clients, *publishers, *listeners, *workers):
+            others = (*shop_clients, *publishers, *listeners, *auditors, *workers)
+            for client in (reader, subscriber, *others):
                 await client.close()
         if shop_clients:
             _, counters = await deployment.insist(partial(self._read_shop, shop))
@@ -189,6 +194,7 @@ class SyncWorkload(Workload):
         if not has_lost:
             shop.check(lists, counters)
             self.counts.update(f"orders {order.outcome.value}" for order in shop.history)
+            self.counts["orders announced"] += len(shop.announced)
         elif not self._may_be_torn:
             shop.check_atomicity(lists, counters)
             shop.check_survival(lists, set(TAGS) - self._ledger.endangered)
@@ -282,13 +288,6 @@ class FailoverWorkload(SyncWorkload):
     themes = ("long series",)
 
 
-class PowerCutWorkload(SyncWorkload):
-    """One run of a cluster whose shards lose the ends of their logs, all at once or one alone."""
-
-    themes = ("cut all power", "cut shard power", "cut all power")
-    think_seconds = 0.05
-
-
 class ShopWorkload(SyncWorkload):
     """One run of a cluster, with the faults that concern transactions over several slots most."""
 
@@ -360,7 +359,7 @@ class KillWorkload(SyncWorkload):
 
     def __init__(self, platform: Platform, seed: int) -> None:
         draw = random.Random(seed)
-        deployment = SyncCluster(platform, draw, draw.choice(("always", "everysec")))
+        deployment = SyncCluster(platform, draw, draw.choice(("always", "always", "everysec")))
         # Each of these could demand an error.
         deployment.min_sync_replicas = deployment.min_replicas = 0
         deployment.node_lines += ["min-replicas-to-write 0", "busy-reply-threshold 5000"]
