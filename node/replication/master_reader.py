@@ -222,7 +222,11 @@ class MasterReader:
         if self._ended:
             return
         if applied:
-            self._feed(applied)
+            try:
+                self._feed(applied)
+            except Exception:
+                self._executor.stop_server()
+                raise
         if self._executor.halted:
             raise Halted
         if self._executor.frames:
