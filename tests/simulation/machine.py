@@ -18,7 +18,7 @@ from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.persistence.aof import ON, AppendOnlyFile
 from sentrio.node.persistence.aof_writer import ALWAYS
 from sentrio.node.persistence.child import ChildExit, ForkChild
-from sentrio.node.persistence.damage import OutdatedLog
+from sentrio.node.persistence.damage import DamagedFile, OutdatedLog
 from sentrio.node.persistence.loading import Loading
 from sentrio.node.replication.history import History
 from sentrio.node.replication.link import MasterLink
@@ -176,6 +176,7 @@ class Machine(Process):
         self.truncations = 0  # of changes that the master lacked
         self.takeovers = 0  # of a master's role, at the request of the master (FAILOVER)
         self.slow_reads = 0  # for which its nodes have tried to fork
+        self.damage = ""  # the last that its nodes have found while loading
         self.fork_failure_rate = 0.01  # for snapshots and rewrites
         self.read_pace: float | None = None  # see `SimulatedReadChild`
         self.master: Machine | None = None
@@ -358,11 +359,16 @@ class Machine(Process):
             elif isinstance(part, AppendOnlyFile):
                 self.log_file = part
             elif isinstance(part, Loading):
+                part.on_damage.append(self._note_damage)
                 # Whoever turns the log off accepts the loss. Other damage is still a failure.
                 part.on_damage.append(lambda damage: isinstance(damage, OutdatedLog))
         self.link = self.replication.link
         engine.observers.commands.append(self._observe)
         return server
+
+    def _note_damage(self, damage: DamagedFile) -> bool:
+        self.damage = str(damage)
+        return False
 
     def _make_child(self, server: Server) -> ForkChild:
         self.child = SimulatedChild(server, self)

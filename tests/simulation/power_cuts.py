@@ -35,7 +35,8 @@ from tests.workload.witnesses import Witness
 EVERYSEC_SEED: Final = 5
 """Its multiples of ``power-cuts`` have `appendfsync everysec`, which promises less."""
 SLOW_DISK_SHARE: Final = 0.8
-CUTS: Final = 2  # in a round
+CUTS: Final = 4  # in a round
+CLUSTER_CUTS: Final = 2  # which take much longer
 MAX_CHANGES: Final = 20
 """A node changes its disk at most so often between the chosen moment and a cut within a step."""
 POLL_SECONDS: Final = 0.002
@@ -64,7 +65,9 @@ class DurableWorkload(SyncWorkload):
 
     def __init__(self, deployment: SyncDeployment) -> None:
         lines = [line for line in deployment.node_lines if line not in PERSISTENCE["always"]]
-        deployment.node_lines = [*lines, "auto-aof-rewrite-min-size 16kb"]
+        # Frequent rewrites meet more cuts, but also replace a log before its holes can show.
+        rewrites = deployment.draw.choice([[], ["auto-aof-rewrite-min-size 16kb"]])
+        deployment.node_lines = [*lines, *rewrites]
         super().__init__(deployment)
 
     def _draw_plan(self) -> list[list[str]]:
@@ -102,7 +105,7 @@ class DurableWorkload(SyncWorkload):
     # Power cuts.
 
     async def _cut_repeatedly(self, round: Round) -> None:
-        for _ in range(CUTS):
+        for _ in range(CLUSTER_CUTS if isinstance(self._deployment, Cluster) else CUTS):
             await self._cut(round, self._draw_victims(round))
 
     def _draw_victims(self, round: Round) -> list[platform.Process]:
@@ -152,18 +155,23 @@ class DurableWorkload(SyncWorkload):
                 strike()
             await self._restart(round, victims)
         await deployment.insist(deployment.check_health)
+        for each in map(_get_node, deployment.nodes):
+            if each.damage:
+                raise Broken(f"a power cut has damaged the files of {each.name}: {each.damage}")
 
     async def _restart(self, round: Round, victims: Sequence[platform.Process]) -> None:
         """Start the servers in any order. The last node may return with an empty disk."""
         deployment, draw = self._deployment, round.draw
-        last = draw.choice([each for each in victims if each in round.shard])
+        # Without the master's disk, the shard depends on what the replicas have acknowledged.
+        master = deployment.get_master(round.shard)
+        last = draw.choice([master, master, *(each for each in victims if each in round.shard)])
         await round.wait(0.02, 0.02, 0.3, 2)
         for victim in draw.sample(victims, len(victims)):
             if victim is not last:
                 await round.wait(0, 0, 0.1)
                 victim.start()
         # The operator who changes the secret needs the record of it on each disk.
-        if draw.random() < 0.3 and "change secret" not in round.names:
+        if draw.random() < 0.5 and "change secret" not in round.names:
             await round.wait(0.1)
             if not await deployment.is_only_member(last):
                 self.counts["disks lost in a cut"] += 1
