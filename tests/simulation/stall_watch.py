@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from sentrio.node.client.address import Address, parse_address
 from sentrio.node.client.codec import encode_requests
+from sentrio.node.protocol.peer_version import GREETING
 from sentrio.node.replication.sync.stall_reporter import StallJudge, ThreadState
 from sentrio.node.system.stall_watch import SAMPLE_MS, Sampler
 
@@ -71,7 +72,8 @@ class SimulatedStallWatch(Sampler):
         self._cpu_ms += SAMPLE_MS * (self._is_held and self._uses_cpu)
         if line := self.take_sample(self._cpu_ms):
             request = self._judge.judge(line, self._state if self._is_held else "sleeping")
-            self._send(encode_requests([request]) if request else b"")
+            # A sentinel refuses reports without a greeting, and does not mind a repeated one.
+            self._send(encode_requests([GREETING, request]) if request else b"")
 
     def _send(self, data: bytes) -> None:
         """Send data to each sentinel. A new connection misses it, as a new reporter would."""
