@@ -58,6 +58,7 @@ REFUSALS: Final = (
     *("MOVED ", "ASK ", "TRYAGAIN ", "CLUSTERDOWN ", "LOADING ", "BUSY ", "OOM ", "MISCONF "),
     *("NOREPLICAS ", "NOSYNCREPLICAS ", "EXECABORT "),
     "REFUSED The node refused the command for a moment",
+    "REFUSED Two masters in turn were lost",
 )
 NOT_REPLICATED: Final = "UNCONFIRMED The request was executed"
 # Errors that leave it open: the router's, and those of a master that learns during a script that it
