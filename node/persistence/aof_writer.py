@@ -504,6 +504,8 @@ class AofWriter:
         if self.write_error and now < self._retry_ns and not force:
             return
         assert self._sealed == len(buffer), fatal("changes are written without a checksum")
+        if not self.is_reliable and not self._is_syncing:
+            self._rewrite_unsynced()  # or a power cut could leave data behind a hole
         data = buffer[0] if len(buffer) == 1 else b"".join(buffer)
         size = len(data)
         self._postponed_ns = 0

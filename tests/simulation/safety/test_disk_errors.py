@@ -8,6 +8,7 @@ import trio
 from tests.simulation.everything import Node
 from tests.simulation.safety.faults import STALL_SECONDS, attempt, cut_power
 from tests.simulation.safety.one_shard import OneShard, play
+from tests.support.engine.virtual_time import until
 
 
 def test_waitaof_confirms_no_write_that_a_failed_fsync_has_dropped() -> None:
@@ -58,6 +59,24 @@ def test_a_standalone_node_with_a_full_disk_refuses_writes_and_serves_reads() ->
         assert await shard.write(a)
 
     play(scenario, "appendfsync always", names="a", sentinels=0)
+
+
+def test_nothing_is_appended_behind_what_a_failed_fsync_has_dropped() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        b.disk.syncs_to_fail = 1
+        await attempt(a, ("SET", "dropped", "x" * 100), seconds=0.1)
+        await shard.wait_for(b, "aof_last_write_status", "err")
+        await attempt(a, ("SET", "appended", 1), seconds=0.1)
+        (log,) = (file for name, file in b.disk.names.items() if name.endswith("incr.aof"))
+        await until(lambda: b"appended" in log.content)
+        assert b.log_file.writer.sync_error
+        log.flush()  # the kernel writes the dirty pages by itself
+        cut_power(b)
+        b.start()
+        await shard.wait_for(b, "master_link_status", "up")
+        assert not b.damage
+
+    play(scenario, "appendfsync everysec", "replica-ignore-disk-write-errors yes")
 
 
 def test_a_snapshot_whose_fsync_fails_is_not_sent_to_a_replica() -> None:
