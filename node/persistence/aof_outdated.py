@@ -19,6 +19,7 @@ import contextlib
 import json
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.persistence.aof_directory import AofDirectory
 from sentrio.node.server.barriers import BARRIER_OUTDATED_LOG
 from sentrio.node.system.checksums import COMMENT_SEAL
@@ -38,10 +39,11 @@ UNKNOWN_TOKEN: Final = b"unknown"
 """The token of a marker that cannot be read."""
 
 
-class OutdatedMarker:
+class OutdatedMarker(KeyspaceObserver):
     """Watches for writes that the log on disk lacks, and reads and writes the file that says so."""
 
     def __init__(self, server: Server, directory: AofDirectory) -> None:
+        super().__init__()
         self._server = server
         self._directory = directory
         self._warn = once_per_text(server.log.warning)
@@ -49,6 +51,7 @@ class OutdatedMarker:
         self._dirty = 0  # the keyspace's change counter when the log last had all changes
         self._pending: tuple[str, bytes] | None = None  # the path and content of a due marker
         server.shutdown_hooks.append(lambda _: self.check())
+        server.engine.keyspace.observe(self)
 
     @property
     def path(self) -> str:
@@ -109,6 +112,10 @@ class OutdatedMarker:
         self._pending = self.path, COMMENT_SEAL.add(json.dumps([token, last, length]).encode())
         self._server.loop.barriers.add(BARRIER_OUTDATED_LOG, self.check)
         self.check()
+
+    def loaded(self) -> None:
+        """Note that the data were replaced, as in a full resync, which counts as no change."""
+        self._dirty = -1
 
     def check(self) -> None:
         """Write the marker if the data have changed. A failure is retried after the next batch.

@@ -87,6 +87,21 @@ def test_a_shard_resumes_with_the_writes_that_only_its_snapshots_have() -> None:
     play(scenario, "appendfsync always")
 
 
+def test_a_full_resync_outdates_a_log_that_is_off() -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        b = shard.add_node("b", "save 3600 1")
+        await shard.order(b, "SET", "stale", 1)
+        await shard.order(b, "CONFIG", "SET", "appendonly", "no")
+        await shard.follow(b, a)
+        await shard.wait_for(b, "master_link_status", "up")
+        await shard.promote(b)
+        await shard.stop(b)
+        b.start()
+        await shard.verify(b)
+
+    play(scenario, names="a", sentinels=0)
+
+
 def test_a_member_with_an_outdated_log_copies_its_master() -> None:
     async def scenario(shard: OneShard, a: Node, b: Node) -> None:
         await shard.order(b, "CONFIG", "SET", "appendonly", "no")
