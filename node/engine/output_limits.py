@@ -29,6 +29,8 @@ from sentrio.node.system.log import Log
 MAX_UNAUTHENTICATED_OUTPUT_BYTES: Final = 1024
 # A proxy's further requests wait while its unsent replies exceed this size (:mod:`.proxies`).
 MAX_PROXY_OUTPUT_BYTES: Final = 1024 * 1024
+# So many bytes of late replies do not count, or a large hot value would hold up all other reads.
+MAX_LATE_BYTES: Final = 64 * 1024 * 1024
 # Lower limits do not apply to a link between servers. A router applies them to each of its clients.
 MIN_LINK_OUTPUT_BYTES: Final = 128 * 1024 * 1024
 
@@ -133,8 +135,7 @@ class OutputLimits:
         if is_shared(session):
             size = session.out_size + sum(map(len, session.out))
             held = 0 if promises is None else promises.reply_size
-            if session.late is not None:
-                held += session.late.size
+            held += _measure_late_excess(session)
             session.is_congested = size + held > MAX_PROXY_OUTPUT_BYTES
         elif self.find_hard_limit(session):
             if promises is not None and promises.count:
@@ -171,8 +172,7 @@ class OutputLimits:
         size = session.out_size
         if session.promises is not None:
             size += session.promises.reply_size
-        if session.late is not None:
-            size += session.late.size
+        size += _measure_late_excess(session)
         if is_shared(session):
             session.is_congested = size > MAX_PROXY_OUTPUT_BYTES
             return False
@@ -195,3 +195,7 @@ class OutputLimits:
             f"Client id={session.id} addr={session.socket.address.decode(errors='replace')} "
             f"omem={size} scheduled to be closed ASAP for overcoming of output buffer limits."
         )
+
+
+def _measure_late_excess(session: Session) -> int:
+    return 0 if session.late is None else max(0, session.late.size - MAX_LATE_BYTES)
