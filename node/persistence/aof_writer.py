@@ -54,6 +54,8 @@ MAX_POSTPONE_NS: Final = 2 * SECOND_NS
 """For how long writes may be postponed while a sync is in progress."""
 MAX_GROUPING_MS: Final = 100
 """A sync that has run for this long is not expected to end soon."""
+MAX_UNREQUESTED_MS: Final = 1000
+"""The same for changes that no reply waits for, and for which a replica would start a sync."""
 SMOOTHING: Final = 8  # `quickest_sync_ns` rises over about this many syncs
 ERROR_LOG_INTERVAL_NS: Final = 30 * SECOND_NS
 """Shortest time between two log messages about failed writes."""
@@ -224,7 +226,7 @@ class AofWriter:
         self._syncing_to = LogPosition(0, 0, 0)
         self._sync_began_ns = 0  # when that sync began
         self._is_requested = False  # someone waits for changes that no sync so far covers
-        self._logged_at_tick = 0  # `logged` at the previous call of `tick`
+        self._logged_at_tick = 0  # `logged` at the previous `tick`, if no sync was running
         self._sync_thread: SyncThread | None = None  # set while `run_worker` runs
         self._retired: list[int] = []  # file descriptors for the worker task to close
         self._wakeup = trio.Event()  # set when `_retired` has grown
@@ -265,7 +267,8 @@ class AofWriter:
         """Whether buffered changes wait for the next sync, which should begin soon."""
         if not self.has_changes or not self.syncs_each_write or self.error or not self.is_reliable:
             return False
-        return self.is_open and self.measure_sync_ms() < MAX_GROUPING_MS
+        limit_ms = MAX_GROUPING_MS if self._is_requested else MAX_UNREQUESTED_MS
+        return self.is_open and self.measure_sync_ms() < limit_ms
 
     @property
     def syncs_each_second(self) -> bool:
@@ -682,7 +685,7 @@ class AofWriter:
             self.catch_up()
         else:
             self.flush()
-        self._logged_at_tick = self.logged
+        self._logged_at_tick = 0 if self._is_syncing else self.logged
 
     def _sync(self, now: int) -> None:
         """Begin a sync of the open file, if one is due and none is running."""

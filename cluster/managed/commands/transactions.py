@@ -19,6 +19,7 @@ from sentrio.cluster.transactions.protocol.messages import (
 from sentrio.node.engine.arguments import arity_error
 from sentrio.node.engine.command import WRITE, Group
 from sentrio.node.engine.component import Component
+from sentrio.node.engine.reply_marks import ACCESS_COMMITTED
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Encoded, Reply, ReplyError
 
@@ -162,6 +163,8 @@ class TransactionCommands(Component):
         if len(argv) % 2:
             raise arity_error(b"cluster|transaction_status")
         slots = [parse_slot(word) for word in argv[2::2]]
+        if ctx.marks.next:
+            ctx.marks.next = ACCESS_COMMITTED  # each answer adds what it depends on
         return [
             transactions.answer(ctx, slot, txid).encode()
             for slot, txid in zip(slots, argv[3::2], strict=True)

@@ -40,15 +40,15 @@ UNSYNCED_STATES: Final = {IS_PREPARED: IS_ELSEWHERE, IS_COMMITTED: IS_COMMITTING
 def may_reply_early(participant: ParticipantState, request: TransactionRequest, link: int) -> bool:
     """Return whether a reply to a router need not wait for the replicas, or be recorded.
 
-    The reply to a part's PREPARE or RELEASE confirms its earlier replies too. And no client waits
-    for an ordinary COMMIT, which a successor would repeat.
+    The reply to a part's PREPARE or RELEASE confirms its earlier replies too. And a successor
+    would repeat an ordinary COMMIT, before it lets anyone see the part's keys.
     """
     if request.ending != COMMIT:
         return request.ending == KEEP and not request.may_log
     part = participant.parts.get(request.txid)
     if part is None or not part.slots or part.link != link:
         return False
-    return part.serial > 0 or not part.changes
+    return not part.needs_commit or not part.changes
 
 
 def plan_status_reply(

@@ -53,7 +53,7 @@ from sentrio.node.engine.command import WRITE, Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS
 from sentrio.node.engine.guards import STAGE_ROUTE, STAGE_SHUTDOWN
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.engine.reply_marks import ACCESS_COMMITTED, ACCESS_READ
+from sentrio.node.engine.reply_marks import ACCESS_COMMITTED, ACCESS_DURABLE, ACCESS_READ
 from sentrio.node.keyspace.database import LOADING_DATA
 from sentrio.node.keyspace.keyspace import STAGED_PREFIX
 from sentrio.node.protocol import traits
@@ -75,6 +75,7 @@ if TYPE_CHECKING:
 # A longer gap between two ticks counts as a stall of this node. For this long after a stall, no
 # transaction's coordinator is timed out, because its requests may simply be unread.
 STALL_MS: Final = COORDINATOR_TIMEOUT_MS // 2
+SILENCE_WARNING_MS: Final = 10_000
 MAX_QUESTIONS: Final = 1_000  # the most transactions in one CLUSTER TRANSACTION_STATUS
 COMMIT_DELAYED: Final = b"-TRYAGAIN The new master is waiting for its blocked clients\r\n"
 
@@ -154,7 +155,7 @@ class ShardTransactions(TaskComponent):
         self._stalled_at = 0  # the time of the last tick that came late
         self._dialer = MigrationDialer(server, cluster.state)
         self._asked: set[ClusterNode] = set()  # nodes with a status query in flight
-        self._last_warning = ""
+        self._silent_since: dict[ClusterNode, int] = {}  # or when the last warning was logged
         self._warn_once = once_per_text(server.log.warning)
         engine.keyspace.logged_states[LOG_NAME] = self
         node.loading.expired_key_checks.append(self._needs_expired_keys)
@@ -277,6 +278,10 @@ class ShardTransactions(TaskComponent):
             is_synced=offset >= 0 and sync.replies.is_durable(offset),
             is_syncing=offset >= 0 and sync.replies.is_sync_requested(offset),
         )
+        if sync.replies.syncs_each_write and sync.replies.can_sync and not access & ACCESS_DURABLE:
+            # All prepares are durable, so this answer needs no later change. Waiting for one would
+            # start a sync just before the next transaction needs its own.
+            access = ACCESS_COMMITTED
         sync.replies.require(session, access)
         return state
 
@@ -507,9 +512,9 @@ class ShardTransactions(TaskComponent):
         await wait_for_script(self.engine)
         self._asked.remove(node)
         if not isinstance(states, list):
-            reason = str(states).rstrip(".")
-            self._warn(f"Node {node.name} has not said how its transactions ended: {reason}")
+            self._warn_of_silence(node, str(states).rstrip("."))
             return
+        self._silent_since.pop(node, None)
         self.engine.refresh()
         self.workspace.use_link(None)
         self._may_be_committing = True
@@ -521,11 +526,14 @@ class ShardTransactions(TaskComponent):
             self._may_be_committing = False
         self._pass_locks_on()
 
-    def _warn(self, text: str) -> None:
-        if text != self._last_warning:
-            self._last_warning = text
+    def _warn_of_silence(self, node: ClusterNode, reason: str) -> None:
+        """Warn now and then of a node that stays silent for longer than a restart takes."""
+        now = self._now()
+        if now - self._silent_since.setdefault(node, now) >= SILENCE_WARNING_MS:
+            self._silent_since[node] = now
             self._server.log.warning(
-                f"{text}. Their slots stay locked until it or its successor does. This node logs "
+                f"Node {node.name} has not said how its transactions ended: {reason}. "
+                "Their slots stay locked until it or its successor does. This node logs "
                 "in with masteruser and masterauth."
             )
 

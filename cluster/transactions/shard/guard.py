@@ -141,7 +141,7 @@ class LockGuard:
         # Each takes a request that registers a wait, and its keys. True lets it pass their locks.
         self.wait_checks: list[Callable[[list[bytes], list[bytes]], bool]] = []
         self._listings: dict[Session | _Turn, int] = {}  # the serials of waiting SNAPSHOT commands
-        # The coordinators whose next request has let waiting requests go first, as it may once.
+        # The routers whose next request has let others go first, as it may once.
         self._yielded: dict[Session, Wait] = {}
         self._engine = engine
         self._redirector = redirector
@@ -163,6 +163,8 @@ class LockGuard:
             for each, words in list_requests(session, command, argv):
                 reason = self._admit(session, each, words)
                 if reason is not None:
+                    if each.traits & traits.STATISTICS and self._replies.has_slow_commits:
+                        return self._yield(session, command, argv)
                     reply = self._postpone(session, command, argv, reason)
                     if each.traits & traits.SNAPSHOT and reply is NO_REPLY:
                         self._listings[session] = self.waiting[session].serial
@@ -199,7 +201,7 @@ class LockGuard:
         return False
 
     def _yield(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
-        """Run a transaction's request right after the waiting ones, so that it need not fail."""
+        """Run a request right after the waiting ones, and after those that have arrived with it."""
         self.resume()
         self._yielded[session] = self._engine.blocking.postpone(session, command, argv)
         self.is_due = True
@@ -322,8 +324,11 @@ class LockGuard:
     def _should_delay_info(self, session: Session) -> bool:
         """Return whether the INFO of a router's client waits, to count acknowledged keys.
 
-        It waits only for young parts, so that it answers during an outage.
+        It waits only for young parts, so that it answers during an outage. With slow disks, it only
+        yields to the commits that have arrived, which a router sends before it acknowledges them.
         """
+        if session in self._yielded:
+            return False
         impersonation = session.impersonation
         if impersonation is None or not impersonation.name or self._engine.suspension.is_active:
             return False
