@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.command import READONLY, WRITE, Command
 from sentrio.node.engine.guards import STAGE_DISK, STAGE_SYNC
-from sentrio.node.engine.reply_marks import ACCESS_WRITE
+from sentrio.node.engine.reply_marks import ACCESS_COMMITTED, ACCESS_WRITE
 from sentrio.node.keyspace.database import UNCONFIRMED_MASTER
 from sentrio.node.protocol.resp import NO_REPLY, Error, Reply
 from sentrio.node.replication.sync.refusals import NO_SECOND_COPY, TOO_FEW_REPLICAS, refuse
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.session import Session
     from sentrio.node.replication.role import Role
+    from sentrio.node.replication.sync.replies import ReplyQueue
 
 DEMOTED: Final = "it has become a replica. Ask the sentinels for the master."
 DAMAGED: Final = Error(
@@ -58,7 +59,7 @@ class Availability:
     :meth:`guard` is installed in the engine in all states except OFF, LOADING and SERVING.
     """
 
-    def __init__(self, engine: Engine, role: Role) -> None:
+    def __init__(self, engine: Engine, role: Role, replies: ReplyQueue) -> None:
         self.state = SyncState.OFF
         self.reason = ""  # why this master refuses requests, and how to fix the cause
         self.is_postponing = False  # requests wait, instead of being refused
@@ -66,6 +67,7 @@ class Availability:
         self.is_damaged = False  # the data were loaded from damaged files
         self._engine = engine
         self._role = role
+        self._replies = replies
         # The IDs of the sessions that were opened before this former master had resynced.
         self._former_clients: set[int] = set()
 
@@ -150,7 +152,18 @@ class Availability:
             return self._postpone(session, command, argv)
         if state == SyncState.HANDING_OVER:
             return None
+        if state == SyncState.STALLED and self._can_answer(requests):
+            return None
         return refuse(session, self._role.clustered, self.reason)
+
+    def _can_answer(self, requests: list[tuple[Command, list[bytes]]]) -> bool:
+        """Return whether requests only read committed keys, and only a disk is silent."""
+        uncommitted = self._engine.uncommitted
+        return self._replies.gets_leases and all(
+            not command.access
+            or (command.mark == ACCESS_COMMITTED and not uncommitted.concern(command, argv))
+            for command, argv in requests
+        )
 
     def _explain_read_only(self) -> Error:
         return (

@@ -132,7 +132,7 @@ class SyncReplication(Component):
         self.in_sync: InSyncSet | None = None
         self.local_replies = DurableReplies(self.engine, aof)  # while this is not enabled
         self.replies = ReplyQueue(server.loop, role, feed, aof, self.local_replies)
-        self.availability = Availability(self.engine, role)
+        self.availability = Availability(self.engine, role, self.replies)
         self.handover = Handover(self.engine, feed, aof.writer)
         self.stalls = StallReports(server, CONNECTION_DIRECTIVES)
         # Called when the sentinels have recorded this replica's promotion. One of the callbacks

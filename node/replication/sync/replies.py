@@ -74,6 +74,7 @@ NOT_CONFIRMED: Final = "its in-sync replicas have not confirmed the request."
 ACK_FRAME: Final = encode_frame(ACK, b"")
 FSYNC_FRAME: Final = encode_frame(FSYNC, b"")
 ACCESS_ANY: Final = ACCESS_COMMITTED | ACCESS_READ | ACCESS_WRITE | ACCESS_MESSAGE
+RECENT_LEASE_MS: Final = 500
 MAX_FAST_SYNC_NS: Final = 2_500_000
 SMOOTHING: Final = 16  # `usual_wait_ms` is an average over about this many waits
 MAX_SAMPLE_NS: Final = 8_000_000  # a longer wait counts as this long, because it is not usual
@@ -273,6 +274,8 @@ class ReplyQueue(Confirmer):
             replies.time = self.now()
             replies.since_ns = self._engine.read_clock_ns()
             self.held.append(replies)
+        if self.commit is not None and self.commit.needs_disk:
+            self._sync_disk(self.commit)
         self.probe()
         self.release()
 
@@ -283,7 +286,11 @@ class ReplyQueue(Confirmer):
         if commit is None or not commit.needs_disk:
             self._request_receipts()
         elif self._feed.written > commit.synced:
-            self._sync_disk(commit)
+            # Held replies have asked for their sync. Another would delay the next write.
+            if not self.held or (
+                self.held[-1].offset > commit.synced and not self._writer.pending_syncs
+            ):
+                self._sync_disk(commit)
             self._feed.end_batch()  # the replicas must not wait for a disk that has stalled
 
     def renew_leases(self) -> None:
@@ -294,6 +301,11 @@ class ReplyQueue(Confirmer):
     def _sync_disk(self, commit: CommitPoint) -> None:
         self._writer.request_sync()
         commit.note_synced(self._writer.durable_offset)
+
+    @property
+    def gets_leases(self) -> bool:
+        """Whether the replicas have granted a lease recently, so that another may be expected."""
+        return self.commit is not None and self.commit.covers(0, self.now() - RECENT_LEASE_MS)
 
     @property
     def needs_disk(self) -> bool:

@@ -671,7 +671,8 @@ class SyncMachine(SyncMachineState):
         members = () if record is None else record.members
         others = [member for member in members if member.node != self.state.node]
         if record is not None and others and not self.is_member:
-            return self._explain_exclusion(record, others)
+            if self.count_voters(now) >= needed or not self._has_survived(record):
+                return self._explain_exclusion(record, others)
         if self.count_voters(now) < needed:
             return (
                 f"{self.count_voters(now)} of the {voters} sentinels that store the in-sync set of "
