@@ -171,7 +171,7 @@ def test_stalled_master_fails_requests_that_await_confirmation(group: Sentinels)
     with Client(master) as first, Client(master) as writer, Client(master) as reader:
         with suspended(replica, *group.sentinels[1:]):
             send_and_see_held(master, first, ["INCR", "other"])
-            send_and_see_held(master, writer, ["STRLEN", "large"])
+            send_and_see_held(master, writer, ["STRLEN", "other"])
             writer.send_raw(
                 encode(["INCR", "k"]) + encode(["GET", "large"]) + encode(["ECHO", "kept"])
             )

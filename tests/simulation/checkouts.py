@@ -26,6 +26,14 @@ NEEDING_HOT_KEYS: Final = (
     *("WATCH {b}top; UNWATCH", "BZPOPMIN {b}none {b}top 0", "DBSIZE", "SCAN 0", "KEYS top"),
     "INFO keyspace",
 )
+# The hash tags c and f are on the shard of b, and d is on that of a.
+COLD_READ: Final = "MGET {c}k {d}k"
+NEEDING_COLD_KEYS: Final = (
+    *("GET {c}k", "SET {f}k 1", COLD_READ, "GET {c}k; GET {d}k; HGETALL {c}h"),
+    *("MULTI; GET {c}k; GET {d}k; EXEC", "SUNION {c}s {d}s"),
+    "MULTI; SELECT 0; GET {c}k; PING; GET {d}k; TIME; EXEC",
+    "EVAL_RO return(redis.call('MGET',KEYS[1],KEYS[2])) 2 {c}k {d}k",
+)
 BUYERS: Final = 4
 TIMEOUT_SECONDS: Final = 60
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import statistics
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -10,13 +11,21 @@ import trio
 
 from sentrio.node.client.connection import AsyncConnection
 from tests.simulation import routed
-from tests.simulation.checkouts import CHECKOUT, HOT_READ, Checkouts, send, set_sync_time
+from tests.simulation.checkouts import (
+    CHECKOUT,
+    COLD_READ,
+    HOT_READ,
+    NEEDING_COLD_KEYS,
+    Checkouts,
+    send,
+    set_sync_time,
+)
 from tests.simulation.everything import Node
 from tests.simulation.routed import Scene, send_together
-from tests.simulation.safety.faults import LATENCY_SECONDS, attempt
+from tests.simulation.safety.durable import ALWAYS, SHARDS, connect, play_on_shard
+from tests.simulation.safety.faults import LATENCY_SECONDS, attempt, stall_disks
 from tests.simulation.safety.one_shard import OneShard
-from tests.simulation.safety.test_uncommitted_keys import ALWAYS, SHARDS, connect, play_on_shard
-from tests.simulation.test_slow_disks import COLD_READ, NEEDING_COLD_KEYS
+from tests.simulation.two_shards import get_participant
 
 SYNC_SECONDS: Final = 0.05
 MAX_COLD_SECONDS: Final = 0.01
@@ -87,12 +96,51 @@ def test_a_write_through_the_router_waits_for_one_sync(text: str) -> None:
     play(scenario)
 
 
+@pytest.mark.parametrize(("sync_seconds", "max_syncs"), [(0.1, 1.2), (0.25, 1.2), (0.45, 1.6)])
+def test_housekeeping_rarely_takes_a_sync_from_the_next_transaction(
+    sync_seconds: float, max_syncs: float
+) -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        set_sync_time(scene.cluster.nodes, sync_seconds)
+        await send(client, CHECKOUT)
+        waits = [await send(client, CHECKOUT) for _ in range(20)]
+        assert statistics.mean(waits) < max_syncs * sync_seconds
+        assert len(get_participant(scene.master).outcomes) < 1 / sync_seconds + 3
+
+    play(scenario)
+
+
+def test_large_late_replies_hold_up_no_other_read() -> None:
+    async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        await client.call("SET", "b", b"x" * 600_000)
+        await client.send("APPEND", "b", "x")
+        with scene.connect() as hot, scene.connect() as cold:
+            for _ in range(4):
+                await hot.send("GET", "b")
+            await trio.sleep(0.005)
+            assert await send(cold, "GET {c}k") < MAX_COLD_SECONDS
+
+    play(scenario)
+
+
+def test_a_sole_member_whose_fsync_hangs_serves_committed_keys() -> None:
+    async def scenario(shard: OneShard, a: Node) -> None:
+        await shard.order(a, "SET", "cold", 1)
+        stall_disks(a)
+        assert not await shard.write(a)
+        await shard.wait_for(a, "sync_state", "stalled")
+        assert await attempt(a, ("GET", "cold"), seconds=MAX_COLD_SECONDS) == [b"1"]
+        assert not await shard.read(a)
+
+    play_on_shard(scenario, "sole member")
+
+
 def test_reads_through_the_router_pass_those_of_a_hot_key() -> None:
     async def scenario(scene: Scene, _client: AsyncConnection) -> None:
         shop = Checkouts(scene.cluster, [scene.router])
         async with shop.running(HOT_READ, "INCR {b}hits", "GET {b}hits", "MGET {b}hits {a}k"):
             await trio.sleep(0.5)
-            waits = {text: await shop.measure(text, 12) for text in (*COLD_READS, "PING")}
+            waits = {text: await shop.measure(text, 12) for text in (*COLD_READS, "PING", "INFO")}
         assert {text: wait for text, wait in waits.items() if wait.seconds > MAX_COLD_SECONDS} == {}
 
     play(scenario)

@@ -17,7 +17,9 @@ from tests.plugins.suites import long
 from tests.simulation import routed
 from tests.simulation.checkouts import (
     CHECKOUT,
+    COLD_READ,
     HOT_READ,
+    NEEDING_COLD_KEYS,
     NEEDING_HOT_KEYS,
     SPANNING_READ,
     Checkouts,
@@ -28,14 +30,6 @@ from tests.simulation.routed import Scene
 from tests.simulation.transaction_steps import FIRST_KEY, TRANSFER, at_step, crash
 from tests.simulation.two_shards import get_participant, get_record
 
-# The hash tags c and f are on the shard of b, and d is on that of a.
-COLD_READ: Final = "MGET {c}k {d}k"
-NEEDING_COLD_KEYS: Final = (
-    *("GET {c}k", "SET {f}k 1", COLD_READ, "GET {c}k; GET {d}k; HGETALL {c}h"),
-    *("MULTI; GET {c}k; GET {d}k; EXEC", "SUNION {c}s {d}s"),
-    "MULTI; SELECT 0; GET {c}k; PING; GET {d}k; TIME; EXEC",
-    "EVAL_RO return(redis.call('MGET',KEYS[1],KEYS[2])) 2 {c}k {d}k",
-)
 LATENCY_SECONDS: Final = 0.0001
 MAX_COLD_SECONDS: Final = 0.01
 MAX_HOT_SYNCS: Final = 4

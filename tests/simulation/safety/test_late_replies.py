@@ -8,8 +8,8 @@ from sentrio.node.client.codec import encode_requests
 from sentrio.node.client.connection import AsyncConnection
 from tests.simulation.checkouts import set_sync_time
 from tests.simulation.routed import Scene
+from tests.simulation.safety.durable import ask, play_routed
 from tests.simulation.safety.faults import get_host
-from tests.simulation.safety.test_uncommitted_keys import ask, play_routed
 
 
 def test_a_repeated_read_is_not_newer_than_its_client_s_next_read() -> None:

@@ -7,28 +7,29 @@ cuts the power of all nodes, and asks again. The first answer must be the same, 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import closing
 from typing import Final
 
 import pytest
 import trio
 
-from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.node.client.login import Credentials
 from sentrio.node.engine import uncommitted_keys
-from tests.simulation import routed
 from tests.simulation.checkouts import set_sync_time
 from tests.simulation.everything import Node
 from tests.simulation.routed import Scene
 from tests.simulation.safety import one_shard
-from tests.simulation.safety.faults import LATENCY_SECONDS, attempt, cut_power, stall_disks
+from tests.simulation.safety.durable import (
+    ALWAYS,
+    ask,
+    connect,
+    parse,
+    play_on_shard,
+    play_routed,
+)
+from tests.simulation.safety.faults import cut_power, stall_disks
 from tests.simulation.safety.one_shard import OneShard
-from tests.workload.platform import Process
 
-ALWAYS: Final = "appendfsync always"
-SHARDS: Final = {"standalone": ("a", 0), "sole member": ("a", 3), "pair": ("ab", 3)}
 SETUP: Final = (
     "SET k old; SET j old; RPUSH list k; XADD log 1 f v; XGROUP CREATE log g 0; "
     "TS.CREATE series; TS.CREATE sums; TS.CREATERULE series sums AGGREGATION sum 10"
@@ -60,21 +61,6 @@ ROUTED_READS: Final = {
 }
 
 
-def parse(text: str) -> list[list[str]]:
-    return [request.split() for request in text.split(";")]
-
-
-async def ask(server: Process, text: str, seconds: float = 0.2) -> str:
-    """Return the replies as text, which is empty if they take too long."""
-    replies = await attempt(server, *parse(text), seconds=seconds)
-    return repr(replies) if replies else ""
-
-
-def connect(shard: OneShard, node: Node) -> closing[AsyncConnection]:
-    address = Address(node.host, shard.simulation.port)
-    return closing(AsyncConnection(shard.simulation.connector, address, Credentials(), 60))
-
-
 async def restart_shard(shard: OneShard) -> Node:
     """Cut the power of all nodes, and return the master once it serves again."""
     cut_power(*shard.nodes)
@@ -98,11 +84,6 @@ async def receive_soon(client: AsyncConnection) -> Reply:
     with trio.move_on_after(0.2):
         return await client.read()
     return None
-
-
-def play_on_shard(scenario, shard: str, *lines: str) -> None:
-    names, sentinels = SHARDS[shard]
-    one_shard.play(scenario, ALWAYS, *lines, names=names, sentinels=sentinels)
 
 
 def check_read(shard_name: str, change: str, read: str, *lines: str) -> None:
@@ -188,16 +169,6 @@ def test_an_asynchronous_replica_does_not_get_ahead_of_its_master_s_disk() -> No
         assert seen == await ask(await restart_shard(shard), "GET k")
 
     one_shard.play(scenario, ALWAYS, sentinels=0)
-
-
-def play_routed(scenario, *lines: str) -> None:
-    async def prepare(scene: Scene, client: AsyncConnection) -> None:
-        scene.simulation.set_latency(LATENCY_SECONDS)
-        await client.call("MSET", "a", "old", "b", "old")
-        await trio.sleep(1.5)  # until the commit is on all disks, and forgotten
-        await scenario(scene, client)
-
-    routed.play(prepare, ALWAYS, *lines)
 
 
 async def compare_after_restart(scene: Scene, read: str, seen: Sequence[str]) -> None:
