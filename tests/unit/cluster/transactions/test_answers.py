@@ -51,17 +51,17 @@ def test_the_last_reply_of_a_part_waits_and_so_does_one_that_is_logged() -> None
         assert not is_early(participant, ending)
 
 
-def test_a_commit_is_answered_early_only_if_no_client_waits_for_it() -> None:
+def test_a_commit_is_answered_early_only_if_locks_hide_all_its_effects() -> None:
     participant = ParticipantState(TOKEN)
     part = participant.parts[b"id"] = TransactionPart(b"id", LINK, 0)
     assert not is_early(participant, COMMIT)
     part.slots = [1, 2]
     assert is_early(participant, COMMIT)
     part.changes = [[b"change"]]
-    assert not is_early(participant, COMMIT)
-    part.serial = 1
     assert is_early(participant, COMMIT)
     assert not is_early(participant, COMMIT, link=LINK + 1)
+    part.needs_commit = True
+    assert not is_early(participant, COMMIT)
 
 
 @pytest.mark.parametrize(
