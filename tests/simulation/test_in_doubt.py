@@ -21,6 +21,7 @@ from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.resolution import resolve_in_doubt
 from sentrio.cluster.transactions.protocol import messages
 from sentrio.cluster.transactions.protocol.locks import key_lock
+from sentrio.cluster.transactions.shard.component import SILENCE_WARNING_MS
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.connection import AsyncConnection
@@ -381,6 +382,7 @@ def test_a_lost_connection_is_reported_without_advice_on_slot_moves(
         monkeypatch.setattr(dialer, "_exchange", AsyncMock(side_effect=trio.BrokenResourceError))
         await outage.lose()
         await outage.await_doubt(outage.masters["b"])
+        await trio.sleep(SILENCE_WARNING_MS / 1000)
 
     run(scenario)
     assert "ended: Connection lost to the other shard. Their slots" in capsys.readouterr().out
