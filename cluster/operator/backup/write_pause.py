@@ -121,7 +121,8 @@ async def _send_heartbeats(connection: AsyncConnection, done: trio.Event) -> Non
         with trio.move_on_after(HEARTBEAT_INTERVAL_SECONDS):
             await done.wait()
             return
-        await connection.call("PING")
+        with suppress(ErrorReply):  # after a failed save, PING gets MISCONF but keeps the lock
+            await connection.call("PING")
 
 
 class _ShardLock:
