@@ -71,8 +71,8 @@ class CommandLog:
         self.file_buffers: list[Callable[[], int]] = []
         self.backlogs: list[Callable[[], tuple[int, int]]] = []
 
-    def measure_unwritten(self) -> int:
-        """Return how many bytes have not been written to the append-only file yet."""
+    def measure_file_buffers(self) -> int:
+        """Return how many bytes the append-only file keeps until it has written or synced them."""
         return sum(measure() for measure in self.file_buffers)
 
     def measure_backlog(self) -> tuple[int, int]:

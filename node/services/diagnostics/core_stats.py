@@ -489,7 +489,7 @@ class MemoryStats:
         self.clients = client_stats.clients_memory
         self.replicas = client_stats.replicas_memory
         self.links = 0 if engine.cluster is None else engine.cluster.measure_links()
-        self.aof_buffer = engine.command_log.measure_unwritten()
+        self.aof_buffer = engine.command_log.measure_file_buffers()
         self.backlog, self.backlog_excess = engine.command_log.measure_backlog()
         buffers = self.clients + self.replicas + self.links + self.backlog + self.backlog_excess
         self.used = engine.keyspace.used_memory + buffers
@@ -547,7 +547,7 @@ class MemoryStats:
             ("mem_fragmentation_bytes", resident - used),
             (
                 "mem_not_counted_for_evict",
-                trash.memory + self.aof_buffer + self.backlog_excess + self.replicas,
+                trash.memory + self.backlog_excess + self.replicas,
             ),
             ("mem_replication_backlog", self.backlog),
             ("mem_total_replication_buffers", self.backlog + self.backlog_excess + self.replicas),
