@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.protocol.peer_version import ANSWER
 from sentrio.node.protocol.resp import Error, Reply
 from tests.simulation.hosts import Host, Wire
 
@@ -149,6 +150,8 @@ class Server(Host):
     def _run(self, wire: Wire, argv: list[bytes]) -> Reply:
         words = [word.decode() for word in argv]
         match words[0].upper(), words[1:]:
+            case "HELLO", _:
+                return ANSWER
             case "PING", _:
                 return b"PONG"
             case "INFO", _:
