@@ -112,7 +112,7 @@ def test_a_replica_buffers_only_so_much_for_its_log(monkeypatch: pytest.MonkeyPa
         for _ in range(20):
             await client.call("SET", "{b}page", bytes(1000))
             await trio.sleep(0.2)
-        assert scene.replica.engine.command_log.measure_unwritten() < 10_000
+        assert scene.replica.engine.command_log.measure_file_buffers() < 10_000
         await recover(scene, 0)
 
     monkeypatch.setattr("sentrio.node.replication.sync.component.MAX_UNWRITTEN_BYTES", 3000)

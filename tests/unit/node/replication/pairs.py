@@ -91,4 +91,6 @@ async def write(master: Node, replica: Node, value: bytes) -> None:
     assert master.call("SET", "key", value) == OK
     await wait_until(lambda: replica.call("GET", "key") == value)
     for node in (master, replica):
-        await wait_until(lambda node=node: not node.server.engine.command_log.measure_unwritten())  # type: ignore[misc]
+        await wait_until(
+            lambda node=node: not node.server.engine.command_log.measure_file_buffers()
+        )  # type: ignore[misc]
