@@ -11,7 +11,9 @@ or else the set of shards that it needs. The rules:
    until that batch ends. The batches for a hot key thus grow with its load. Reads are not held
    while that batch itself waits for its locks, because the shards let them go first.
 4. **Busy shards get larger batches, not more.** An entry is THROTTLED while at least BUSY_ENTRIES
-   of its kind are running. Under load, each kind thus has one batch at a time.
+   of its kind are running. Under load, each kind thus has one batch at a time. But writes that
+   add up to LARGE_BATCH_BYTES gain little by growing further. They start a second batch, which
+   the shards execute while the first one waits for their disks.
 5. **No entry starves.** Entries that have waited for a batch return to the front of the queue, the
    held ones first. An entry that has been held is never throttled. If it is held again, it reserves
    its locks, so that later entries wait behind it. Before all these come the entries for which a
@@ -39,6 +41,7 @@ from sentrio.cluster.transactions.protocol.locks import Locks, add_lock, share_a
 from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS
 
 MAX_BATCH_BYTES: Final = 512 * 1024  # a larger entry runs alone
+LARGE_BATCH_BYTES: Final = 8 * 1024
 BUSY_ENTRIES: Final = 2  # with 1, requests would wait for each other even under light load
 MAX_THROTTLE_ROUND_TRIPS: Final = 3
 MAX_HOLD_NS: Final = 2 * COORDINATOR_TIMEOUT_MS * 1_000_000  # outlasts a dead router's locks
@@ -170,10 +173,20 @@ class Scheduler:
         """Return the entries of the next batch, or [] if none may start."""
         for kind in [each for each in self._throttled if not self._is_busy(each, now_ns)]:
             self._unthrottle(kind)
+        entries = self._take_queued(now_ns, may_throttle=True)
+        if not entries:
+            for kind in [each for each in self._throttled if self._has_second_batch(each)]:
+                self._unthrottle(kind)
+                entries = self._take_queued(now_ns, may_throttle=False)
+                if entries:
+                    break
+        return entries
+
+    def _take_queued(self, now_ns: int, may_throttle: bool) -> list[QueueEntry]:
         while self._queue:
             entry = self._queue.popleft()
             entry.refresh()
-            if not entry.holds and self._is_busy(entry.kind, now_ns):
+            if may_throttle and not entry.holds and self._is_busy(entry.kind, now_ns):
                 _move(entry, QUEUED, THROTTLED)
                 self._throttled.setdefault(entry.kind, []).append(entry)
             elif not self._try_to_hold(entry, now_ns, None):
@@ -242,6 +255,17 @@ class Scheduler:
             if now_ns - batch.created_ns < batch.throttle_ns:
                 count += len(batch.entries)
         return count >= BUSY_ENTRIES
+
+    def _has_second_batch(self, kind: Kind) -> bool:
+        """Return whether the throttled entries may run beside the one batch of their kind."""
+        if kind is READS or kind is OTHER_READS or len(self._by_kind[kind]) > 1:
+            return False
+        size = 0
+        for entry in self._throttled[kind]:
+            size += entry.size
+            if size >= LARGE_BATCH_BYTES:
+                return True
+        return False
 
     def _try_to_hold(self, entry: QueueEntry, now_ns: int, own: ScheduledBatch | None) -> bool:
         for batch in reversed(self.batches):

@@ -29,8 +29,20 @@ TRANSCRIPTS: Final = {
         end a; add d 12 X -> start d
     """,
     "a batch has a limit in bytes": """
-        add a 12 W 300; add b 12 X 200; add c 12 Y 600 -> start ab, c throttled
-        add d 12 Z; end a -> start c, start d
+        add a 12 W 300; add b 12 X 200; add c 12 Y 600 -> start ab, start c
+        add d 12 Z 600; add e 12 V -> d throttled, e throttled
+        end a; end c -> start d, start e
+    """,
+    "large writes start a second batch, but no third": """
+        add a 12 S; add b 12 T -> start ab
+        add c 12 U 4; add d 12 V 3 -> c throttled, d throttled
+        add e 12 W; add f 12 S -> start cde, f held
+        add g 12 X 8 -> f held, g throttled
+        end c -> start g, f held
+    """,
+    "large reads wait for no disk, and keep to one batch": """
+        add a - s; add b - t -> start ab
+        add c - u 8 -> c throttled
     """,
     "kinds stay apart": """
         add a 12 V; add b 13 W; add c - x; add d 12 Y; add e - z -> start ad, start b, start ce
