@@ -19,6 +19,7 @@ from zlib import crc32
 
 from sentrio.node.config.rewriting import SIGNATURE
 from sentrio.node.config.syntax import decode
+from sentrio.node.protocol.lines import split_lines
 
 MARKER: Final = b'sentinel current-epoch "00"'
 NOTICE: Final = b"# To edit the sentinel's state by hand, delete the next line."
@@ -67,7 +68,7 @@ def add_checksums(content: bytes) -> bytes:
 
 def remove_checksums(content: bytes) -> bytes:
     """Return a file's content without the lines that :func:`add_checksums` adds."""
-    return b"\n".join(line for line in content.split(b"\n") if not _is_header(line.strip()))
+    return b"\n".join(line for line in split_lines(content) if not _is_header(line))
 
 
 def find_damage(content: bytes) -> Damage | None:
@@ -81,7 +82,7 @@ def find_damage(content: bytes) -> Damage | None:
     >>> find_damage(content.replace(b"voter 1", b"voter 3")).fault
     'a wrong checksum of the votes'
     """
-    lines = [line.strip(b" \t\r") for line in content.split(b"\n")]
+    lines = split_lines(content)
     has_zeros = b"\0" in content
     header = [line for line in lines if _is_header(line)]
     has_marker = any(map(_is_marker, header))

@@ -29,6 +29,7 @@ from sentrio.node.config.settings import DEPRECATED, STATEMENTS, ConfigFileError
 from sentrio.node.config.syntax import decode, encode, parse_lenient_integer
 from sentrio.node.consensus import codec
 from sentrio.node.consensus.votes import Vote
+from sentrio.node.protocol.lines import SAVE_AS_UTF8
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.words import quote_if_needed, split_words
 from sentrio.node.replication.sync.protocol.record import Record
@@ -140,10 +141,11 @@ def _salvage(config: Config, content: bytes) -> bytes:
     if damage is None:
         return content
     if damage.lost:
+        encoding = f" If you have edited it, {SAVE_AS_UTF8}" if b"\0" in content else ""
         raise ConfigFileError(
             f"The file is damaged: it has {damage.fault}, and may have lost its lines with "
             f"{', '.join(damage.lost)}. Replace it with the sentinel's configuration alone. The "
-            "sentinel then joins the others as a new one.",
+            f"sentinel then joins the others as a new one.{encoding}",
             config.file,
         )
     lines = [line if _is_known(config, line) else b"" for line in damage.remains]

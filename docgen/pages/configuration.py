@@ -26,7 +26,9 @@ ones.
 ## Syntax
 
 - Each line holds one directive: a case-insensitive name followed by its arguments, separated by
-  spaces. Blank lines and lines that start with `#` are ignored.
+  spaces or tabs. Blank lines and lines that start with `#` are ignored.
+- Save config files and ACL files as UTF-8, with any line ending, and with or without a byte order
+  mark. UTF-16 is refused.
 - Arguments can be quoted. Double quotes support the escapes `\\n \\r \\t \\a \\b \\xHH \\" \\\\`,
   and single quotes only `\\'`.
 - A size is a number of bytes with an optional, case-insensitive unit: `1k` is 1000 and `1kb` is

@@ -6,6 +6,7 @@ The error messages are those of ``ACLLoadFromFile`` and ``ACLSetUser`` (acl.c) i
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
+import io
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -13,6 +14,7 @@ from sentrio.node.acl.control import CONTROL, FAILOVER_COMMANDS, NOTHING_RESERVE
 from sentrio.node.acl.proofs import OPERATOR, SEPARATOR
 from sentrio.node.acl.selector import UNKNOWN_COMMAND, RuleError
 from sentrio.node.acl.user import User, join_selectors
+from sentrio.node.protocol.lines import EncodingError, read_lines
 from sentrio.node.protocol.words import find_byte
 
 if TYPE_CHECKING:
@@ -20,6 +22,8 @@ if TYPE_CHECKING:
 
 DEFAULT: Final = b"default"
 BAD_NAME: Final = b"Usernames can't contain spaces or null characters"
+# The line that `User.describe` returns for the user whose name is empty begins with one of these.
+WITHOUT_NAME: Final = (b"user  on ", b"user  off ")
 UNCHANGED: Final = (
     b"WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
 )
@@ -166,12 +170,17 @@ class Users:
         """Return the users that a file defines. Raises UsersFileError with all errors."""
         errors: list[bytes] = []
         found: dict[bytes, User] = {}
-        for index, raw in enumerate(content.split(b"\n")):
-            line = raw.strip(b" \t\r\n")
+        try:
+            lines = list(read_lines(io.BytesIO(content)))
+        except EncodingError as error:
+            raise UsersFileError(b"%b %b %b" % (origin, str(error).encode(), UNCHANGED)) from None
+        for index, line in enumerate(lines):
             if not line:
                 continue
             location = b"%b:%d" % (origin, index + 1)
-            words = line.split(b" ")
+            words = line.split()
+            if line.startswith(WITHOUT_NAME):
+                words.insert(1, b"")
             if words[0] != b"user" or len(words) < 2:
                 errors.append(
                     location + b" should start with user keyword followed by the username. "

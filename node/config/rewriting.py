@@ -12,12 +12,14 @@ The behaviour is that of `rewriteConfig` in Redis (config.c), except that the fi
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, TypeAlias
 
 from sentrio.node.config.directive import Directive
 from sentrio.node.config.settings import STATEMENTS, Config
 from sentrio.node.config.syntax import decode
+from sentrio.node.protocol.lines import SAVE_AS_UTF8, split_lines
 from sentrio.node.protocol.words import split_words
 from sentrio.node.system.files import Files
 from sentrio.node.system.replacement import read_file, replace_file
@@ -53,8 +55,7 @@ class _Draft:
         """Copy the old file and record the lines of each directive."""
         if not content:
             return
-        for raw in content.split(b"\n"):
-            line = raw.strip(b" \t\r\n")
+        for line in split_lines(content):
             if not line or line.startswith(b"#"):
                 self.signed = self.signed or line == SIGNATURE
                 self.lines.append(line)
@@ -172,6 +173,8 @@ def rewrite_file(config: Config, files: Files, everything: bool = False) -> None
         content = read_file(config.file, files)
     except FileNotFoundError:
         content = b""
+    if b"\0" in content:
+        raise OSError(errno.EILSEQ, f"The file has a NUL character, so {SAVE_AS_UTF8}")
     replace_file(
         config.file, rewrite_text(config, content, everything), files=files, warn=config.warn
     )

@@ -9,6 +9,7 @@ clock, changes no process state, and does not depend on the engine.
 
 import copy
 import glob
+import io
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
@@ -18,6 +19,7 @@ from sentrio.node.config.modules import is_module_directive, resolve_module
 from sentrio.node.config.replication import NO_SENTINELS
 from sentrio.node.config.special import OUTPUT_BUFFER_CLASSES
 from sentrio.node.config.syntax import decode, encode, options_text
+from sentrio.node.protocol.lines import EncodingError, read_lines
 from sentrio.node.protocol.words import split_words
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.replacement import restore_file
@@ -517,8 +519,11 @@ class Config:
     def _read_lines(
         self, content: bytes, origin: str, depth: int, files: Files = SYSTEM_FILES
     ) -> None:
-        for index, raw in enumerate(content.split(b"\n")):
-            stripped = raw.strip(b" \t\r\n")
+        try:
+            lines = list(read_lines(io.BytesIO(content)))
+        except EncodingError as error:
+            raise ConfigFileError(f"The file {error}", origin) from None
+        for index, stripped in enumerate(lines):
             if not stripped or stripped.startswith(b"#"):
                 continue
             line = decode(stripped)

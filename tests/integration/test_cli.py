@@ -13,6 +13,12 @@ import pytest
 from sentrio.cluster.operator.cli.entry import FILE_PARAMETERS
 from sentrio.testing import SENTRIO, Cluster, scale_timeout
 from tests.support.machines.terminals import on_terminal
+from tests.support.saved_text import (
+    NAMES_ENCODING,
+    READABLE,
+    Save,
+    each_utf16_form,
+)
 
 
 @pytest.fixture(scope="module")
@@ -65,6 +71,18 @@ def test_piped_lines_keep_their_login_across_redirects(cluster: Cluster) -> None
 def test_a_script_is_redirected_only_to_the_nodes_of_the_cluster(cluster: Cluster) -> None:
     lines = b'EVAL "return 7" 1 a\nEVAL "return {err=ARGV[1]}" 0 "MOVED 1 127.0.0.1:1"\n'
     assert run("-u", make_url(cluster), text=lines) == (1, b"7\n", b"MOVED 1 127.0.0.1:1\n")
+
+
+@pytest.mark.parametrize("form", ["CR", "mark and CRLF", "aligned"])
+def test_a_script_means_the_same_however_it_is_saved(cluster: Cluster, form: str) -> None:
+    script = READABLE[form]("SELECT 5\nSET b é\nGETDEL b\n")
+    assert run("-u", make_url(cluster), text=script * 2) == (0, "OK\nOK\né\n".encode() * 2, b"")
+
+
+@each_utf16_form
+def test_a_script_in_utf16_is_refused(cluster: Cluster, save: Save) -> None:
+    code, output, errors = run("-u", make_url(cluster), text=save("PING\n"))
+    assert (code, output, NAMES_ENCODING in errors.decode()) == (4, b"", True)
 
 
 def test_wrong_password_exits_with_code_3(cluster: Cluster) -> None:

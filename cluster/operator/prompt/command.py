@@ -31,6 +31,7 @@ from sentrio.node.client.errors import Unreachable, WrongPassword
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.client.url import ServerUrl
+from sentrio.node.protocol.lines import EncodingError, read_lines
 
 DEFAULT_SERVER: Final = Address(LOOPBACK, ROUTER_PORT)
 
@@ -50,8 +51,8 @@ DEFAULT_SERVER: Final = Address(LOOPBACK, ROUTER_PORT)
         1: "The server has replied with an error.",
         2: "The command line is wrong.",
         3: "The server cannot be reached, or refuses the password.",
-        4: "A line has unbalanced quotes or an unsupported command, or no server was named and "
-        "the one on port 6379 is not Sentrio.",
+        4: "A line has unbalanced quotes, a NUL character or an unsupported command, or no server "
+        "was named and the one on port 6379 is not Sentrio.",
         EXIT_INTERRUPTED: "Ctrl-C has stopped a command.",
     },
 )
@@ -167,9 +168,12 @@ async def _require_sentrio(client: PromptClient) -> None:
 
 
 def _read_requests() -> Iterator[list[bytes]]:
-    for line in sys.stdin.buffer:
-        if line.strip():
-            yield parse_line(line.decode(errors="surrogateescape"))
+    try:
+        for line in read_lines(sys.stdin.buffer):
+            if line.strip():
+                yield parse_line(line.decode(errors="surrogateescape"))
+    except EncodingError as error:
+        raise Refused(f'The input {error} In a value, write NUL as "\\x00".') from None
 
 
 async def _run_all(client: PromptClient, requests: Iterable[list[bytes]]) -> int:

@@ -18,6 +18,7 @@ from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.up.processes import ManagedProcess
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.protocol.lines import split_lines
 from sentrio.node.protocol.words import split_words
 from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.node.system.replacement import replace_file
@@ -62,14 +63,14 @@ def _read_state(path: Path) -> bytes:
     content = path.read_bytes() if path.exists() else b""
     # Keep nothing from a file with NUL bytes: a zeroed block may have erased some of the votes
     # together with their checksum.
-    lines = [] if b"\0" in content else content.splitlines(keepends=True)
-    return b"".join(line for line in lines if line.startswith(STATE_STATEMENTS))
+    lines = [] if b"\0" in content else split_lines(content)
+    return b"".join(line + b"\n" for line in lines if line.startswith(STATE_STATEMENTS))
 
 
 def read_directive(path: Path, name: bytes) -> str:
     """Return a directive's value in a config file, or "" if the directive or file is missing."""
     with contextlib.suppress(OSError):
-        for line in path.read_bytes().splitlines():
+        for line in split_lines(path.read_bytes()):
             words = split_words(line) or [b""]
             if words[0].lower() == name and len(words) == 2:
                 return words[1].decode(errors="surrogateescape")

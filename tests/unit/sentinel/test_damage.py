@@ -18,6 +18,12 @@ from sentrio.sentinel.checksums import MARKER, find_damage, remove_checksums
 from sentrio.sentinel.config_file import ConfigReader, StateFormatter, read_config
 from sentrio.sentinel.monitor.state import SentinelState
 from tests.support.clients.wire import OK
+from tests.support.saved_text import (
+    NAMES_ENCODING,
+    READABLE,
+    Save,
+    each_utf16_form,
+)
 from tests.unit.node.replication.sync.protocol.records import BASE, REPORT
 from tests.unit.sentinel.desk import Desk
 
@@ -188,3 +194,19 @@ def test_a_refuted_sentinel_gives_up_its_votes_once(saved: Saved) -> None:
     assert not desk.driver.state.catalogs
     assert "a decision on cache that most sentinels deny" in desk.log
     desk.close()
+
+
+@pytest.mark.parametrize("form", ["CRLF", "CR", "mark", "mark and CRLF"])
+def test_an_editor_that_changes_the_encoding_loses_no_vote(saved: Saved, form: str) -> None:
+    content = READABLE[form](saved.content.decode())
+    assert find_damage(content) is None
+    assert remove_checksums(content) == remove_checksums(saved.content)
+    assert saved.read(content).my_id == saved.my_id
+
+
+@each_utf16_form
+def test_a_file_in_utf16_is_refused_and_kept(saved: Saved, save: Save) -> None:
+    for content in (save(CONFIGURATION), save(saved.content.decode())):
+        with pytest.raises(ConfigFileError, match=NAMES_ENCODING):
+            saved.read(content)
+        assert saved.path.read_bytes() == content

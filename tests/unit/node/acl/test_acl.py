@@ -17,6 +17,12 @@ from sentrio.node.protocol import pattern as glob
 from sentrio.node.server.process import CannotStart
 from tests.support.clients.wire import NULL_BULK, OK, QUEUED, Error, Simple
 from tests.support.engine.inprocess import LocalClient, LocalServer
+from tests.support.saved_text import (
+    NAMES_ENCODING,
+    Save,
+    each_readable_form,
+    each_utf16_form,
+)
 
 X = "2d711642b726b04401627ca9fbac32f5c8530fb1903cc4db02258717921a4881"  # the password x
 PLAIN = b"user default on nopass sanitize-payload ~* &* +@all"
@@ -687,3 +693,33 @@ def test_only_a_user_that_may_fail_over_is_served_as_a_sentinel(
     client = User(server, "u", rules)
     client("HELLO", 2, "SETNAME", "sentinel-0123abcd-cmd")
     assert is_sentinel(client.session) == is_trusted
+
+
+@each_readable_form
+def test_an_acl_file_means_the_same_however_it_is_saved(tmp_path: Path, save: Save) -> None:
+    path, listings = tmp_path / "users.acl", []
+    text = "user shop on >x ~shop:* +get (~log:* +set)\nuser report on >y ~* +@read\n"
+    for content in (text.encode(), save(text)):
+        path.write_bytes(content)
+        with LocalServer("--aclfile", str(path)) as server:
+            listings.append(server.connect()("ACL", "LIST"))
+            assert server.connect()("AUTH", "report", "y") == OK
+    assert listings[0] == listings[1]
+
+
+@each_utf16_form
+def test_an_acl_file_in_utf16_is_refused(tmp_path: Path, save: Save) -> None:
+    path = tmp_path / "users.acl"
+    path.write_bytes(save("user default on >x ~* +@all\n"))
+    with pytest.raises(CannotStart, match=NAMES_ENCODING):
+        LocalServer("--aclfile", str(path))
+
+
+def test_a_user_with_an_empty_name_survives_the_acl_file(tmp_path: Path) -> None:
+    path = tmp_path / "users.acl"
+    path.touch()
+    with LocalServer("--aclfile", str(path)) as server:
+        admin = server.connect()
+        assert admin("ACL", "SETUSER", "", "on", ">x") == OK
+        assert (admin("ACL", "SAVE"), admin("ACL", "LOAD")) == (OK, OK)
+        assert admin("ACL", "USERS") == [b"", b"default"]

@@ -22,6 +22,12 @@ from sentrio.node.config import directives as own
 from sentrio.node.protocol import pattern
 from sentrio.node.structures.collection import Limits
 from tests.support.engine.faulty import FaultyFiles, interrupt_write
+from tests.support.saved_text import (
+    NAMES_ENCODING,
+    Save,
+    each_readable_form,
+    each_utf16_form,
+)
 
 
 def match(glob: bytes) -> pattern.Matcher:
@@ -162,6 +168,31 @@ def test_dir_takes_effect_while_the_file_is_read(config: Config, tmp_path: Path)
     assert config.integer("hz") == 77
     assert config.text("dir") == str(tmp_path)
     assert config.path("dbfilename") == str(tmp_path / "dump.rdb")
+
+
+@each_readable_form
+def test_a_file_means_the_same_however_it_is_saved(
+    config: Config, tmp_path: Path, save: Save
+) -> None:
+    (tmp_path / "outer.conf").write_bytes(save("hz 20\ninclude inner.conf\nhz lots\n"))
+    (tmp_path / "inner.conf").write_bytes(save("# The shop\nrequirepass sésame\n"))
+    with pytest.raises(ConfigFileError, match="at line 3"):
+        config.read_file("outer.conf")
+    assert (config.integer("hz"), config.text("requirepass")) == (20, "sésame")
+
+
+@each_utf16_form
+def test_a_file_in_utf16_is_refused_and_kept(config: Config, tmp_path: Path, save: Save) -> None:
+    path, content = tmp_path / "shop.conf", save("# The shop\nrequirepass sesame\n")
+    path.write_bytes(content)
+    with pytest.raises(ConfigFileError, match=NAMES_ENCODING):
+        config.read_file("shop.conf")
+    assert path.read_bytes() == content
+
+
+def test_bytes_that_are_not_utf8_are_kept(config: Config) -> None:
+    config.read_text(b"requirepass s\xe9\x85same\xe2\x80\xa8\n", "test")
+    assert config.raw_bytes("requirepass") == b"s\xe9\x85same\xe2\x80\xa8"
 
 
 def test_include_patterns(config: Config, tmp_path: Path) -> None:

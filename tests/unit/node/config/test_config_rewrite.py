@@ -12,6 +12,12 @@ from hypothesis import strategies as st
 from sentrio.node.config import Config, make_config
 from sentrio.node.config.rewriting import rewrite_file, rewrite_text
 from sentrio.node.system.files import SYSTEM_FILES
+from tests.support.saved_text import (
+    NAMES_ENCODING,
+    Save,
+    each_readable_form,
+    each_utf16_form,
+)
 
 ALWAYS = {"save", "dir", "latency-tracking-info-percentiles"}
 
@@ -179,3 +185,19 @@ def test_failure_leaves_the_old_file(
         rewrite_file(config, SYSTEM_FILES)
     assert path.read_text() == "port 1\n"
     assert [entry.name for entry in tmp_path.iterdir()] == ["node.conf"]
+
+
+@each_readable_form
+def test_the_lines_are_found_however_the_file_is_saved(config: Config, save: Save) -> None:
+    config.set([("hz", "30"), ("timeout", "9")])
+    assert rewrite_text(config, save("hz 20\ntimeout 5\n")).startswith(b"hz 30\ntimeout 9\n")
+
+
+@each_utf16_form
+def test_a_file_in_utf16_is_not_rewritten(config: Config, tmp_path: Path, save: Save) -> None:
+    path = tmp_path / "shop.conf"
+    path.write_bytes(save("hz 20\n"))
+    config.file = str(path)
+    with pytest.raises(OSError, match=NAMES_ENCODING):
+        rewrite_file(config, SYSTEM_FILES)
+    assert path.read_bytes() == save("hz 20\n")
