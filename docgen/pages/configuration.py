@@ -33,8 +33,9 @@ ones.
   and single quotes only `\\'`.
 - A size is a number of bytes with an optional, case-insensitive unit: `1k` is 1000 and `1kb` is
   1024, and likewise for `m`, `mb`, `g` and `gb`.
-- `include path` reads another file at that point. A path that contains `*`, `?` or `[` reads all
-  matching files, if any, in name order. Relative paths start from the working directory.
+- `include path` reads another file at that point. Relative paths start from the working directory.
+  From the first name that does not exist as written, the path is a shell pattern, and reads all
+  matching files in name order. Only a pattern with `*` or `?` may match nothing.
 - `rename-command NAME NEWNAME` renames a command. Renaming it to `""` removes it.
 - On the command line, an argument that starts with `--` begins a new directive, unless the previous
   one still needs a value: `--port 6380 --save "" --bind 127.0.0.1 ::1`.

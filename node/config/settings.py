@@ -560,7 +560,7 @@ class Config:
         elif name == "include" and len(words) == 1:
             if depth == MAX_INCLUDE_DEPTH:
                 raise ConfigError("include files are nested too deeply")
-            for path in self._find_files(words[0]):
+            for path in find_included(self.text("dir"), words[0]):
                 self._read_one(path, depth + 1, files)
         elif (
             (name == "rename-command" and len(words) == 2)
@@ -577,24 +577,23 @@ class Config:
         else:
             raise ConfigError("Bad directive or wrong number of arguments")
 
-    def _find_files(self, pattern: str) -> list[str]:
-        """Return the files that the argument of `include` names.
 
-        A pattern may match no file. A plain path is returned without a check for existence.
-        """
-        if not any(char in pattern for char in "*?["):
-            return [pattern]
-        return expand(self.text("dir"), pattern)
+def find_included(directory: str, argument: str) -> list[str]:
+    """Return the files that the argument of `include` names, sorted by bytes.
 
-
-def expand(directory: str, pattern: str) -> list[str]:
-    """Return the paths that match a shell pattern, sorted by bytes.
-
-    `*` does not match a leading dot.
+    As far as the path exists, it is taken literally, so that a folder may be called `shop [v2]`.
+    The rest may be a shell pattern, in which `*` does not match a leading dot. Only a pattern with
+    `*` or `?` may match nothing. Any other argument is then returned as the path of a missing file.
     """
-    base = glob.escape(directory)
-    found = glob.glob(os.path.join(base, pattern))  # noqa: PTH118, PTH207 patterns are no paths
-    return sorted(found, key=os.fsencode)
+    path = Path(directory, argument)
+    base = next(each for each in (path, *path.parents) if os.path.lexists(each))
+    if base == path:
+        return [argument]
+    pattern = str(path.relative_to(base))
+    found = [str(base / name) for name in glob.glob(pattern, root_dir=base)]  # noqa: PTH207
+    if found or "*" in pattern or "?" in pattern:
+        return sorted(found, key=os.fsencode)
+    return [argument]
 
 
 def _refusal(name: str, reason: str) -> str:

@@ -85,6 +85,15 @@ def test_a_script_in_utf16_is_refused(cluster: Cluster, save: Save) -> None:
     assert (code, output, NAMES_ENCODING in errors.decode()) == (4, b"", True)
 
 
+@pytest.mark.parametrize("line", [b"SELECT 9999", b"MULTI now", b"WATCH"])
+def test_a_script_stops_if_its_next_commands_would_run_differently(
+    cluster: Cluster, line: bytes
+) -> None:
+    code, output, errors = run("-u", make_url(cluster), text=b"GET\nPING\n%b\nPING\n" % line)
+    assert (code, output) == (1, b"PONG\n")
+    assert b"%b has failed, so the rest" % line.split()[0] in errors
+
+
 def test_wrong_password_exits_with_code_3(cluster: Cluster) -> None:
     code, _, errors = run("-u", make_url(cluster).replace("secret", "wrong"), "PING")
     assert (code, b"authentication failed" in errors) == (3, True)

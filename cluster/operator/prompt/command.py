@@ -18,13 +18,14 @@ from sentrio.cluster.operator.model.errors import (
     EXIT_DONE,
     EXIT_INTERRUPTED,
     EXIT_PROBLEMS,
+    Failed,
     Refused,
     run_reporting_errors,
 )
 from sentrio.cluster.operator.model.local.plan import ROUTER_PORT
 from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.prompt.client import PromptClient
-from sentrio.cluster.operator.prompt.session import parse_line
+from sentrio.cluster.operator.prompt.session import list_names, parse_line
 from sentrio.help import CliCommand
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.errors import Unreachable, WrongPassword
@@ -34,6 +35,12 @@ from sentrio.node.client.url import ServerUrl
 from sentrio.node.protocol.lines import EncodingError, read_lines
 
 DEFAULT_SERVER: Final = Address(LOOPBACK, ROUTER_PORT)
+CONSEQUENCES: Final = {
+    "select": "in another database",
+    "multi": "outside its transaction",
+    "watch": "even if the keys had changed",
+}
+"""The commands whose failure stops a script, and how the following commands would run."""
 
 
 @click.command(
@@ -177,9 +184,17 @@ def _read_requests() -> Iterator[list[bytes]]:
 
 
 async def _run_all(client: PromptClient, requests: Iterable[list[bytes]]) -> int:
-    """Run all requests, continuing after error replies, and return the exit code."""
-    code = EXIT_DONE
+    """Run all requests, and return the exit code.
+
+    An error reply ends the run only if later commands depend on the failed one. Raises Failed.
+    """
+    code, name = EXIT_DONE, ""
     for words in requests:
+        if name in CONSEQUENCES:
+            raise Failed(
+                f"{name.upper()} has failed, so the rest of the input was not run. It would have "
+                f"run {CONSEQUENCES[name]}."
+            )
         if not await client.run(words):
-            code = EXIT_PROBLEMS
+            code, name = EXIT_PROBLEMS, list_names(words)[0]
     return code

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import glob
 import os
 from collections.abc import Sequence
 from pathlib import Path
@@ -45,4 +44,4 @@ def conceal_secrets(words: Sequence[str], home: Path) -> list[str]:
         return list(words)
     SYSTEM_FILES.make_folder(home)
     replace_file(str(path), options_text([os.fsencode(word) for word in words[at:]]) + b"\n", 0o600)
-    return [*words[:at], "--include", glob.escape(str(path))]
+    return [*words[:at], "--include", str(path)]

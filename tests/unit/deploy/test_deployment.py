@@ -368,6 +368,25 @@ def test_help_and_unknown_options_start_nothing(line: str, code: int, tmp_path: 
     assert (done.returncode, bool(done.stdout), bool(done.stderr)) == (code, not code, bool(code))
 
 
+@pytest.mark.parametrize("value", ["sesame\n", "sesame\r\n", "sesame\r", "open\nsesame"])
+@pytest.mark.parametrize("name", ["PASSWORD", "CLUSTER_SECRET", "PREVIOUS_CLUSTER_SECRET"])
+def test_a_password_with_a_line_break_is_refused(name: str, value: str) -> None:
+    command = [ROOT / "deploy/container/sentrio-container", "secret"]
+    variables = {"PATH": os.environ["PATH"], name: value}
+    done = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout) == (2, "")
+    assert done.stderr.startswith(f"{name} has a line break")
+    assert "sesame" not in done.stderr
+
+
+@pytest.mark.parametrize("ending", [b"", b"\n", b"\r\n"])
+def test_the_line_ending_of_a_file_is_no_part_of_its_secret(tmp_path: Path, ending: bytes) -> None:
+    (tmp_path / "secret").write_bytes(b"sesame" + ending)
+    command = [ROOT / "deploy/container/sentrio-container", "secret"]
+    variables = {"PATH": os.environ["PATH"], "NODES": "a:1", "SECRET_FILE": f"{tmp_path}/secret"}
+    assert subprocess.check_output(command, env=variables) == b"sesame\n"
+
+
 def test_a_release_is_published_only_if_all_checks_pass() -> None:
     workflow = yaml.safe_load((ROOT / ".github" / "workflows" / "release.yml").read_text())
     publish = workflow["jobs"].pop("publish")

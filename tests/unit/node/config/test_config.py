@@ -209,6 +209,25 @@ def test_include_patterns(config: Config, tmp_path: Path) -> None:
     assert config.integer("hz") == 20
 
 
+@pytest.mark.parametrize("name", ["redis[1].conf", "*.conf", "redis?1?.conf"])
+@pytest.mark.parametrize("folder", ["shop [v2]", "why?", "*"])
+def test_a_path_that_exists_is_no_pattern(
+    config: Config, tmp_path: Path, folder: str, name: str
+) -> None:
+    for each, line in ((folder, "hz 20"), ("shop v", "timeout 5"), ("whys", "timeout 5")):
+        (tmp_path / each).mkdir()
+        (tmp_path / each / "redis[1].conf").write_text(line)
+    read(config, f"include '{tmp_path / folder / name}'")
+    assert (config.integer("hz"), config.integer("timeout")) == (20, 0)
+
+
+@pytest.mark.parametrize("path", ["shop [v2]/missing.conf", "shop [v3]/redis.conf"])
+def test_brackets_do_not_hide_a_missing_file(config: Config, tmp_path: Path, path: str) -> None:
+    (tmp_path / "shop [v2]").mkdir()
+    with pytest.raises(UnreadableFile, match="No such file"):
+        read(config, f"include '{path}'")
+
+
 def test_an_include_is_read_from_the_same_file_system(config: Config, tmp_path: Path) -> None:
     (tmp_path / "outer.conf").write_text("include inner.conf\n")
     (tmp_path / "inner.conf").write_text("hz 20\n")
