@@ -57,7 +57,7 @@ RUN set -eux; \
     fi; \
     groupadd --system --gid 999 sentrio; \
     useradd --system --uid 999 --gid sentrio --home-dir /data --no-create-home sentrio; \
-    install -d -o sentrio -g sentrio -m 750 /data /secrets
+    install -d -o sentrio -g sentrio -m 700 /data /secrets
 COPY --from=build /opt/sentrio /opt/sentrio
 ENV PATH=/opt/sentrio/bin:$PATH PYTHONUNBUFFERED=1
 USER sentrio

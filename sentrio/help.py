@@ -7,6 +7,8 @@ from typing import Any
 
 import click
 
+from sentrio.node.protocol.redaction import redact_urls
+
 
 class CliCommand(click.Command):
     """A command whose help page has examples.
@@ -25,6 +27,15 @@ class CliCommand(click.Command):
         super().__init__(*args, **options)
         self.examples = examples
         self.exit_codes = exit_codes or {}
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the arguments. An error that repeats one of them lacks its URL's password."""
+        try:
+            return super().parse_args(ctx, args)
+        except click.UsageError as error:
+            # Callers depend on the class of the error, so it is changed instead of replaced.
+            error.message = redact_urls(error.message)  # type: ignore[misc]
+            raise
 
     def get_short_help_str(self, limit: int = 45) -> str:
         """Return the first paragraph of the help text, however long it is."""

@@ -30,6 +30,7 @@ from sentrio.node.config.durability import REDIS_DEFAULTS
 from sentrio.node.config.syntax import SENTINEL_FLAG
 from sentrio.node.engine.component import find_component
 from sentrio.node.persistence.child import KIND_REWRITE, KIND_SLOTS, KIND_SNAPSHOT, ForkChild
+from sentrio.node.persistence.privacy import protect_data
 from sentrio.node.replication.replication import Replication
 from sentrio.node.server import process
 from sentrio.node.server.oom_score import CHILD, MASTER, REPLICA, OomScore
@@ -50,6 +51,7 @@ from sentrio.node.system.files import Files, choose_files, watch_fsyncs
 from sentrio.node.system.heap import install_allocator
 from sentrio.node.system.log import ROLE_MASTER, ROLE_REPLICA, ROLE_SENTINEL, Log
 from sentrio.node.system.network import Network, SystemNetwork
+from sentrio.node.system.privacy import open_private
 from sentrio.node.system.scheduling import take_short_slices
 from sentrio.node.system.usage import (
     keep_free_memory,
@@ -120,6 +122,11 @@ def use_redis_defaults(config: Config) -> None:
     config.change_defaults(REDIS_DEFAULTS)
 
 
+def _compose_node(config: Config, log: Log, clock: Clock, network: Network, files: Files) -> Server:
+    protect_data(config)
+    return compose(config, log, clock, network, install_cluster, files)
+
+
 def describe_node() -> Program:
     """Return the :class:`Program` for `sentrio node`."""
     return Program(
@@ -128,9 +135,7 @@ def describe_node() -> Program:
         ROLE_MASTER,
         lambda config: None,
         refuse_statement,
-        lambda config, log, clock, network, files: compose(
-            config, log, clock, network, install_cluster, files
-        ),
+        _compose_node,
         lambda config: "cluster" if config.boolean("cluster-enabled") else "standalone",
     )
 
@@ -303,7 +308,7 @@ def open_log(config: Config, clock: Clock) -> Log:
     if path:
         path = config.path("logfile")
         try:
-            with Path(path).open("ab"):
+            with open(path, "ab", opener=open_private):
                 pass
         except OSError as error:
             raise ConfigFileError(f"Can't open the log file: {error.strerror}") from None

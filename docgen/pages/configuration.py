@@ -40,7 +40,8 @@ ones.
 - On the command line, an argument that starts with `--` begins a new directive, unless the previous
   one still needs a value: `--port 6380 --save "" --bind 127.0.0.1 ::1`.
 
-An invalid line stops startup with an error that gives the file, the line and the reason:
+An invalid line stops startup with an error that gives the file, the line and the reason. Words
+that may be passwords are left out.
 
 ```
 *** FATAL CONFIG FILE ERROR (Sentrio VERSION) ***

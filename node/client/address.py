@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from sentrio.node.protocol.ports import MAX_PORT
+from sentrio.node.protocol.redaction import redact_urls
 
 LOOPBACK: Final = "127.0.0.1"
 
@@ -50,7 +51,9 @@ def parse_address(text: str) -> Address:
     """
     host, colon, port = text.partition("@")[0].rpartition(":")
     if bool(colon) != bool(host) or not port.isdecimal() or not 0 < int(port) <= MAX_PORT:
-        raise ValueError(f"'{text}' is not an address. Use host:port, or a port alone.")
+        raise ValueError(
+            f"'{redact_urls(text)}' is not an address. Use host:port, or a port alone."
+        )
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     return Address(host, int(port))

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from sentrio.node.config.directive import ConfigError, Directive, Value
 from sentrio.node.config.modules import is_module_directive, resolve_module
+from sentrio.node.config.redaction import redact_line
 from sentrio.node.config.replication import NO_SENTINELS
 from sentrio.node.config.special import OUTPUT_BUFFER_CLASSES
 from sentrio.node.config.syntax import decode, encode, options_text
@@ -26,6 +27,7 @@ from sentrio.node.system.replacement import restore_file
 from sentrio.node.system.version import SENTRIO_VERSION
 
 MAX_INCLUDE_DEPTH = 64
+COMMAND_LINE = "command line"
 
 DEPRECATED = (
     *("list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands"),
@@ -44,7 +46,7 @@ class ConfigFileError(Exception):
     """The configuration cannot be used. The text is the block that redis-server prints to stderr.
 
     origin, number, line    the faulty line: a file's path or `command line`, its number from 1,
-                            and the trimmed line; empty, 0 and empty if no line is at fault
+                            and the line without passwords; empty, 0 and empty if none is at fault
     reason                  what is wrong, in Redis's words
     """
 
@@ -84,7 +86,7 @@ class LoadingError(SetError):
 class Statement:
     """A line of a config file that is not a directive, such as `rename-command`.
 
-    `words` are its arguments, without the name.
+    `words` are its arguments, without the name. `line` is its text for errors, without passwords.
     """
 
     __slots__ = ("line", "name", "number", "origin", "words")
@@ -475,7 +477,7 @@ class Config:
     def read_options(self, arguments: Sequence[bytes]) -> None:
         """Read command line options (`--port 6380 …`). Raises ConfigFileError."""
         if arguments:
-            self._read_lines(options_text(list(arguments)), "command line", 0)
+            self._read_lines(options_text(list(arguments)), COMMAND_LINE, 0)
 
     def check(self) -> None:
         """Check conditions and set defaults that depend on several lines, after all are read.
@@ -526,7 +528,7 @@ class Config:
         for index, stripped in enumerate(lines):
             if not stripped or stripped.startswith(b"#"):
                 continue
-            line = decode(stripped)
+            line = redact_line(decode(stripped), self._directives, origin == COMMAND_LINE)
             octets = split_words(stripped)
             if octets is None:
                 raise ConfigFileError(

@@ -85,7 +85,7 @@ class AofDirectory:
     def create(self) -> bool:
         """Create the directory unless it exists; return False, and log why, if that failed."""
         try:
-            self._files.make_folder(self.path, 0o755)
+            self._files.make_folder(self.path)
         except OSError as error:
             self._log.warning(
                 f"Can't open or create append-only dir {self.dirname}: {explain(error)}"

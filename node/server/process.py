@@ -24,6 +24,7 @@ from sentrio.node.system.bug_log import open_bug_log, record_bug
 from sentrio.node.system.compilation import explain_fallback
 from sentrio.node.system.files import find_descriptor_limit
 from sentrio.node.system.log import NOTICE, WARNING, Log
+from sentrio.node.system.privacy import open_private
 from sentrio.node.system.usage import total_memory
 from sentrio.node.system.version import REDIS_VERSION, SENTRIO_VERSION
 
@@ -184,7 +185,8 @@ class PidFile:
         if not self.path:
             return
         try:
-            Path(self.path).write_text(f"{os.getpid()}\n", encoding="ascii")
+            with open(self.path, "wb", opener=open_private) as file:
+                file.write(b"%d\n" % os.getpid())
         except OSError as error:
             self._log.notice(f"Failed to write PID file: {error.strerror}")
 

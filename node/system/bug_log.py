@@ -11,13 +11,15 @@ import os
 from contextlib import suppress
 from typing import Final
 
+from sentrio.node.system.privacy import open_private
+
 BUG_LOG_VARIABLE: Final = "SENTRIO_BUG_LOG"
 
 
 def open_bug_log() -> int:
     """Open the bug log for appending. Return the descriptor, or -1 if it is unset or unwritable."""
     try:
-        return os.open(os.environ[BUG_LOG_VARIABLE], os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o666)
+        return open_private(os.environ[BUG_LOG_VARIABLE], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
     except (KeyError, OSError):
         return -1
 

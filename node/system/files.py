@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.node.system.compilation import USE_C
+from sentrio.node.system.privacy import FILE_MODE, FOLDER_MODE
 from sentrio.node.system.sync_thread import SyncListener, SyncThread, SystemSyncThread, serve_syncs
 from sentrio.node.system.task_watch import check_unread, poll_often, watch_descriptor
 
@@ -77,15 +78,15 @@ class Files:
         """Open the file for reading. Return a descriptor."""
         return os.open(path, os.O_RDONLY | os.O_CLOEXEC)
 
-    def create(self, path: str, mode: int = 0o644) -> int:
+    def create(self, path: str, mode: int = FILE_MODE) -> int:
         """Create the file, or truncate an existing one, for writing. Return a descriptor."""
         return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
 
-    def create_new(self, path: str, mode: int = 0o644) -> int:
+    def create_new(self, path: str, mode: int = FILE_MODE) -> int:
         """Create the file for writing. Raises FileExistsError if the name exists."""
         return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
 
-    def append(self, path: str, mode: int = 0o644) -> int:
+    def append(self, path: str, mode: int = FILE_MODE) -> int:
         """Open the file for appending, and create it if necessary. Return a descriptor."""
         return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, mode)
 
@@ -96,7 +97,7 @@ class Files:
     def open_locked(self, path: str) -> int:
         """Open the file, creating it if necessary, and :meth:`lock` it. Return a descriptor."""
         while True:
-            descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+            descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
             try:
                 self.lock(descriptor)
             except OSError as error:
@@ -290,17 +291,17 @@ class Files:
 
     # Helpers that combine several operations.
 
-    def make_folder(self, path: str | Path, mode: int = 0o777) -> None:
+    def make_folder(self, path: str | Path) -> None:
         """Create the folder and its parents unless they exist, and flush their names to disk.
 
-        A new folder gets ``mode`` minus the umask, and its new parents get the default mode.
+        New folders are private to their owner. An existing folder keeps its mode.
         """
         folder = Path(path)
         try:
-            self.create_folder(str(folder), mode)
+            self.create_folder(str(folder), FOLDER_MODE)
         except FileNotFoundError:
             self.make_folder(folder.parent)
-            self.create_folder(str(folder), mode)
+            self.create_folder(str(folder), FOLDER_MODE)
         # An existing folder is flushed too, because the process that created it may have ended
         # before its own flush.
         try:
@@ -396,14 +397,14 @@ class FileWriter:
 
     __slots__ = ("size", "_files", "_descriptor", "_sync_bytes", "_unsynced")
 
-    def __init__(self, files: Files, path: str, sync_bytes: int = 0, mode: int = 0o644) -> None:
+    def __init__(self, files: Files, path: str, sync_bytes: int = 0) -> None:
         self.size = 0
         self._files = files
         # A power failure may leave the temporary name of a file that was renamed into another
         # folder. Truncating that leftover would destroy the finished file.
         if files.length(path) is not None:
             files.remove(path)
-        self._descriptor = files.create(path, mode)
+        self._descriptor = files.create(path)
         self._sync_bytes = sync_bytes
         self._unsynced = 0
 

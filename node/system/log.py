@@ -17,6 +17,7 @@ from typing import Final
 
 from sentrio.node.system.bug_log import record_bug
 from sentrio.node.system.clock import Clock
+from sentrio.node.system.privacy import FILE_MODE
 
 if sys.platform != "win32":
     import syslog
@@ -198,7 +199,7 @@ def once_per_text(write: Callable[[str], None]) -> Callable[[str], None]:
 
 
 def _open(path: str) -> int:
-    return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o666)
+    return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
 
 
 def _write_all(descriptor: int, data: bytes) -> None:

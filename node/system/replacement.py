@@ -31,6 +31,7 @@ from collections.abc import Callable
 from typing import Final
 
 from sentrio.node.system.files import SYSTEM_FILES, Files, explain
+from sentrio.node.system.privacy import FILE_MODE
 
 NOTICE: Final = (
     b"# A write of this file was cut off. This line has what the file held before, which is put "
@@ -96,7 +97,7 @@ def restore_file(
 def replace_file(
     path: str,
     content: bytes,
-    mode: int = 0o644,
+    mode: int = FILE_MODE,
     files: Files = SYSTEM_FILES,
     warn: Callable[[str], None] | None = None,
 ) -> None:
@@ -125,7 +126,7 @@ class Replacement:
 
     __slots__ = ("descriptor", "_temp_path", "_content", "_files", "_rename_error", "_path")
 
-    def __init__(self, path: str, content: bytes, files: Files, mode: int = 0o644) -> None:
+    def __init__(self, path: str, content: bytes, files: Files, mode: int = FILE_MODE) -> None:
         self.descriptor = -1
         self._content = content
         self._files = files

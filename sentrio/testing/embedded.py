@@ -47,6 +47,7 @@ from sentrio.node.system.clock import ShiftedClock
 from sentrio.node.system.files import DiskFullFiles
 from sentrio.node.system.log import ROLE_MASTER, Log
 from sentrio.node.system.network import SystemNetwork
+from sentrio.node.system.privacy import FILE_MODE
 from sentrio.programs import read_configuration, refuse_statement
 
 HOST: Final = "127.0.0.1"
@@ -290,15 +291,15 @@ class FolderFiles(DiskFullFiles):
         """Open a file for reading, and return its descriptor. Raises OSError."""
         return super().open(self._place(path))
 
-    def create(self, path: str, mode: int = 0o644) -> int:
+    def create(self, path: str, mode: int = FILE_MODE) -> int:
         """Create or empty a file, and return its descriptor for writing. Raises OSError."""
         return super().create(self._place(path), mode)
 
-    def create_new(self, path: str, mode: int = 0o644) -> int:
+    def create_new(self, path: str, mode: int = FILE_MODE) -> int:
         """Create a file, and return its descriptor. Raises OSError, also if the file exists."""
         return super().create_new(self._place(path), mode)
 
-    def append(self, path: str, mode: int = 0o644) -> int:
+    def append(self, path: str, mode: int = FILE_MODE) -> int:
         """Open or create a file for appending, and return its descriptor. Raises OSError."""
         return super().append(self._place(path), mode)
 

@@ -303,7 +303,11 @@ def test_bad_lines(folder: Path, lines: list[str]) -> None:
 
 
 def neutral(block: str) -> str:
-    """Remove the program's name and version from an error, and the newer flags of a shutdown."""
+    """Remove the program's name and version from an error, and the newer flags of a shutdown.
+
+    The copy of the line goes too, since Sentrio redacts it. Its number stays.
+    """
+    block = re.sub(r"(?m)^>>> .*\n", "", block)
     block = block.removesuffix(", safe, failover")
     return re.sub(r"ERROR \(\w+ [0-9.]+\)", "ERROR (X)", block)
 

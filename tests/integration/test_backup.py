@@ -271,8 +271,8 @@ def test_a_full_disk_leaves_no_files(node: ServerProcess, small_disk: Path) -> N
 def test_a_backup_that_fails_after_its_downloads_leaves_no_files(
     node: ServerProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    def fail_to_flush(path: str, content: bytes, mode: int) -> None:
-        replace_file(path, content, mode)
+    def fail_to_flush(path: str, content: bytes) -> None:
+        replace_file(path, content)
         if path.endswith(name):
             raise OSError(5, "Input/output error")
 
@@ -284,9 +284,9 @@ def test_a_backup_that_fails_after_its_downloads_leaves_no_files(
 def test_the_snapshots_are_on_disk_before_the_manifest(
     node: ServerProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def check_and_replace(path: str, content: bytes, mode: int) -> None:
+    def check_and_replace(path: str, content: bytes) -> None:
         unsynced.append(files.list_unsynced(tmp_path))
-        replace_file(path, content, mode)
+        replace_file(path, content)
 
     files = SyncedFiles(monkeypatch)
     unsynced: list[list[str]] = []

@@ -21,7 +21,7 @@ from typing import IO, Any, Final, TypeVar
 import trio
 
 from sentrio.cluster.operator.archive import S3_SCHEME
-from sentrio.cluster.operator.backup.saving import FOLDER_MODE, PARTIAL_SUFFIX
+from sentrio.cluster.operator.backup.saving import PARTIAL_SUFFIX
 from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.node.system.files import SYSTEM_FILES
 
@@ -123,8 +123,8 @@ class FolderStore(Store):
     def _put(self, name: str, file: IO[bytes]) -> None:
         path = self._root / name
         if not path.parent.exists():
-            SYSTEM_FILES.make_folder(self._root, FOLDER_MODE)
-            SYSTEM_FILES.make_folder(path.parent, FOLDER_MODE)
+            SYSTEM_FILES.make_folder(self._root)
+            SYSTEM_FILES.make_folder(path.parent)
         # The temporary file's name begins with the object's name, so that pruning also deletes
         # temporary files left by a crash.
         descriptor, partial = tempfile.mkstemp(PARTIAL_SUFFIX, path.name, path.parent)

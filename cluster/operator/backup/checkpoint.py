@@ -78,7 +78,7 @@ class CheckpointFile:
             "checkpoint": asdict(checkpoint),
         }
         SYSTEM_FILES.make_folder(self.path.parent)
-        replace_file(str(self.path), json.dumps(document).encode(), 0o600)
+        replace_file(str(self.path), json.dumps(document).encode())
 
     def clear(self) -> None:
         """Delete the checkpoint."""

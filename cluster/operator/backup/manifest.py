@@ -19,7 +19,6 @@ MANIFEST_NAME: Final = "manifest.json"
 USERS_NAME: Final = "users.acl"
 SHARD_NAME: Final = "shard-{}.rdb"
 FORMAT: Final = 1
-FILE_MODE: Final = 0o600
 
 
 @dataclass(frozen=True, slots=True)

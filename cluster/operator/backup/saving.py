@@ -21,7 +21,6 @@ from sentrio.cluster.operator.backup import (
 from sentrio.cluster.operator.backup.attempts import gather, retry
 from sentrio.cluster.operator.backup.instant import Snapshotter
 from sentrio.cluster.operator.backup.manifest import (
-    FILE_MODE,
     MANIFEST_NAME,
     SHARD_NAME,
     USERS_NAME,
@@ -42,7 +41,6 @@ from sentrio.node.client.progress import format_seconds
 from sentrio.node.system.files import SYSTEM_FILES, FileWriter
 from sentrio.node.system.replacement import replace_file
 
-FOLDER_MODE: Final = 0o700
 SYNC_INTERVAL_BYTES: Final = 8 << 20
 PARTIAL_SUFFIX: Final = ".part"
 
@@ -107,7 +105,7 @@ def _refuse_earlier_backup(folder: Path) -> None:
 def _claim(folder: Path) -> Iterator[None]:
     """Create the folder and lock it against other backups. Turn file errors into Failed."""
     try:
-        SYSTEM_FILES.make_folder(folder, FOLDER_MODE)
+        SYSTEM_FILES.make_folder(folder)
         descriptor = SYSTEM_FILES.open(str(folder))
     except OSError as error:
         raise Failed(f"Cannot create {folder}: {error.strerror}") from None
@@ -145,12 +143,12 @@ async def _attempt(
         for path in paths:
             SYSTEM_FILES.rename(f"{path}{PARTIAL_SUFFIX}", str(path))
         if users is not None:
-            replace_file(str(folder / USERS_NAME), users, FILE_MODE)
+            replace_file(str(folder / USERS_NAME), users)
         manifest = Manifest(created, shards, FileEntry.of(USERS_NAME, users) if users else None)
         # The other files must reach the disk before the manifest does.
         SYSTEM_FILES.sync_folder(str(folder))
         content = json.dumps(manifest.as_json(), indent=2) + "\n"
-        replace_file(str(folder / MANIFEST_NAME), content.encode(), FILE_MODE)
+        replace_file(str(folder / MANIFEST_NAME), content.encode())
     except BaseException:
         # Remove the manifest first, so that it never lists a missing file.
         partial_paths = [f"{path}{PARTIAL_SUFFIX}" for path in paths]
@@ -164,7 +162,7 @@ async def _attempt(
 async def _download(snapshot: Snapshot, path: Path, display: Display) -> ManifestEntry:
     """Write a snapshot to disk under a temporary name, and return its entry for the manifest."""
     master = snapshot.master
-    sink = FileWriter(SYSTEM_FILES, f"{path}{PARTIAL_SUFFIX}", SYNC_INTERVAL_BYTES, FILE_MODE)
+    sink = FileWriter(SYSTEM_FILES, f"{path}{PARTIAL_SUFFIX}", SYNC_INTERVAL_BYTES)
     digest = hashlib.sha256()
     try:
         while data := await snapshot.read():

@@ -352,7 +352,7 @@ def show(result: ChaosReport, is_json: bool, svg: Path | None) -> int:
     from sentrio.node.system.replacement import replace_file
 
     if svg is not None:
-        replace_file(str(svg), timeline.draw(result).encode())
+        replace_file(str(svg), timeline.draw(result).encode(), 0o644)  # a report, without data
     if is_json:
         click.echo(json.dumps(report.as_json(result)))
     else:

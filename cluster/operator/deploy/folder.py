@@ -166,7 +166,7 @@ def _list_host_files(
 
 def _write_files(folder: Path, files: Mapping[str, bytes]) -> None:
     try:
-        SYSTEM_FILES.make_folder(folder, 0o700)
+        SYSTEM_FILES.make_folder(folder)
         for name, content in files.items():
             path = folder / name
             SYSTEM_FILES.make_folder(path.parent)

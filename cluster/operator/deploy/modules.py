@@ -35,7 +35,7 @@ def add_modules(folder: Path, paths: Sequence[Path]) -> None:
         if path.resolve() == target.resolve():
             continue
         try:
-            SYSTEM_FILES.make_folder(folder, 0o700)
+            SYSTEM_FILES.make_folder(folder)
             SYSTEM_FILES.make_folder(target.parent)
             _copy(path, target)
         except OSError as error:

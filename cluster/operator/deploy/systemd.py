@@ -125,7 +125,7 @@ def _format_unit(service: Service, services: Sequence[Service]) -> str:
         "User=sentrio",
         "Group=sentrio",
         f"StateDirectory=sentrio/{service.name}",
-        "StateDirectoryMode=0750",
+        "StateDirectoryMode=0700",
         f"WorkingDirectory={service.folder}",
         *([f"ReadWritePaths={service.config_path}"] if service.kind == "node" else []),
         *([f"ReadWritePaths={service.archive}"] if service.archive else []),

@@ -40,6 +40,7 @@ from sentrio.node.client.info import parse_info
 from sentrio.node.module_api.metadata import INITIAL, LOG_NAME, Revision, replay_change
 from sentrio.node.protocol.peer_version import PROTOCOL_VERSION, make_greeting, read_version
 from sentrio.node.replication.stream import StreamParser
+from sentrio.node.system.privacy import open_private
 
 SEGMENT_BYTES: Final = 64 << 20
 ROUND_BYTES: Final = 256 << 10
@@ -179,7 +180,7 @@ class ReplicationFeed(ChangeSource):
             info = {**self.master.info, "master_replid": self._history}
             self.master = self.candidate = replace(self.master, info=info)
             self._received = self.taken = self.applied = int(offset)
-            with self.snapshot.open("wb") as file:
+            with open(self.snapshot, "wb", opener=open_private) as file:
                 while data := await link.read():
                     file.write(data)
             task_status.started()

@@ -93,7 +93,7 @@ async def migrate(
             f"their writes. To overwrite it anyway, delete {folder / CUTOVER_MARKER}."
         )
     try:
-        SYSTEM_FILES.make_folder(folder, 0o700)
+        SYSTEM_FILES.make_folder(folder)
         with closing(Ledger(folder / "ledger.sqlite")) as ledger:
             target = Target(servers, ledger, request.replace, request.stall_timeout, display)
             migration = _Migration(source, target, folder, request, display)

@@ -55,7 +55,7 @@ class ReshardJournal:
         """Save a plan. Raises OSError."""
         document = {"request": request, "begun": begun, "moves": [astuple(m) for m in moves]}
         SYSTEM_FILES.make_folder(self.path.parent)
-        replace_file(str(self.path), json.dumps(document).encode(), 0o600)
+        replace_file(str(self.path), json.dumps(document).encode())
 
     def clear(self) -> None:
         """Delete the saved plan."""

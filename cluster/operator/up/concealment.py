@@ -43,5 +43,5 @@ def conceal_secrets(words: Sequence[str], home: Path) -> list[str]:
         path.unlink(missing_ok=True)
         return list(words)
     SYSTEM_FILES.make_folder(home)
-    replace_file(str(path), options_text([os.fsencode(word) for word in words[at:]]) + b"\n", 0o600)
+    replace_file(str(path), options_text([os.fsencode(word) for word in words[at:]]) + b"\n")
     return [*words[:at], "--include", str(path)]

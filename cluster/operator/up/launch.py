@@ -56,6 +56,7 @@ from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.config.credentials import CREDENTIALS_NAME
 from sentrio.node.system.bug_log import record_bug
+from sentrio.node.system.privacy import FILE_MODE
 
 DRAIN_TIMEOUT_SECONDS: Final = 10.0
 """How long to wait at exit for clients to read their final replies."""
@@ -139,7 +140,7 @@ def _detach(log: Path) -> None:
     """Detach from the terminal, and append all output to ``log``."""
     os.setsid()
     null = os.open(os.devnull, os.O_RDONLY)
-    output = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
+    output = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, FILE_MODE)
     for source, target in ((null, 0), (output, 1), (output, 2)):
         os.dup2(source, target)
     # Close inherited descriptors, because the parent of `sentrio up` may wait until they are

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -32,6 +33,7 @@ from sentrio.node.config.modules import is_module_directive, resolve_module_opti
 from sentrio.node.config.settings import STATEMENTS
 from sentrio.node.config.syntax import decode
 from sentrio.node.protocol.ports import MAX_PORT
+from sentrio.node.protocol.redaction import redact_urls
 
 
 def parse_port(_: click.Context, __: click.Parameter, value: str) -> int:
@@ -219,7 +221,7 @@ def check_directives(context: click.Context, words: Sequence[str]) -> None:
             "--cluster-enabled yes`, and run `sentrio cluster create`."
         )
     if words and not words[0].startswith("--"):
-        raise click.UsageError(f"Unexpected argument '{words[0]}'.")
+        raise click.UsageError(f"Unexpected argument '{redact_urls(words[0])}'.")
     config = make_config()
     for word in words:
         name = word[2:]
@@ -227,8 +229,11 @@ def check_directives(context: click.Context, words: Sequence[str]) -> None:
             continue
         if config.find(name) is not None or is_module_directive(name):
             continue
-        options = [option for each in context.command.params for option in each.opts]
+        option, *value = re.split("[= ]", word, maxsplit=1)
+        if value and config.find(option[2:]) is not None:
+            raise click.UsageError(f"Give the value of {option} as a separate argument.")
+        options = [known for each in context.command.params for known in each.opts]
         names = [f"--{directive.name}" for directive in config.directives()]
-        close = get_close_matches(word, [*options, *names], 1)
+        close = get_close_matches(option, [*options, *names], 1)
         hint = f" Did you mean {close[0]}?" if close else ""
-        raise click.UsageError(f"No such option or directive: {word}.{hint}")
+        raise click.UsageError(f"No such option or directive: {option}.{hint}")

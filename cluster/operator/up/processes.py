@@ -29,6 +29,7 @@ from sentrio.node.client.address import Address
 from sentrio.node.client.progress import StallTimer, list_final_saves
 from sentrio.node.system.files import SYSTEM_FILES
 from sentrio.node.system.parent import die_with_parent, is_running
+from sentrio.node.system.privacy import open_private
 
 LOG_NAME: Final = "node.log"
 STOP_TIMEOUT_SECONDS: Final = 20.0
@@ -148,7 +149,7 @@ def start(command: Sequence[str], folder: Path, address: Address) -> ManagedProc
     """Start a program in ``folder``, which is created if it does not exist. Raises OSError."""
     SYSTEM_FILES.make_folder(folder)
     prepare = partial(_prepare_child, address.port)
-    with (folder / LOG_NAME).open("ab") as log:
+    with open(folder / LOG_NAME, "ab", opener=open_private) as log:
         handle = subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,

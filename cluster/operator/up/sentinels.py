@@ -51,7 +51,7 @@ def prepare(folder: Path, plan: ClusterPlan) -> None:
         is_usable = bool(read_directive(path, b"port"))  # the file may be missing or damaged
         if not is_usable or has_tls != plan.tls:
             content = describe(plan, address).encode() + _read_state(path)
-            replace_file(str(path), content, 0o600)  # private, since it may get the secret
+            replace_file(str(path), content)
 
 
 def _read_state(path: Path) -> bytes:

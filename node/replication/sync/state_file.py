@@ -11,6 +11,7 @@ from sentrio.node.replication.sync.protocol.state import SavedState, generate_id
 from sentrio.node.system.checksums import Seal
 from sentrio.node.system.files import explain
 from sentrio.node.system.log import once_per_text
+from sentrio.node.system.privacy import FILE_MODE
 from sentrio.node.system.replacement import read_file, replace_file
 from sentrio.node.system.set_aside import set_aside
 
@@ -86,7 +87,7 @@ class StateFile:
         if content == self._written and not self.is_stale:
             return
         try:
-            replace_file(self.path, content, 0o644, self._files, self._warn)
+            replace_file(self.path, content, FILE_MODE, self._files, self._warn)
         except OSError as error:
             self.is_stale = True
             self._warn(f"Can't write {self.path}: {explain(error)}. It is tried again.")

@@ -157,7 +157,7 @@ class AccessControl(Component):
             except SetUserError as error:
                 reason = error.reason or b"Unmatched parenthesis"
                 raise statement.refuse(
-                    f"Error in user declaration '{error.rule.decode(errors='replace')}': "
+                    f"Error in user declaration '{_name_rule(error.rule, rules)}': "
                     f"{reason.decode()}"
                 ) from None
             self._stated.append(user.copy())
@@ -623,3 +623,10 @@ def _has_forbidden_subscription(session: Session) -> bool:
         and all(allows(channel, False) for channel in session.subscriptions.channels)
         and all(allows(channel, False) for channel in session.subscriptions.shard_channels)
     )
+
+
+def _name_rule(rule: bytes, rules: Sequence[bytes]) -> str:
+    """Return an invalid rule for an error message, or only its position if it may be a password."""
+    if rule.startswith((b"+", b"-", b"~", b"%", b"&", b"(")) and b">" not in rule:
+        return rule.decode(errors="replace")
+    return f"(redacted rule {rules.index(rule) + 1})" if rule in rules else "(redacted)"

@@ -167,3 +167,12 @@ def test_sentinel_directive_is_refused_outside_sentinel_mode(tmp_path: Path) -> 
     with pytest.raises(ConfigFileError, match=f"at line 2\n>>> '{re.escape(line)}'") as caught:
         read(tmp_path / "conf", f"hz 20\n{line}\n")
     assert caught.value.reason.startswith(reason)
+
+
+@pytest.mark.parametrize(
+    "line", ["status shop:sesame@10.0.0.1:6379", "status 7001 redis://:sesame@10.0.0.1"]
+)
+def test_a_wrong_argument_is_repeated_without_its_password(line: str) -> None:
+    result = run(*line.split())
+    assert (result.exit_code, "(redacted)@10.0.0.1" in result.stderr) == (2, True)
+    assert "sesame" not in result.stderr

@@ -138,7 +138,7 @@ fi
 
 install -d -m 755 "$CONFIG" "$DATA"
 for name in $SERVICE_NAMES; do
-    install -d -o "$owner" -g "$owner" -m 750 "$DATA/$name"
+    install -d -o "$owner" -g "$owner" -m 700 "$DATA/$name"
 done
 for path in $CONFIGS; do
     [ -e "$path" ] || put "$owner" 600 "$(basename "$path")" "$path"

@@ -40,7 +40,7 @@ def prepare(folder: Path) -> None:
     issuer = authority.create_authority("sentrio up")
     for name in ("server", "client"):
         issued = authority.issue_certificate(issuer, name, LOCAL_HOSTS, authority.AUTHORITY_DAYS)
-        replace_file(str(home / f"{name}.key"), issued.key, 0o600)
+        replace_file(str(home / f"{name}.key"), issued.key)
         replace_file(str(home / f"{name}.crt"), issued.certificate)
     replace_file(str(home / AUTHORITY), issuer.certificate)  # written last, to mark completion
 

@@ -26,9 +26,11 @@ from pathlib import Path
 from typing import Final
 
 from sentrio.cluster.operator.model.errors import Refused
+from sentrio.cluster.operator.model.local import certificates
 from sentrio.cluster.operator.model.local.plan import ClusterPlan
 from sentrio.node.client.address import Address
 from sentrio.node.system.files import SYSTEM_FILES
+from sentrio.node.system.privacy import FILE_MODE, make_private
 from sentrio.node.system.replacement import read_file, replace_file
 
 PLAN_NAME: Final = "up.json"
@@ -43,6 +45,10 @@ ROUTER_HOME: Final = "router"
 CONSOLE_HOME: Final = "console"
 ARCHIVER_HOME: Final = "archiver"
 BACKUPS_NAME: Final = "backups"
+OWN_NAMES: Final = (
+    *(PLAN_NAME, LOCK_NAME, UP_LOG_NAME, ROUTER_HOME, CONSOLE_HOME, ARCHIVER_HOME, BACKUPS_NAME),
+    certificates.FOLDER,
+)
 SAVED_FIELDS: Final = ("shards", "replicas", "port")
 """The plan's fields in `up.json`. The data depends on them."""
 RESIZING: Final = "resizing_nodes"
@@ -121,7 +127,7 @@ def claim_folder(folder: Path, plan: ClusterPlan) -> Iterator[None]:
     """
     try:
         SYSTEM_FILES.make_folder(folder)
-        lock = os.open(folder / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+        lock = os.open(folder / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
     except OSError as error:
         raise Refused(f"{folder}: {error.strerror}") from None
     try:
@@ -138,7 +144,20 @@ def claim_folder(folder: Path, plan: ClusterPlan) -> Iterator[None]:
                 f"{folder} has a cluster with other options. Resume it with --replicas "
                 f"{found['replicas']} --port {found['port']}, or use another folder with --dir."
             )
+        _protect_content(folder)
         yield
     finally:
         # Close without unlocking, so that a child that was forked meanwhile keeps the lock.
         os.close(lock)
+
+
+def _protect_content(folder: Path) -> None:
+    """Make a cluster's existing files private, since earlier versions left them readable by all.
+
+    The folder itself may be the operator's, and so may any other file in it.
+    """
+    if not (folder / PLAN_NAME).exists():
+        return
+    homes = [*folder.glob("[0-9]*/nodes.conf"), *folder.glob(f"{SENTINEL_PREFIX}*/sentinel.conf")]
+    for path in (*(folder / name for name in OWN_NAMES), *(each.parent for each in homes)):
+        make_private(path)

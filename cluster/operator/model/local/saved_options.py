@@ -47,7 +47,7 @@ def write_options(folder: Path, options: Mapping[str, Any]) -> None:
     """Save the options in a private file, since they may have a password. Raises Refused."""
     path = folder / OPTIONS_NAME
     try:
-        replace_file(str(path), (json.dumps(options, indent=2) + "\n").encode(), 0o600)
+        replace_file(str(path), (json.dumps(options, indent=2) + "\n").encode())
     except OSError as error:
         raise Refused(f"{path}: {error.strerror}") from None
 

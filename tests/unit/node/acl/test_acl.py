@@ -501,13 +501,17 @@ def test_the_default_users_line_is_not_added_without_need() -> None:
     [
         ("a on --user a on", "'a': Duplicate user found"),
         ("a on +nosuch", r"'\+nosuch': Unknown command or category name in ACL"),
-        ("a on foo", "'foo': Syntax error"),
+        ("a on sesame", r"'\(redacted rule 2\)': Syntax error"),
+        ("a on <sesame", r"'\(redacted rule 2\)': The password you are trying"),
+        ("a >sesame #sesame", r"'\(redacted rule 2\)': The password hash must"),
+        ("a (>sesame ~*)", r"'\(redacted\)': Syntax error"),
         ("a (on", r"'\(on': Unmatched parenthesis"),
     ],
 )
 def test_wrong_users_in_the_config_file(line: str, reason: str) -> None:
-    with pytest.raises(ConfigFileError, match="Error in user declaration " + reason):
+    with pytest.raises(ConfigFileError, match="Error in user declaration " + reason) as caught:
         LocalServer("--user", *line.split())
+    assert "sesame" not in str(caught.value)
 
 
 def refuse() -> None:

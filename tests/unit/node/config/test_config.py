@@ -272,6 +272,31 @@ def test_bad_line_is_named_with_its_file(config: Config, tmp_path: Path) -> None
     assert str(error).startswith("\n*** FATAL CONFIG FILE ERROR (Sentrio ")
 
 
+@pytest.mark.parametrize(
+    ("line", "shown"),
+    [
+        ("requirepass sesame # changed in May", "requirepass (redacted)"),
+        ('MASTERAUTH "sesame', "MASTERAUTH (redacted)"),
+        ("requirpass sesame", "requirpass (redacted)"),
+        ("requirepass=sesame", "requirepass (redacted)"),
+        ("requirepass\N{NO-BREAK SPACE}sesame", "requirepass (redacted)"),
+        ("sesame", "(redacted)"),
+        ("port 6379 cluster-secret sesame", "port 6379 (redacted)"),
+        ("save 1 1 requirepass sesame", "save 1 1 requirepass (redacted)"),
+        ("replicaof redis://:sesame@shop:6379", "replicaof (redacted)@shop:6379"),
+        ('user shop on ">sesame', "user shop (redacted)"),
+        ('sentinel auth-pass shop "sesame', "sentinel auth-pass (redacted)"),
+        ("shop.token sesame too", "shop.token (redacted)"),
+        ('dir "no such folder"', 'dir "no such folder"'),
+    ],
+)
+def test_an_error_shows_no_password(config: Config, line: str, shown: str) -> None:
+    with pytest.raises(ConfigFileError) as caught:
+        read(config, line)
+    assert caught.value.line == shown
+    assert "sesame" not in str(caught.value)
+
+
 def test_missing_file(config: Config) -> None:
     with pytest.raises(UnreadableFile) as caught:
         read(config, "include missing.conf")

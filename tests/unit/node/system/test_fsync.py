@@ -40,5 +40,5 @@ def test_a_folder_whose_flush_has_failed_is_flushed_by_the_next_attempt(
 def test_a_folder_may_have_a_parent_that_cannot_be_read(tmp_path: Path) -> None:
     files = FaultyFiles()
     files.fail("open", errno.EACCES)
-    files.make_folder(tmp_path / "new", 0o700)
+    files.make_folder(tmp_path / "new")
     assert (tmp_path / "new").stat().st_mode & 0o777 == 0o700

@@ -22,12 +22,17 @@ from tests.unit.cluster.operator.model.drawn import Node
         ("--sentinels 0", "x>=1"),
         ("--sync-replication no", "only managed clusters"),
         ("--sync-sentinels other:26379", "only managed clusters"),
+        ("--requirepass=sesame", "value of --requirepass as a separate"),
+        ("--requirpass=sesame", "--requirpass. Did you mean --requirepass?"),
+        ("redis://:sesame@shop", "(redacted)@shop"),
+        ("--archive https://key:sesame@store", "(redacted)@store"),
         ("--router 7001", "itself needs port 7001"),
     ],
 )
 def test_wrong_options(tmp_path: Path, words: str, text: str) -> None:
     done = CliRunner().invoke(up, [*words.split(), "--dir", str(tmp_path)])
     assert (done.exit_code, text in done.output) == (2, True), done.output
+    assert "sesame" not in done.output
 
 
 def test_a_folder_without_a_catalog_stays_untouched(tmp_path: Path) -> None:
