@@ -29,6 +29,7 @@ from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.client.progress import StallTimer, Work, list_work
 from sentrio.node.client.topology import NodeLine, parse_view
+from sentrio.node.system.escaping import escape_text
 from sentrio.node.system.tls import ReloadingContext
 
 STEP_TIMEOUT_SECONDS: Final = float(os.environ.get("FORM_LIMIT", "300"))
@@ -113,7 +114,7 @@ def _load_certificates() -> ssl.SSLContext:
 
 def say(text: str) -> None:
     """Print a line to the container's log."""
-    sys.stdout.write(f"{text}\n")
+    sys.stdout.write(escape_text(f"{text}\n", keep="\n"))
     sys.stdout.flush()
 
 

@@ -17,7 +17,8 @@ def parse_info(reply: object) -> dict[str, str]:
     text = reply.decode(errors="replace") if isinstance(reply, bytes) else reply
     if not isinstance(text, str):
         return {}
-    return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
+    # `splitlines` would also split at characters that Redis allows within a value.
+    return dict(line.rstrip("\r").split(":", 1) for line in text.split("\n") if ":" in line)
 
 
 def parse_subfields(value: str) -> dict[str, str]:

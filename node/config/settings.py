@@ -22,6 +22,7 @@ from sentrio.node.config.special import OUTPUT_BUFFER_CLASSES
 from sentrio.node.config.syntax import decode, encode, options_text
 from sentrio.node.protocol.lines import EncodingError, read_lines
 from sentrio.node.protocol.words import split_words
+from sentrio.node.system.escaping import escape_text
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.replacement import restore_file
 from sentrio.node.system.version import SENTRIO_VERSION
@@ -60,7 +61,7 @@ class ConfigFileError(Exception):
             block += f"Reading the configuration file, at line {number}\n>>> '{line}'\n"
         if origin:
             block += f"In {origin}\n"
-        super().__init__(block + reason)
+        super().__init__(escape_text(block + reason, keep="\n"))
 
 
 class UnreadableFile(ConfigFileError):

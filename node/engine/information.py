@@ -13,6 +13,8 @@ from typing import Final, cast
 from librt.strings import BytesWriter
 from mypy_extensions import i64
 
+from sentrio.node.system.escaping import escape_text
+
 Fields = list[tuple[str, object]]
 
 # The maximum age of cached fields, in nanoseconds.
@@ -250,7 +252,10 @@ def _line_rank(line: tuple[int, int, int]) -> int:
 
 def _make_line(field: str, value: object) -> bytes:
     text = f"{value:.2f}" if isinstance(value, float) else str(value)
-    return f"{field}:{text}\r\n".encode("utf-8", "surrogateescape")
+    line = f"{field}:{text}"
+    if not line.isprintable():  # saves a call of interpreted code for nearly every line
+        line = escape_text(line)
+    return f"{line}\r\n".encode()
 
 
 class InfoFormatter:

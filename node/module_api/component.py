@@ -503,10 +503,7 @@ def _collect_fields(server: ModuleServer, collect: InfoCallback) -> Fields:
     A bug in a module must not make INFO fail, because monitoring depends on INFO.
     """
     try:
-        return [
-            (f"{server.name}_{name}", " ".join(str(value).splitlines()))
-            for name, value in collect(server).items()
-        ]
+        return [(f"{server.name}_{name}", str(value)) for name, value in collect(server).items()]
     except BaseException as error:
         server._report_bug(error)
         return []

@@ -170,13 +170,13 @@ class AofDirectory:
 
     def _log_manifest_error(self, path: str, error: ManifestError) -> None:
         log = self._log
-        log.warning("\n*** FATAL AOF MANIFEST FILE ERROR ***\n")
+        log.warning("*** FATAL AOF MANIFEST FILE ERROR ***")
         if error.number:
-            log.warning(f"Reading the manifest file {path}, at line {error.number}\n")
-            log.warning(f">>> '{error.line}'\n")
+            log.warning(f"Reading the manifest file {path}, at line {error.number}")
+            log.warning(f">>> '{error.line}'")
         else:
-            log.warning(f"Reading the manifest file {path}\n")
-        log.warning(f"{error.reason}\n")
+            log.warning(f"Reading the manifest file {path}")
+        log.warning(error.reason)
 
     def _list_files(self, manifest: AofManifest | None, *, with_first_base: bool) -> dict[str, int]:
         """Return the sequence number of each AOF file, by file name.

@@ -9,6 +9,7 @@ from sentrio.node.persistence.aof_checksums import HEADER, AofFormatError, AofVe
 from sentrio.node.persistence.aof_parser import AofParser
 from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.server.server import LoadFailed
+from sentrio.node.system.escaping import escape_text
 from sentrio.node.system.files import WRITE_SIZE, Files
 
 MAX_REASON_LENGTH: Final = 200
@@ -28,7 +29,7 @@ class DamagedFile(LoadFailed):
         if lost_bytes is not None:
             loss = f"all changes that this node has logged from there on ({lost_bytes} bytes known)"
         text = f"{path} is damaged at offset {offset}: {reason[:MAX_REASON_LENGTH]}"
-        finding = "".join(char if char.isprintable() else "?" for char in text)
+        finding = escape_text(text)
         consequence = f"Without another copy, that loses {loss}."
         super().__init__(f"{finding}. {consequence}")
         self.finding = finding

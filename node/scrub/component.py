@@ -128,8 +128,7 @@ class Scrub(Component):
 
     def _note(self, text: str) -> None:
         # INFO must not name a key, since its reader may have no right to that key.
-        text = QUOTED_KEY.sub("key (named in the log)", text)
-        self._last_finding = text.encode("unicode_escape").decode()
+        self._last_finding = QUOTED_KEY.sub("key (named in the log)", text)
         self._found_at = self.engine.clock.wall()
 
     def sections(self) -> Sequence[Section]:

@@ -280,8 +280,8 @@ class CrashReports:
             log.warning(f"The server has crashed: {type(error).__name__}: {error}")
             return
         log.raw(WARNING, "\n=== SENTRIO BUG REPORT START: Cut & paste starting from here ===")
-        log.warning(f"Sentrio {SENTRIO_VERSION} crashed with {type(error).__name__}: {error}")
-        log.raw(WARNING, trace)
+        cause = f"Sentrio {SENTRIO_VERSION} crashed with {type(error).__name__}: {error}"
+        log.write(WARNING, cause, trace)
         log.raw(WARNING, "=== SENTRIO BUG REPORT END ===\n")
 
 

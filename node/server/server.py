@@ -40,7 +40,7 @@ from sentrio.node.server.warmup import Warmup
 from sentrio.node.structures.collection import Limits
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.files import SYSTEM_FILES, Files
-from sentrio.node.system.log import Log
+from sentrio.node.system.log import WARNING, Log
 from sentrio.node.system.network import Network, is_address_unavailable, is_family_unsupported
 
 MAX_IDLE_BATCHES: Final = 10
@@ -484,7 +484,7 @@ class Server:
 
     def _log_cause(self) -> None:
         if sys.exception() is not None:
-            self.log.warning(f"This error ends the server:\n{traceback.format_exc()}")
+            self.log.write(WARNING, "This error ends the server:", traceback.format_exc())
 
     async def load(self) -> None:
         """Load the data from disk. Raises LoadFailed."""

@@ -17,6 +17,7 @@ from typing import Final
 
 from sentrio.node.system.bug_log import record_bug
 from sentrio.node.system.clock import Clock
+from sentrio.node.system.escaping import escape_text
 from sentrio.node.system.privacy import FILE_MODE
 
 if sys.platform != "win32":
@@ -68,6 +69,7 @@ class Log:
     - ``descriptor``: where lines go if ``path`` is empty; standard output by default.
     - ``on_damage``: called with each finding that `damage` logs, for INFO and the metrics.
 
+    Messages may have users' text, so their unprintable characters and line breaks are escaped.
     A line that cannot be written is dropped silently: a full disk must not stop the server.
     """
 
@@ -139,14 +141,18 @@ class Log:
 
     def unexpected_error(self, place: str, trace: str) -> None:
         """Log a bug that the server survives. `place` is a phrase such as "the cluster bus"."""
-        message = f"Unexpected error in {place}:\n{trace}"
-        record_bug(message)
-        self.warning(message)
+        record_bug(f"Unexpected error in {place}:\n{trace}")
+        self.write(WARNING, f"Unexpected error in {place}:", trace)
 
-    def write(self, level: int, message: str) -> None:
-        """Write a line. `level` is a constant of this module, DEBUG to WARNING."""
+    def write(self, level: int, message: str, trace: str = "") -> None:
+        """Write a line. `level` is a constant of this module, DEBUG to WARNING.
+
+        The lines of a `trace` follow it. They are indented, so that none passes for a log line.
+        """
         if level < self.level:
             return
+        lines = [message, *trace.rstrip("\n").split("\n")] if trace else [message]
+        message = "\n  ".join(map(escape_text, lines))
         date = format_date(self._clock.wall())
         self._append(f"{os.getpid()}:{self.role} {date} {_SIGNS[level]} {message}\n")
         self._send(level, message)
@@ -155,6 +161,7 @@ class Log:
         """Write text, such as the startup banner, without the prefix of PID, role and date."""
         if level < self.level:
             return
+        text = escape_text(text, keep="\n")
         self._append(f"{text}\n")
         self._send(level, text)
 
@@ -166,7 +173,7 @@ class Log:
             return -1
 
     def _append(self, text: str) -> None:
-        data = text.encode("utf-8", "surrogateescape")
+        data = text.encode()
         try:
             if not self.path:
                 _write_all(self._descriptor, data)
@@ -182,8 +189,7 @@ class Log:
     def _send(self, level: int, message: str) -> None:
         if self._facility >= 0:
             priorities = (syslog.LOG_DEBUG, syslog.LOG_INFO, syslog.LOG_NOTICE, syslog.LOG_WARNING)
-            text = message.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
-            syslog.syslog(priorities[level], text.replace("\0", "\\0"))
+            syslog.syslog(priorities[level], message)
 
 
 def once_per_text(write: Callable[[str], None]) -> Callable[[str], None]:

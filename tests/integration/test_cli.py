@@ -94,6 +94,11 @@ def test_a_script_stops_if_its_next_commands_would_run_differently(
     assert b"%b has failed, so the rest" % line.split()[0] in errors
 
 
+def test_an_error_is_escaped_although_values_are_not(cluster: Cluster) -> None:
+    lines = b'ECHO "\x1b[2J"\nEVAL "return {err=ARGV[1]}" 0 "BAD \x1b]0;"'
+    assert run("-u", make_url(cluster), text=lines) == (1, b"\x1b[2J\n", b"BAD \\x1b]0;\n")
+
+
 def test_wrong_password_exits_with_code_3(cluster: Cluster) -> None:
     code, _, errors = run("-u", make_url(cluster).replace("secret", "wrong"), "PING")
     assert (code, b"authentication failed" in errors) == (3, True)

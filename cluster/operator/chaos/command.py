@@ -20,6 +20,7 @@ from sentrio.cluster.operator.cli.options import (
     take_network,
     tls_options,
 )
+from sentrio.cluster.operator.cli.terminal import echo
 from sentrio.cluster.operator.model.errors import (
     EXIT_DONE,
     EXIT_PROBLEMS,
@@ -278,7 +279,7 @@ def chaos(
     credentials = Credentials(access["user"], access["password"])
 
     def log(text: str) -> None:
-        click.echo(text, err=is_json)
+        echo(text, err=is_json)
 
     async def observe() -> int:
         target = external.ExternalTarget(entries)
@@ -356,5 +357,5 @@ def show(result: ChaosReport, is_json: bool, svg: Path | None) -> int:
     if is_json:
         click.echo(json.dumps(report.as_json(result)))
     else:
-        click.echo("\n".join(["", *report.format_report(result)]))
+        echo("\n".join(["", *report.format_report(result)]))
     return EXIT_PROBLEMS if result.problems() else EXIT_DONE

@@ -25,18 +25,35 @@ from rich.progress import (
     TimeRemainingColumn,
 )
 from rich.table import Table
-from rich.text import Text
+from rich.text import Span, Text
 
 from sentrio.cluster.operator.model.errors import Declined, Refused
 from sentrio.cluster.operator.model.remedies import add_option
 from sentrio.node.client.errors import WrongPassword
 from sentrio.node.client.progress import PROGRESS_INTERVAL_SECONDS, format_seconds
+from sentrio.node.system.escaping import escape_text
 
 T = TypeVar("T")
 
 PLAIN_WIDTH: Final = 200
 """The output width in columns when there is no terminal. It is wide enough that tables do not wrap.
 """
+
+
+def escape_styled(text: Text) -> Text:
+    """Return a text with its styles, but with all unprintable characters except newlines escaped.
+
+    Rich and Textual pass escape sequences on to the terminal.
+    """
+    if text.plain.replace("\n", "").isprintable():
+        return text
+
+    def shift(offset: int) -> int:
+        return len(escape_text(text.plain[:offset], keep="\n"))
+
+    escaped = text.blank_copy(escape_text(text.plain, keep="\n"))
+    escaped.spans = [Span(shift(start), shift(end), style) for start, end, style in text.spans]
+    return escaped
 
 
 class Display:
@@ -56,36 +73,39 @@ class Display:
             file=file, highlight=False, width=None if self.terminal else PLAIN_WIDTH
         )
 
+    def print(self, text: Text) -> None:
+        """Print a line that has styles."""
+        self.console.print(escape_styled(text), soft_wrap=True)
+
     def say(self, text: str) -> None:
         """Print a line."""
-        self.console.print(Text(text), soft_wrap=True)
+        self.print(Text(text))
 
     def step(self, text: str) -> None:
         """Announce the next step."""
-        self.console.print(Text(text, style="bold"), soft_wrap=True)
+        self.print(Text(text, style="bold"))
 
     def good(self, text: str) -> None:
         """Report a success."""
-        self.console.print(Text.assemble(("OK", "green"), "  ", text), soft_wrap=True)
+        self.print(Text.assemble(("OK", "green"), "  ", text))
 
     def warn(self, text: str) -> None:
         """Print a warning."""
         text = add_option(text, self.folder_option)
-        self.console.print(Text.assemble(("WARNING", "yellow"), "  ", text), soft_wrap=True)
+        self.print(Text.assemble(("WARNING", "yellow"), "  ", text))
 
     def bad(self, text: str) -> None:
         """Report an error."""
         text = add_option(text, self.folder_option)
-        self.console.print(Text.assemble(("ERROR", "red"), "  ", text), soft_wrap=True)
+        self.print(Text.assemble(("ERROR", "red"), "  ", text))
 
     def table(
         self, columns: Sequence[str], rows: Sequence[Sequence[object]], title: str = ""
     ) -> None:
         """Print a table. Columns whose name ends in `#` hold numbers, and are aligned right."""
         table = Table(
-            title=title or None,
+            title=Text(escape_text(title), "bold") if title else None,
             title_justify="left",
-            title_style="bold",
             box=box.SIMPLE_HEAD if self.terminal else None,
             pad_edge=False,
         )
@@ -98,7 +118,7 @@ class Display:
                 overflow="fold",
             )
         for row in rows:
-            table.add_row(*(Text(str(cell)) for cell in row))
+            table.add_row(*(escape_styled(Text(str(cell))) for cell in row))
         self.console.print(table)
 
     def emit(self, document: Any) -> None:
@@ -113,7 +133,7 @@ class Display:
         if self.yes:
             return
         with _refuse_on_eof("The plan was not confirmed. Without a terminal, use --yes."):
-            answer = click.confirm(question, err=self.as_json)
+            answer = click.confirm(escape_text(question, keep="\n"), err=self.as_json)
         if not answer:
             raise Declined("Not confirmed. Nothing was changed.")
 
@@ -145,7 +165,7 @@ class Display:
         """Show progress towards about ``keys`` keys and, if ``slots`` is not 0, that many slots."""
         if self.terminal and not self.as_json:
             bar = Progress(
-                TextColumn("{task.description}"),
+                TextColumn("{task.description}", markup=False),
                 BarColumn(),
                 TextColumn("{task.fields[slots]}/{task.fields[of]} slots" if slots else ""),
                 TextColumn("{task.completed:.0f}/{task.total:.0f} keys"),
@@ -154,7 +174,7 @@ class Display:
                 console=self.console,
             )
             with bar:
-                task = bar.add_task(what, total=max(keys, 1), slots=0, of=slots)
+                task = bar.add_task(escape_text(what), total=max(keys, 1), slots=0, of=slots)
                 meter = ProgressMeter(self, what, slots, keys, bar, task)
                 yield meter
                 total = max(keys, meter.keys_done, 1)

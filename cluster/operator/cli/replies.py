@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.system.escaping import escape_text
 
 
 def format_data(data: bytes | str | int, limit: int = 200, keep: str = "") -> str:
@@ -16,8 +17,7 @@ def format_data(data: bytes | str | int, limit: int = 200, keep: str = "") -> st
     """
     if not isinstance(data, bytes):
         data = str(data).encode(errors="replace")
-    text = data[:limit].decode(errors="backslashreplace")
-    shown = "".join(c if c.isprintable() or c in keep else ascii(c)[1:-1] for c in text)
+    shown = escape_text(data[:limit].decode(errors="surrogateescape"), keep)
     return shown + ("…" if len(data) > limit else "")
 
 
@@ -63,5 +63,5 @@ def format_raw(reply: Reply) -> bytes:
 
 
 def format_key(key: bytes) -> str:
-    """Format a key for display."""
-    return repr(key)[1:]
+    """Format a whole key for display, in quotes."""
+    return f"'{format_data(key, len(key))}'"

@@ -7,6 +7,7 @@ from typing import Final
 
 from sentrio.cluster.operator.backup.attempts import is_transient
 from sentrio.cluster.operator.backup.verification import TRANSLATIONS
+from sentrio.cluster.operator.cli.replies import format_data
 from sentrio.cluster.operator.migrate.index_replies import restate_index
 from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.address import Address
@@ -60,7 +61,7 @@ async def _read_index(
     if isinstance(aliases, ErrorReply):
         found.omissions.append(HIDDEN_ALIASES)
         aliases = []
-    subject = f"the search index {name.decode(errors='backslashreplace')}"
+    subject = f"the search index {format_data(name)}"
     try:
         commands = restate_index(name, raise_if_error(info), raise_if_error(synonyms), aliases)
         found.metadata = TRANSLATIONS.import_commands(found.metadata, commands)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from sentrio.node.client.errors import Unreachable
+from sentrio.node.system.escaping import escape_text
 
 EXIT_DONE: Final = 0
 EXIT_PROBLEMS: Final = 1
@@ -81,5 +82,5 @@ def run_reporting_errors(work: Callable[[], int], log: Callable[[str], None]) ->
         error = find_failure(raised)
         if not isinstance(error, EXPECTED_ERRORS):
             raise error from None
-        log(f"Error: {error}")
+        log(escape_text(f"Error: {error}", keep="\n"))
         return get_exit_code(error)

@@ -159,7 +159,8 @@ async def read_clients(call: Caller, address: Address) -> Listing:
     reply = await call(address, "CLIENT", "LIST")
     clients = [
         dict(word.partition("=")[::2] for word in line.split(" "))
-        for line in _as_text(reply).splitlines()
+        for line in _as_text(reply).split("\n")
+        if line
     ]
     clients.sort(key=lambda fields: (int(fields.get("idle", 0)), fields.get("addr", "")))
     rows = [
@@ -177,4 +178,4 @@ async def read_clients(call: Caller, address: Address) -> Listing:
 
 
 def _as_text(value: Reply) -> str:
-    return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
+    return value.decode(errors="backslashreplace") if isinstance(value, bytes) else str(value)

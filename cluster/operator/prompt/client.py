@@ -8,6 +8,7 @@ from typing import Final
 import click
 
 from sentrio.cluster.operator.cli.replies import format_raw, format_reply
+from sentrio.cluster.operator.cli.terminal import echo
 from sentrio.cluster.operator.model.errors import EXPECTED_ERRORS
 from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.prompt.command_docs import CommandHelp, read_command_docs
@@ -85,7 +86,10 @@ class PromptClient(PromptSession):
         self.pool.credentials = self.connection.credentials = credentials
 
     def _print(self, reply: Reply) -> None:
-        if self._is_raw:
-            click.echo(format_raw(reply), err=isinstance(reply, ErrorReply))
-        else:
+        if not self._is_raw:
             click.echo(format_reply(reply))
+        elif isinstance(reply, ErrorReply):
+            # Standard error usually remains a terminal when the output is redirected.
+            echo(reply.text, err=True)
+        else:
+            click.echo(format_raw(reply))

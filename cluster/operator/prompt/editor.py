@@ -12,6 +12,7 @@ from prompt_toolkit.document import Document
 from prompt_toolkit.history import InMemoryHistory
 from prompt_toolkit.shortcuts import CompleteStyle
 
+from sentrio.cluster.operator.cli.terminal import echo
 from sentrio.cluster.operator.model.errors import EXPECTED_ERRORS
 from sentrio.cluster.operator.prompt.client import PromptClient
 from sentrio.cluster.operator.prompt.command_docs import CommandHelp
@@ -73,7 +74,7 @@ def interact(client: PromptClient) -> None:
         except (KeyboardInterrupt, click.Abort):
             pass
         except EXPECTED_ERRORS as error:
-            click.echo(f"(error) {error}")
+            echo(f"(error) {error}")
 
 
 def _run(client: PromptClient, words: list[bytes]) -> None:

@@ -15,6 +15,7 @@ from textual.events import Resize
 from textual.widget import Widget
 from textual.widgets import Footer, Static
 
+from sentrio.cluster.operator.cli.display import escape_styled
 from sentrio.cluster.operator.model.errors import (
     EXPECTED_ERRORS,
     ToolError,
@@ -43,9 +44,11 @@ from sentrio.cluster.operator.top.table import (
     draw_problem,
     draw_row,
     draw_title,
+    format_address,
 )
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.system.escaping import escape_text
 
 W = TypeVar("W", bound=Widget)
 
@@ -171,7 +174,7 @@ class Top(App[int]):
         width = self._width - 2 * MARGIN
         columns = choose_columns(self.survey, width)
         self._put("header", draw_header(columns))
-        rows = {str(node.address): draw_row(columns, node) for node in self.survey.all()}
+        rows = {format_address(node): draw_row(columns, node) for node in self.survey.all()}
         self._first("#nodes", SelectionList).show(rows)
         is_known = bool(self.survey.nodes)
         self._put("title", draw_title(self.survey, width) if is_known else Text("Starting", "bold"))
@@ -196,7 +199,7 @@ class Top(App[int]):
         if old is None or differs(old, text):
             self._drawn[name] = text
             widget = self._first(f"#{name}", Static)
-            widget.update(text)
+            widget.update(escape_styled(text))
             widget.set_class(bool(text), "-used")
 
     # Keyboard actions
@@ -204,7 +207,7 @@ class Top(App[int]):
     def find_chosen(self) -> NodeStatus | None:
         """Return the node or sentinel that is selected in the table."""
         chosen = self._first("#nodes", SelectionList).chosen
-        return next((node for node in self.survey.all() if str(node.address) == chosen), None)
+        return next((node for node in self.survey.all() if format_address(node) == chosen), None)
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
         """Enable only the key bindings that apply to the current screen."""
@@ -237,7 +240,7 @@ class Top(App[int]):
             try:
                 self._confirm(plan_failover(self._observer, chosen))
             except EXPECTED_ERRORS as error:
-                self.notify(str(error), severity="warning", markup=False)
+                self.notify(escape_text(str(error)), severity="warning", markup=False)
 
     def _confirm(self, plan: PendingAction) -> None:
         def execute(answer: bool | None) -> None:
@@ -252,7 +255,7 @@ class Top(App[int]):
         try:
             await self._guest.call(work)
         except (ToolError, Unreachable, ErrorReply) as error:
-            self.notify(str(error), severity="error", markup=False)
+            self.notify(escape_text(str(error)), severity="error", markup=False)
 
     def action_slow_log(self) -> None:
         """Show the slow log of the chosen node."""

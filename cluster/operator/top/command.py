@@ -13,7 +13,7 @@ import trio
 
 from sentrio.cluster.operator.cli.options import ADDRESS, common_options
 from sentrio.cluster.operator.cli.run import CommandRunner
-from sentrio.cluster.operator.cli.terminal import is_interactive
+from sentrio.cluster.operator.cli.terminal import echo, is_interactive
 from sentrio.cluster.operator.model.deadline import ProgressDeadline
 from sentrio.cluster.operator.model.errors import (
     EXIT_DONE,
@@ -80,7 +80,7 @@ def top(entry: Address | None, **options: Any) -> None:
             survey = trio.run(observe_once, observer)
             run.display.emit(describe_survey(survey))
             if not as_json:
-                click.echo(format_plain(survey))
+                echo(format_plain(survey))
             return EXIT_DONE
         # Imported late, because Textual is slow to import.
         from sentrio.cluster.operator.top.app import Top, run_app
@@ -127,7 +127,7 @@ def status(entry: Address | None, wait: float, **options: Any) -> None:
         if not run.display.as_json:
             width = min(run.display.console.width, PLAIN_WIDTH)
             for line in format_summary(survey, width, run.display.folder_option):
-                run.display.console.print(line, soft_wrap=True)
+                run.display.print(line)
         return {HEALTHY: EXIT_DONE, DOWN: EXIT_DOWN}.get(assess(survey).word, EXIT_PROBLEMS)
 
     click.get_current_context().exit(run_reporting_errors(work, partial(click.echo, err=True)))

@@ -13,11 +13,13 @@ from textual.containers import VerticalScroll
 from textual.screen import ModalScreen, Screen
 from textual.widgets import Footer, Static
 
+from sentrio.cluster.operator.cli.display import escape_styled
 from sentrio.cluster.operator.model.errors import (
     ToolError,
 )
 from sentrio.cluster.operator.observer.actions import Listing
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.system.escaping import escape_text
 
 
 class Confirmation(ModalScreen[bool]):
@@ -41,7 +43,7 @@ class Confirmation(ModalScreen[bool]):
         text.append(" yes   ", "not bold")
         text.append("n", "bold")
         text.append(" no", "not bold")
-        yield Static(text)
+        yield Static(escape_styled(text))
 
 
 class ListingPage(Screen[None]):
@@ -71,9 +73,9 @@ class ListingPage(Screen[None]):
         try:
             found = await self._read()
         except (ToolError, Unreachable, ErrorReply) as error:
-            listing.update(Text(str(error), "red"))
+            listing.update(Text(escape_text(str(error)), "red"))
         else:
-            self.query_one("#title", Static).update(Text(found.title, "bold"))
+            self.query_one("#title", Static).update(Text(escape_text(found.title), "bold"))
             listing.update(draw_listing(found) if found.rows else found.remark)
 
 
@@ -90,5 +92,5 @@ def draw_listing(listing: Listing) -> Table:
             overflow="ellipsis",
         )
     for row in listing.rows:
-        table.add_row(*map(Text, row))
+        table.add_row(*(Text(escape_text(cell)) for cell in row))
     return table

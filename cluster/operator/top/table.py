@@ -10,6 +10,7 @@ from typing import Final
 
 from rich.text import Text
 
+from sentrio.cluster.operator.cli.display import escape_styled
 from sentrio.cluster.operator.model.guarantees import ASYNCHRONOUS, DISK, MEMORY, REPLICAS
 from sentrio.cluster.operator.observer.health import assess
 from sentrio.cluster.operator.observer.slowdowns import WAITS, format_milliseconds
@@ -22,6 +23,7 @@ from sentrio.cluster.operator.observer.survey import (
     Survey,
 )
 from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.system.escaping import escape_text
 
 STYLES: Final = {Severity.GOOD: "green", Severity.TRANSIENT: "yellow", Severity.BAD: "bold red"}
 """Colours of the terminal's own palette, which are legible on light and on dark backgrounds."""
@@ -46,7 +48,7 @@ class TableColumn:
 
     def cell(self, node: NodeStatus) -> Text:
         """Return a node's cell, padded to the width."""
-        text = self.draw(node, self.width)
+        text = escape_styled(self.draw(node, self.width))
         text.truncate(self.width, overflow="ellipsis")
         text.align("right" if self.is_number else "left", self.width)
         return text
@@ -98,8 +100,13 @@ def choose_columns(survey: Survey, width: int) -> list[TableColumn]:
     return chosen
 
 
+def format_address(node: NodeStatus) -> str:
+    """Return a server's address as its row shows it."""
+    return escape_text(str(node.address))
+
+
 def _name(node: NodeStatus) -> str:
-    return f"{'└ ' if node.master is not None else ''}{node.address}"
+    return f"{'└ ' if node.master is not None else ''}{format_address(node)}"
 
 
 def _draw_role(node: NodeStatus, _: int) -> Text:

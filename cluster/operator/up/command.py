@@ -14,7 +14,7 @@ import click
 import trio
 
 from sentrio.cluster.operator.cli.options import DEFAULT_FOLDER, describe_folder
-from sentrio.cluster.operator.cli.terminal import is_interactive
+from sentrio.cluster.operator.cli.terminal import echo, is_interactive
 from sentrio.cluster.operator.model.errors import (
     EXIT_DONE,
     EXPECTED_ERRORS,
@@ -273,7 +273,7 @@ def up(
         if wait and event.startswith(NOT_READY):
             return  # the command's error gives the reason
         event = add_option(event, describe_folder(folder))
-        click.echo(f"{dt.datetime.now().astimezone():%H:%M:%S} {event}", err=is_json)
+        echo(f"{dt.datetime.now().astimezone():%H:%M:%S} {event}", err=is_json)
 
     def show(document: object) -> None:
         """Print the result for `--json`, unless a result has already been printed."""
@@ -357,9 +357,9 @@ def down(context: click.Context, folder: Path) -> None:
     def work() -> int:
         require_cluster(folder)
         try:
-            trio.run(partial(ask, folder, "down", log=click.echo))
+            trio.run(partial(ask, folder, "down", log=echo))
         except NotRunning as error:
-            click.echo(str(error))
+            echo(str(error))
         return EXIT_DONE
 
     context.exit(run_reporting_errors(work, partial(click.echo, err=True)))

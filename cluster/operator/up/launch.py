@@ -56,6 +56,7 @@ from sentrio.cluster.operator.up.supervisor import ClusterSupervisor
 from sentrio.node.client.address import LOOPBACK
 from sentrio.node.config.credentials import CREDENTIALS_NAME
 from sentrio.node.system.bug_log import record_bug
+from sentrio.node.system.escaping import escape_text
 from sentrio.node.system.privacy import FILE_MODE
 
 DRAIN_TIMEOUT_SECONDS: Final = 10.0
@@ -163,7 +164,9 @@ async def _supervise(
     """Run the supervisor and its control socket. Return the exit code."""
 
     def log(event: str) -> None:
-        line = f"{dt.datetime.now().astimezone():%Y-%m-%d %H:%M:%S} {event}\n"
+        # Further lines are indented, so that none passes for an event.
+        text = "\n  ".join(map(escape_text, event.split("\n")))
+        line = f"{dt.datetime.now().astimezone():%Y-%m-%d %H:%M:%S} {text}\n"
         with contextlib.suppress(OSError):  # a full disk must not stop the cluster
             os.write(1, os.fsencode(line))
         control.log(event)

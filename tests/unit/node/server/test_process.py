@@ -145,7 +145,7 @@ def test_an_exception_that_ends_the_server_is_logged_with_its_place(log: Log) ->
             crashes.report(error)
     lines = Path(log.path).read_text().splitlines()
     assert "=== SENTRIO BUG REPORT START: Cut & paste starting from here ===" in lines
-    assert "ValueError: what nobody expected" in lines
+    assert "  ValueError: what nobody expected" in lines
     assert any(
         line.endswith("in test_an_exception_that_ends_the_server_is_logged_with_its_place")
         for line in lines

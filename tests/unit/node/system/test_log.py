@@ -75,7 +75,7 @@ def test_descriptor_gets_each_line_at_once() -> None:
     try:
         log = Log(StoppedClock(WALL_TIME), descriptor=write)
         log.notice("caf\u00e9 \udcff")
-        assert os.read(read, 1000).endswith("café ".encode() + b"\xff\n")
+        assert os.read(read, 1000).endswith("café \\xff\n".encode())
     finally:
         os.close(read)
         os.close(write)
@@ -105,5 +105,19 @@ def test_lines_go_to_syslog_too(log: Log, path: Path, monkeypatch: pytest.Monkey
     log.debug("too little")
     log.notice("one")
     log.warning("two \udcff\0end")
-    assert sent == [(syslog.LOG_NOTICE, "one"), (syslog.LOG_WARNING, "two \ufffd\\0end")]
-    assert path.read_bytes().endswith(b"two \xff\0end\n")
+    assert sent == [(syslog.LOG_NOTICE, "one"), (syslog.LOG_WARNING, "two \\xff\\x00end")]
+    assert path.read_bytes().endswith(rb"two \xff\x00end" + b"\n")
+
+
+@pytest.mark.parametrize("char", list("\n\r\x1b\x00\x7f\x85\x9b\u2028\u202e\udc9b"), ids=ascii)
+def test_a_message_stays_one_line_of_text(log: Log, path: Path, char: str) -> None:
+    log.notice(f"The key café{char}1 is damaged")
+    line = path.read_bytes().decode().removesuffix("\n")
+    assert line.isprintable()
+    assert " * The key café\\" in line
+
+
+def test_no_line_of_a_trace_passes_for_a_log_line(log: Log, path: Path) -> None:
+    log.write(3, "Failed:", "Traceback\nKeyError: \x1b[2J\n1:M 23 Nov 2026\n")
+    lines = path.read_text().splitlines()
+    assert lines[1:] == ["  Traceback", "  KeyError: \\x1b[2J", "  1:M 23 Nov 2026"]

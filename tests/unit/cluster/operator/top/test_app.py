@@ -289,3 +289,24 @@ def test_a_port_conflict_and_the_next_step_stay_on_the_screen() -> None:
         assert "Port 6379 is in use." in " ".join(read(app))
 
     run(test, notices=("Port 6379 is in use.",))
+
+
+def test_names_are_shown_as_text(monkeypatch: pytest.MonkeyPatch) -> None:
+    name = "\x1b]0;title\x07"
+    monkeypatch.setitem(globals(), "SLOW_LOG", [[1, 1767323045, 1, [b"GET", name.encode()], b""]])
+
+    async def test(app: Top, pilot: Pilot[int], observer: Scripted) -> None:
+        survey = change(observer.survey, 7000, version=name, detail=name)
+        stranger = replace(survey.nodes[0], address=Address(name, 7009))
+        app.show(replace(survey, nodes=(stranger, *survey.nodes), notes=(name,)))
+        app.show_event(LogEvent(MOMENT, f"event {name}"))
+        await pilot.press("home")
+        assert app.find_chosen() == stranger
+        await until(pilot, lambda: "event " in "".join(read(app)))
+        assert "".join(read(app)).isprintable()
+        await pilot.press("s")
+        await until(pilot, lambda: "GET " in "".join(read(app)))
+        assert "".join(read(app)).isprintable()
+        assert "GET \\x1b]0;title\\x07" in "".join(read(app))
+
+    run(test, size=(160, 40))
