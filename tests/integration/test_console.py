@@ -218,6 +218,41 @@ def test_the_prompt_keeps_its_state_and_follows_redirects(
     assert "no server at" in visitor.run("PING", target="127.0.0.1:1")[0]
 
 
+def type_at(visitor: Visitor, label: str, line: str, **fields: str) -> tuple[str, str]:
+    """Type a line in a tab that shows ``label``. Return the output and the next label."""
+    data = {"name": "labelled", "label": label, "line": line, **fields}
+    outcome = visitor.post("/prompt", data=data).json()
+    return outcome["output"], outcome["label"]
+
+
+def test_a_new_prompt_continues_as_its_label_shows(cluster: Cluster, visitor: Visitor) -> None:
+    at = cluster.master_of("k").endpoint
+    visitor.run("SET k zero", "SELECT 3", "SET k three", target=at)
+    assert type_at(visitor, f"{at}[3]>", "GET k", target=at) == ("three", f"{at}[3]>")
+    output, label = type_at(visitor, f"{at}[3](TX)>", "DEL k", target=at)
+    assert ("End it with DISCARD" in output, label) == (True, f"{at}[3](TX)>")
+    assert type_at(visitor, label, "DISCARD")[1] == f"{at}[3]>"
+    assert visitor.run("GETDEL k", "SELECT 0", "GETDEL k") == ["three", "OK", "zero"]
+
+
+@pytest.mark.parametrize(("line", "shown"), [("SELECT 0", "[3]>"), ("DISCARD", "[3](TX)>")])
+def test_a_command_is_refused_if_its_tab_has_missed_a_reply(
+    cluster: Cluster, visitor: Visitor, line: str, shown: str
+) -> None:
+    at = cluster.master_of("k").endpoint
+    visitor.run("SELECT 3", *["MULTI"] * ("TX" in shown), line, target=at, name="labelled")
+    output, label = type_at(visitor, at + shown, "ECHO ran")
+    assert "was not run" in output
+    assert type_at(visitor, label, "ECHO ran") == ("ran", label)
+
+
+def test_a_failed_discard_leaves_the_transaction_open(cluster: Cluster, visitor: Visitor) -> None:
+    at = cluster[0].endpoint
+    visitor.run("MULTI", target=at, name="labelled")
+    assert type_at(visitor, f"{at}(TX)>", "DISCARD now")[1] == f"{at}(TX)>"
+    assert type_at(visitor, f"{at}(TX)>", "DISCARD") == ("OK", f"{at}>")
+
+
 def test_a_redirect_does_not_lead_out_of_the_deployment(cluster: Cluster, visitor: Visitor) -> None:
     """A script can return any error, and a new connection would begin with the password."""
     with Server() as foreign:

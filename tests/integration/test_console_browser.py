@@ -13,9 +13,10 @@ import redis
 from playwright.sync_api import Browser, Page, expect
 
 from sentrio.cluster.operator.console.pages.formats import quote_key
+from sentrio.cluster.operator.console.prompt import MAX_PROMPTS
 from sentrio.testing import free_port_range, scale_timeout
 from tests.conftest import require_program
-from tests.support.operator.consoles import TIMEOUT_SECONDS, running_browser, running_up
+from tests.support.operator.consoles import TIMEOUT_SECONDS, Visitor, running_browser, running_up
 
 pytestmark = pytest.mark.early
 
@@ -278,6 +279,23 @@ def test_the_prompt_asks_before_a_destructive_command(page: Page) -> None:
         expect(page.get_by_role("dialog")).to_contain_text("Run FUNCTION FLUSH?")
         page.get_by_role("button", name=answer).click()
         expect(page.locator(".reply").last).to_have_text(reply)
+
+
+def test_a_prompt_that_was_closed_stays_in_its_database(page: Page, deployment: Deployment) -> None:
+    def run(line: str, reply: str) -> None:
+        type_command(page, line)
+        expect(page.locator("#output > :last-child")).to_contain_text(reply)
+
+    deployment.client.set("kept", 1)
+    page.goto("/prompt")
+    run("SELECT 3", "OK")
+    with Visitor(deployment.url) as others:
+        for number in range(MAX_PROMPTS):
+            others.run("PING", target=deployment.node, name=str(number))
+    run("DEL kept", "was not run")
+    run("UNLINK kept", "0")
+    expect(page.locator("#place")).to_contain_text("[3]>")
+    assert deployment.client.getdel("kept") == b"1"
 
 
 def test_the_console_of_up_does_not_warn_that_all_nodes_share_a_host(page: Page) -> None:

@@ -91,10 +91,15 @@ class Prompt(PromptSession):
         """Follow redirects only to the nodes of the observed deployment."""
         return self._observer.find_node(address)
 
-    async def run(self, line: str, is_confirmed: bool) -> Outcome | PendingConfirmation:
-        """Execute a line, or return the question to confirm first. Errors become the output."""
+    async def run(self, line: str, is_confirmed: bool, label: str) -> Outcome | PendingConfirmation:
+        """Execute a line, or return the question to confirm first. Errors become the output.
+
+        ``label`` is what the tab shows, if it shows one. It is outdated if a reply was lost.
+        """
         async with self._lock:
             try:
+                if label and label != self.label:
+                    raise Refused(f"The command was not run, because the prompt is at {self.label}")
                 words = parse_line(line)
                 await self._require_allowed(list_names(words))
                 if not is_confirmed and (confirmation := find_confirmation(words)):
@@ -132,18 +137,25 @@ class Prompts:
         self._is_read_only = is_read_only
         self._prompts: dict[str, Prompt] = {}  # the least recently used prompt comes first
 
-    def open(self, name: str, target: Address) -> None:
-        """Create a prompt for the tab ``name``, closing any prompt that the tab already has."""
+    def open(self, name: str, target: Address, label: str) -> None:
+        """Create a prompt for the tab ``name``, closing any prompt that the tab already has.
+
+        The prompt continues in the state that the tab's ``label`` shows.
+        """
         if name in self._prompts:
             self._prompts.pop(name).close()
         self._prompts[name] = Prompt(self._pool, self._observer, target, self._is_read_only)
+        self._prompts[name].resume(label)
         if len(self._prompts) > MAX_PROMPTS:
             self._prompts.pop(next(iter(self._prompts))).close()
 
     def find(self, name: str) -> Prompt:
         """Return a tab's prompt. Raises Refused if it has none."""
         if name not in self._prompts:
-            raise Refused("The prompt's connection was closed. The next command opens a new one.")
+            raise Refused(
+                "The command was not run, because the prompt's connection was closed, which also "
+                "ends any WATCH. The next command opens a new one."
+            )
         self._prompts[name] = self._prompts.pop(name)
         return self._prompts[name]
 

@@ -7,6 +7,7 @@ connection sends the password first.
 
 from __future__ import annotations
 
+import re
 from abc import ABC, abstractmethod
 from typing import Final
 
@@ -19,6 +20,7 @@ from sentrio.node.client.topology import read_redirect
 from sentrio.node.protocol.words import split_words
 
 MAX_REDIRECTS: Final = 5
+_LABEL_END: Final = re.compile(r"(?:\[([0-9]{1,10})\])?(\(TX\))?>$")
 STREAMING: Final = frozenset(["monitor", "subscribe", "psubscribe", "ssubscribe"])
 """After these commands, the server sends messages until the connection is closed."""
 # Commands that a prompt refuses, because they break the rule of one reply for each request or
@@ -75,6 +77,15 @@ class PromptSession(ABC):
         database = f"[{self.connection.database}]" if self.connection.database else ""
         return f"{self.connection.address}{database}{'(TX)' if self.is_in_transaction else ''}>"
 
+    def resume(self, label: str) -> None:
+        """Continue in the database that a lost session's label shows.
+
+        If the label shows a transaction, commands are refused until the user has ended it.
+        """
+        if found := _LABEL_END.search(label):
+            self.connection.database = int(found[1] or 0)
+            self.is_in_transaction = bool(found[2])
+
     @abstractmethod
     async def find_node(self, address: Address, name: str) -> Address | None:
         """Return the node to follow a redirect to, or None to show the redirect as an error.
@@ -110,6 +121,8 @@ class PromptSession(ABC):
             raise Refused(f"This prompt cannot run {name.upper()} in a transaction.")
         try:
             reply = await self._send(words, name)
+            # A failed EXEC ends the transaction, but a failed DISCARD, UNWATCH or RESET does not.
+            is_last &= name == "exec" or not isinstance(reply, ErrorReply)
         finally:
             if is_last:
                 self.is_in_transaction = self._has_watch = False

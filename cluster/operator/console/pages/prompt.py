@@ -38,16 +38,18 @@ async def execute(visit: Visit) -> Response:
     """Run the form's `line` in the prompt called `name`, after connecting to `target` if given.
 
     For a destructive command, the response is a confirmation question, unless `confirmed` is set.
+    The line runs only in the database and the transaction that the form's `label` shows.
     """
     form = await read_form(visit.request)
     name, line, prompts = form.get("name", "")[:64], form.get("line", ""), visit.account.prompts
+    label = form.get("label", "")
     try:
         if "target" in form:
             server = visit.find_server(form["target"])
             if server.role is ServerRole.SENTINEL:
                 raise Refused("The prompt does not connect to sentinels. Use `sentrio cli`.")
-            prompts.open(name, server.address)
-        outcome = await prompts.find(name).run(line, "confirmed" in form)
+            prompts.open(name, server.address, label)
+        outcome = await prompts.find(name).run(line, "confirmed" in form, label)
     except Refused as error:
         outcome = Outcome(f"(error) {error}", True, "")
     return JSONResponse(outcome._asdict() | {"has_secret": may_have_secret(line)})

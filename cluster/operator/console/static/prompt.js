@@ -69,10 +69,13 @@ function confirm({ question, warning }) {
   return new Promise((resolve) => dialog.addEventListener("close", () => resolve(dialog.returnValue === "confirmed"), { once: true }));
 }
 
+/** Send a command with the label, so that the console can run it only in the state that is shown. */
 async function send(fields) {
-  const body = new URLSearchParams({ name, ...fields, ...(isConnected ? {} : { target: target.value }) });
+  const body = new URLSearchParams({ name, label: place.textContent, ...fields, ...(isConnected ? {} : { target: target.value }) });
   const outcome = await (await request("/prompt", { method: "POST", body, signal: AbortSignal.timeout(REPLY_TIMEOUT_MS) })).json();
   isConnected = outcome.label !== "";
+  // A new connection goes to the target, and keeps the database and the transaction of the label.
+  if (!isConnected) place.textContent = place.textContent.replace(/^.*:\d+/, () => target.value);
   return outcome;
 }
 
@@ -83,7 +86,9 @@ function remember(text) {
   position = history.length;
 }
 
-async function execute(text, reply) {
+async function execute(text, echo, reply) {
+  // An earlier command may have changed the label since this one was typed.
+  echo.textContent = `${place.textContent} ${text}`;
   let outcome;
   try {
     outcome = await send({ line: text });
@@ -106,12 +111,13 @@ form.addEventListener("submit", async (event) => {
   if (!text) return;
   position = history.length;
   const reply = create("p", "loading", "Waiting");
-  output.append(create("pre", "request", `${place.textContent} ${text}`), reply);
+  const echo = create("pre", "request", `${place.textContent} ${text}`);
+  output.append(echo, reply);
   while (output.children.length > 2 * MAX_ENTRIES) output.firstElementChild.remove();
   output.scrollTop = output.scrollHeight;
   line.value = "";
   showHelp();
-  queue = queue.then(() => execute(text, reply));
+  queue = queue.then(() => execute(text, echo, reply));
 });
 
 line.addEventListener("keydown", (event) => {
@@ -133,6 +139,6 @@ function reconnect() {
   isConnected = false;
   place.textContent = `${target.value}>`;
 }
-target.addEventListener("change", reconnect);
+target.addEventListener("change", () => (queue = queue.then(reconnect)));
 reconnect();
 showHelp();
