@@ -36,6 +36,7 @@ from sentrio.node.replication.sync.protocol.record import Record
 from sentrio.node.scrub.small_files import describe_error, read_from_disk
 from sentrio.node.system.files import SYSTEM_FILES, Files
 from sentrio.node.system.log import once_per_text
+from sentrio.node.system.privacy import FILE_MODE
 from sentrio.node.system.replacement import read_file, replace_file
 from sentrio.sentinel.checksums import add_checksums, find_damage, remove_checksums
 from sentrio.sentinel.monitor.hello import MAX_EPOCH
@@ -669,7 +670,7 @@ class ConfigFile:
             text = add_checksums(body)
             self._lines = lines
             if text != self._written or text != content:
-                replace_file(self.path, text, 0o644, self._files, self._warn)
+                replace_file(self.path, text, FILE_MODE, self._files, self._warn)
                 self._written, self._body, self._set_aside = text, body, None
             self._saved = number
 

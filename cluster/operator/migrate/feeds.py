@@ -180,7 +180,7 @@ class ReplicationFeed(ChangeSource):
             info = {**self.master.info, "master_replid": self._history}
             self.master = self.candidate = replace(self.master, info=info)
             self._received = self.taken = self.applied = int(offset)
-            with open(self.snapshot, "wb", opener=open_private) as file:
+            with open(self.snapshot, "wb", opener=open_private) as file:  # noqa: ASYNC230
                 while data := await link.read():
                     file.write(data)
             task_status.started()
