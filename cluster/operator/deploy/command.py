@@ -163,7 +163,7 @@ class DeployRequest:
 @click.command(
     cls=CliCommand,
     examples={
-        "sentrio deploy 10.0.0.1 10.0.0.2 10.0.0.3 --memory 16gb --tls": (
+        "sentrio deploy 10.0.0.1 10.0.0.2 10.0.0.3 --memory 16gb": (
             "Plan three shards on three hosts, with systemd units and certificates."
         ),
         "sentrio deploy --add 10.0.0.4": "Add a host, which brings a fourth shard.",
@@ -203,7 +203,12 @@ class DeployRequest:
     show_default=True,
     help="The number of replicas of each master.",
 )
-@click.option("--tls/--no-tls", help="Encrypt all connections, and issue certificates.")
+@click.option(
+    "--tls/--no-tls",
+    default=True,
+    help="Encrypt all connections, and issue certificates. A new plan does so by default, and an "
+    "existing one keeps its choice.",
+)
 @click.option(
     "--tls-name",
     "tls_names",
@@ -417,12 +422,11 @@ def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> Deploymen
     if "image" in request.given and not request.compose:
         raise click.UsageError("--image needs --compose.")
     # A forgotten option must not switch anything off.
-    for name, is_on in (("tls", old and old.tls), ("compose", old and old.image)):
-        if is_on and name not in request.given:
-            raise Refused(
-                f"The plan in {request.folder} was made with --{name}. Add --{name}, or "
-                f"--no-{name} if no host has been installed with it."
-            )
+    if old and old.image and "compose" not in request.given:
+        raise Refused(
+            f"The plan in {request.folder} was made with --compose. Add --compose, or "
+            "--no-compose if no host has been installed with it."
+        )
     image = old.image if old and old.image and "image" not in request.given else request.image
     hosts = _resolve_hosts(request.hosts, request.memory)
     draft = DeploymentPlan(
@@ -430,7 +434,7 @@ def _draft_plan(request: DeployRequest, old: DeploymentPlan | None) -> Deploymen
         old.replicas if old and "replicas" not in request.given else request.replicas,
         password=old.password if old else secrets.token_hex(SECRET_BYTES),
         cluster_secret=old.cluster_secret if old else secrets.token_hex(SECRET_BYTES),
-        tls=request.tls,
+        tls=old.tls if old and "tls" not in request.given else request.tls,
         client_names=old.client_names if old else (),
         image=image if request.compose else "",
         archive=request.archive or (old.archive if old else ""),
@@ -449,7 +453,7 @@ def _complete_host(host: Host, request: DeployRequest, old: DeploymentPlan) -> H
 
 def _add_names(plan: DeploymentPlan, names: Sequence[str]) -> DeploymentPlan:
     if names and not plan.tls:
-        raise click.UsageError("--tls-name needs a deployment with --tls.")
+        raise click.UsageError("--tls-name needs a deployment with TLS.")
     return replace(plan, client_names=tuple(dict.fromkeys((*plan.client_names, *names))))
 
 

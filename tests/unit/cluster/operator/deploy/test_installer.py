@@ -229,10 +229,10 @@ def test_an_interpreted_core_is_refused(host: Host) -> None:
     assert host.read_version() == "old"
 
 
-@pytest.mark.parametrize("option", ["--tls", "--compose"])
+@pytest.mark.parametrize("option", ["--no-tls", "--compose"])
 def test_an_option_that_cannot_be_applied_is_refused(host: Host, option: str) -> None:
     assert run(host.deployment, *HOSTS, "--overwrite", option).exit_code == 0
-    assert host.install(error=f"{option} cannot be switched") == []
+    assert host.install(error=f"{option.replace('no-', '')} cannot be switched") == []
 
 
 def test_the_archiver_follows_the_plan(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
