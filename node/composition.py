@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from sentrio.node.bundle import BUNDLED_MODULES
+from sentrio.node.client.address import NODE
 from sentrio.node.config import Config
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
@@ -161,7 +162,9 @@ def _make_components(
     modules = Modules(server, BUNDLED_MODULES)
     housekeeping = [Expiration(server), LazyFree(server), eviction := Eviction(server)]
     defragmentation = Defragmentation(server, DATA_TYPES)
-    connections = Connections(server, mode, lambda: b"replica" if role.is_replica else b"master")
+    connections = Connections(
+        server, NODE, mode, lambda: b"replica" if role.is_replica else b"master"
+    )
     access = AccessControl(server, connections)
     tracking = Tracking(server)
     pubsub = PubSub(server)

@@ -49,6 +49,7 @@ class ClusterUsers(Component):
         self._own: list[User] = []  # the sentinel's own users, while they are set aside
         # For each catalog by ID: its users here by name, each with its line in the catalog.
         self._guests: dict[str, dict[bytes, tuple[User, bytes]]] = {}
+        self._retired_in: dict[str, int] = {}  # each catalog's last retirement of passwords
         driver.on_settle.append(self._review)
         self.engine.table.intercept(Interception.SHARED_USERS, self._refuse_change)
 
@@ -83,6 +84,7 @@ class ClusterUsers(Component):
         self._inputs = inputs
         has_unseeded = any(each and not each.state.is_seeded for each in lists.values())
         seeded = {name: each for name, each in lists.items() if each and each.state.is_seeded}
+        state.is_secret_common = bool(lists) and len(seeded) == len(lists)
         self._access.connections.reserve(not has_unseeded and (bool(lists) or not has_masters))
         for name in self._guests.keys() | seeded.keys():
             self._update_guests(name, seeded.get(name))
@@ -110,6 +112,10 @@ class ClusterUsers(Component):
             new[name] = user, line
         for user, _ in old.values():
             self._access.end_logins(user)
+        retired_in = 0 if users is None else users.find_history(DEFAULT).retired_in
+        if retired_in != self._retired_in.get(cluster, 0) and DEFAULT in new:
+            self._retired_in[cluster] = retired_in
+            self._access.end_retired_logins(new[DEFAULT][0])
         if new:
             self._guests[cluster] = new
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.client.address import SENTINEL
 from sentrio.node.engine.component import Component
 from sentrio.node.scrub.component import Scrub
 from sentrio.node.scrub.small_files import add_sealed_file
@@ -28,6 +29,7 @@ from sentrio.sentinel.cluster_users import ClusterUsers
 from sentrio.sentinel.commands import SentinelCommands
 from sentrio.sentinel.driver import SentinelDriver
 from sentrio.sentinel.options import OptionCommands
+from sentrio.sentinel.protection import LockoutWarning
 from sentrio.sentinel.readiness import SentinelReadiness
 from sentrio.sentinel.rotation import SentinelRotation
 from sentrio.sentinel.telemetry import collect_master_samples
@@ -76,7 +78,6 @@ class Restriction(Component):
 def set_defaults(config: Config) -> None:
     """Set the defaults that differ from a data node's, for directives that are not configured."""
     config.adopt("port", PORT)
-    config.adopt("protected-mode", False)
 
 
 def compose(
@@ -90,12 +91,13 @@ def compose(
     """Build a sentinel from its config file. Raises ConfigFileError or CannotStart."""
 
     def build(server: Server) -> list[Component]:
-        connections = Connections(server, "sentinel", lambda: b"")  # HELLO reports no role
+        connections = Connections(server, SENTINEL, "sentinel", lambda: b"")  # it has no role
         pubsub = PubSub(server)
         telemetry = Telemetry(server)
         information = Information(server, "sentinel", offered=SECTIONS)
         scrub = Scrub(server)
         driver = SentinelDriver(server, pubsub, scrub)
+        connections.challenges.list_ids = lambda: [driver.state.my_id, driver.state.acceptor.voter]
         telemetry.sources.append(lambda: collect_master_samples(driver.machine))
         commands = SentinelCommands(driver)
         votes = VoteCommands(driver, server.versions)
@@ -126,6 +128,7 @@ def compose(
             ControlProtection(server.engine),
             rotation,
             ClusterUsers(driver, access),  # after the rotation, which may set the secret
+            LockoutWarning(driver),
         ]
 
     return Server(config, log, clock, network, build, files, seed)

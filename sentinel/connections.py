@@ -18,8 +18,17 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from sentrio.node.client.address import NODE, BoundAddress
 from sentrio.node.client.codec import INCOMPLETE, RECEIVE_BYTES, ReplyReader
-from sentrio.node.client.errors import ErrorReply, InvalidReply
+from sentrio.node.client.connection import log_in
+from sentrio.node.client.errors import (
+    ErrorReply,
+    InvalidReply,
+    OtherServer,
+    OtherVersion,
+    Unreachable,
+)
+from sentrio.node.client.login import plan_login
 from sentrio.node.protocol.resp import Error, Reply, encode_request
 from sentrio.node.system.network import (
     CONNECT_TIMEOUT_SECONDS,
@@ -40,6 +49,9 @@ if TYPE_CHECKING:
 CLOSED: Final = "closed"
 # The size limit for a reply. The reply to INFO is usually the longest.
 MAX_REPLY_BYTES: Final = 16 * 1024 * 1024
+LOGIN_FAILED: Final = "the login has failed"
+# A proxy, such as Docker's, accepts a connection for a dead server, and then closes it.
+RESET: Final = "Connection reset during the login"
 UNEXPECTED: Final = "unexpected error"
 # Requests that reveal nothing of the sentinel's state, by their first word or first two words.
 STATELESS_COMMANDS: Final = frozenset(
@@ -186,6 +198,8 @@ class OutboundConnections:
         except OSError as error:
             return describe_failure(error)
         try:
+            if connection.link.login.secret and (fault := await self._log_in(connection, stream)):
+                return fault
             if not self._is_current(connection):
                 return CLOSED
             sock = socket_of(stream)
@@ -206,6 +220,23 @@ class OutboundConnections:
         finally:
             connection.write = None
             await trio.aclose_forcefully(stream)
+
+    async def _log_in(self, connection: LinkConnection, stream: trio.abc.Stream) -> str:
+        """Exchange the proofs of the cluster secret. Return why that has failed, or ""."""
+        link = connection.link
+        address = BoundAddress(link.address.ip, link.address.port, link.expected_server or NODE)
+        try:
+            await log_in(stream, plan_login(address, link.login))
+        except OtherVersion:
+            return ""  # the greeting finds that too, and the state machine then closes the link
+        except (trio.BrokenResourceError, trio.ClosedResourceError):
+            return RESET
+        except (InvalidReply, Unreachable) as error:
+            fault = str(error) if isinstance(error, Unreachable) else f"{address}: {error}"
+            if self._is_current(connection):
+                self.machine.links.note_login_failure(link, fault, isinstance(error, OtherServer))
+            return LOGIN_FAILED
+        return ""
 
     async def _read(self, connection: LinkConnection, stream: trio.abc.Stream) -> str:
         reader = ReplyReader(max_bytes=MAX_REPLY_BYTES)

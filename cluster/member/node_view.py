@@ -50,6 +50,14 @@ class NodeView:
     def find_address(self, session: Session, host: str, port: int) -> tuple[str, int]:
         return find_internal_address(self._state, session, host, port)
 
+    def find_node_id(self, host: str, port: int) -> str:
+        found = [
+            node.name
+            for node in self._state.nodes.values()
+            if host in (node.ip, node.hostname) and port in (node.port, node.tls_port)
+        ]
+        return found[0] if len(found) == 1 else ""
+
     def publish(self, argv: list[bytes], is_sharded: bool) -> bool:
         if len(self._state.nodes) == 1:
             return False

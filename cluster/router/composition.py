@@ -14,6 +14,7 @@ from sentrio.cluster.router.sessions.unsupported import CLUSTER_GROUP
 from sentrio.cluster.router.workers.main import MainProcess
 from sentrio.cluster.router.workers.siblings import Siblings
 from sentrio.node.bundle import BUNDLED_MODULES
+from sentrio.node.client.address import ROUTER
 from sentrio.node.composition import DATA_GROUPS
 from sentrio.node.engine.component import Component, find_component
 from sentrio.node.engine.guards import STAGE_ROUTE
@@ -88,7 +89,7 @@ def compose(
     seeds = read_seeds(config)
 
     def build(server: Server) -> list[Component]:
-        connections = Connections(server, "standalone", lambda: b"master")
+        connections = Connections(server, ROUTER, "standalone", lambda: b"master")
         components = [
             Information(server, "standalone"),
             Modules(server, BUNDLED_MODULES, runs=False),

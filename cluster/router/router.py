@@ -109,6 +109,7 @@ class Router(Component):
         broadcasting.user_filters[b"info"] = self._info.adapt_to_user
         self._subscriptions = Subscriptions(server, handlers, dispatcher)
         logins = Logins(handlers, dispatcher, auth_gate, self._subscriptions.note_login)
+        connections.on_secret_proved.append(logins.admit_operator)
         self.rights = Rights(server, dispatcher, broadcasting)
         denials = DenialReporter(server, dispatcher)
         server.engine.observers.forwarded_errors.append(denials.note_error)
@@ -189,9 +190,8 @@ class Router(Component):
         # password.
         user = config.text("masteruser") or "default"
         password = config.text("masterauth") or config.text("requirepass")
-        if secret := find_secret(config):
-            user, password = "default", secret
-        self.discovery.log_in(Credentials(user, password))
+        secret = find_secret(config)
+        self.discovery.log_in(Credentials(secret=secret) if secret else Credentials(user, password))
         # That has closed the connections by which the nodes know that this router is up.
         self._start(self._peers.announce)
 

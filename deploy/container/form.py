@@ -40,8 +40,8 @@ MEET_INTERVAL_SECONDS: Final = 3.0
 """Seconds before CLUSTER MEET is sent again for the same node."""
 REPLY_TIMEOUT_SECONDS: Final = 5.0
 PASSWORD: Final = os.environ.get("OPERATOR_PASSWORD", "")
-CREDENTIALS: Final = Credentials("default", PASSWORD)
-"""With a name, the login also succeeds at an open server that lacks the secret so far."""
+SECRET: Final = os.environ.get("SENTRIO_SECRET", "")
+CREDENTIALS: Final = Credentials(secret=SECRET) if SECRET else Credentials("default", PASSWORD)
 ANNOUNCE_IP: Final = os.environ.get("ANNOUNCE_IP", "")
 TLS: Final = os.environ.get("TLS", "")
 """The folder with the certificates, if the nodes speak TLS."""
@@ -212,13 +212,11 @@ class Reconnector:
 def run_tool(*words: str) -> None:
     """Run `sentrio cluster`. Raises FormationError if it failed."""
     command = [sys.executable, "-m", "sentrio", "cluster", *words, "--yes"]
-    if PASSWORD:
-        command += ["--user", CREDENTIALS.user]
     if TLS:
         command += ["--tls", "--cacert", f"{TLS}/ca.crt"]
         command += ["--cert", f"{TLS}/tls.crt", "--key", f"{TLS}/tls.key"]
     say("$ sentrio " + " ".join(command[3:]))
-    environment = {**os.environ, "SENTRIO_AUTH": PASSWORD} if PASSWORD else dict(os.environ)
+    environment = os.environ | ({"SENTRIO_AUTH": PASSWORD} if CREDENTIALS.password else {})
     code = subprocess.run(command, env=environment, check=False).returncode
     if code:
         raise FormationError(f"`sentrio cluster {words[0]}` failed with exit code {code}")
@@ -230,7 +228,8 @@ def form() -> None:
     for node in nodes:
         wait_for(lambda node=node: "" if node.read_members() else "no reply", node.text, [node])  # type: ignore[misc]
     wait_for(Reconnector(nodes).reconnect_all, "the nodes to connect to each other", nodes)
-    run_tool("form", *(node.text for node in nodes), "--replicas", os.environ.get("REPLICAS", "1"))
+    options = ("--replicas", os.environ.get("REPLICAS", "1"), "--replace-password")
+    run_tool("form", *(node.text for node in nodes), *options)
 
     def find_unready() -> str:
         states = {node.text: node.fields()["cluster_state"] for node in nodes}

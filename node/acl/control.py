@@ -43,7 +43,7 @@ APPLICATION_COMMANDS: Final = frozenset(
         *(b"client|kill", b"client|list", b"client|no-evict", b"client|unblock"),
         *(b"cluster|count-failure-reports", b"cluster|getslotmigrations", b"cluster|routers"),
         *(b"cluster|replicas", b"cluster|slaves", b"cluster|suspend_colocation"),
-        b"cluster|users",
+        *(b"cluster|users", b"cluster|retire-passwords"),
         *(b"sentinel|ckquorum", b"sentinel|cluster", b"sentinel|clusters", b"sentinel|info-cache"),
         *(b"sentinel|get-master-addr-by-name", b"sentinel|master", b"sentinel|masters"),
         *(b"sentinel|get-primary-addr-by-name", b"sentinel|primary", b"sentinel|primaries"),

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
 
 DEFAULT: Final = b"default"
+OPERATOR_NAME: Final = b"the operator"  # no user's name has a space
 BAD_NAME: Final = b"Usernames can't contain spaces or null characters"
 # The line that `User.describe` returns for the user whose name is empty begins with one of these.
 WITHOUT_NAME: Final = (b"user  on ", b"user  off ")
@@ -40,12 +41,16 @@ class Users:
         # ACL command and no file can show it, change it or lock it out.
         self.operator = self.default.copy()
         self.set_secrets([])
+        # The steps of a transaction across shards get an operator's ACL rules, but may not run the
+        # commands that are reserved for operators.
+        self.step_operator = self.operator.copy()
         self.unprivileged = User(b"")  # stands in for a router's client whose login is invalid
         # At a sentinel, the users of each cluster by name, who may log in beside those in `named`.
         self.guests: list[dict[bytes, User]] = []
         self.reserved_from = NOTHING_RESERVED  # the lowest level that needs the secret (`control`)
         # The users come from a cluster's catalog, so neither a directive nor a file sets them.
         self.is_shared = False
+        self.is_secret_common = False  # all servers of the cluster are known to have the secret
         # The cluster's users have not arrived since the start, so only the secret logs in.
         self.is_loading = False
         # All commands by their original names, which ACL rules use. Set when the commands are
@@ -101,6 +106,19 @@ class Users:
         if self.is_control_protected:
             return user is self.operator
         return user.unlimited or any(each.allows(b"acl|setuser") for each in user.selectors)
+
+    def name_for_peers(self, user: User) -> bytes:
+        """Return the name by which another node finds a user with :meth:`find_for_peer`."""
+        return OPERATOR_NAME if self._is_operator(user) else user.name
+
+    def find_for_peer(self, caller: User, name: bytes) -> User | None:
+        """Return the user for whom ``caller`` acts. Only an operator can act for an operator."""
+        if name == OPERATOR_NAME:
+            return caller if self._is_operator(caller) else self.default
+        return self.named.get(name)
+
+    def _is_operator(self, user: User) -> bool:
+        return user is self.operator or user is self.step_operator
 
     def find_proven(self, principal: User, name: bytes, proof: bytes) -> User | None:
         """Return the user of a login for which ``principal`` vouches (:mod:`.proofs`).

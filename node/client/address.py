@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.redaction import redact_urls
 
 LOOPBACK: Final = "127.0.0.1"
+NODE: Final = "node"
+SENTINEL: Final = "sentinel"
+ROUTER: Final = "router"
 
 
 class Address(NamedTuple):
@@ -25,18 +28,40 @@ class Address(NamedTuple):
         return f"{host}:{self.port}"
 
 
-class NodeAddress(Address):
+class BoundAddress(Address):
+    """An address at which only one server, or one kind, is meant. It equals the plain address.
+
+    ``server`` is the ID of a node or sentinel, or else NODE, SENTINEL or ROUTER. A login with the
+    cluster secret is valid nowhere else, so it cannot be relayed.
+    """
+
+    server: str
+
+    def __new__(cls, host: str, port: int, server: str = "") -> Self:
+        address = super().__new__(cls, host, port)
+        address.server = server
+        return address
+
+
+class NodeAddress(BoundAddress):
     """The address and ID of a known cluster node. It compares equal to the plain address.
 
     Connecting to this address fails if a server with another ID answers there.
     """
 
-    node_id: str
+    @property
+    def node_id(self) -> str:
+        return self.server
 
-    def __new__(cls, host: str, port: int, node_id: str = "") -> NodeAddress:
-        address = super().__new__(cls, host, port)
-        address.node_id = node_id
-        return address
+
+def get_server_name(address: Address) -> str:
+    """Return the ID or kind of the server that is meant at an address, or "" if any is."""
+    return address.server if isinstance(address, BoundAddress) else ""
+
+
+def name_port(port: int) -> str:
+    """Return the name by which a login means the server that itself listens at a port."""
+    return f"port {port}"
 
 
 def get_node_id(address: Address) -> str:

@@ -19,10 +19,28 @@ from sentrio.node.client.codec import (
     encode_requests,
     finish_call,
 )
-from sentrio.node.client.login import Credentials, check_login, plan_login
+from sentrio.node.client.login import MAX_LOGIN_REPLY_BYTES, Credentials, Steps, advance, plan_login
 
 if TYPE_CHECKING:
     from ssl import SSLContext
+
+
+def log_in(sock: socket.socket, steps: Steps) -> None:
+    """Take the steps of a login. Raises OSError, of which Unreachable is a subclass."""
+    reader = ReplyReader(max_bytes=MAX_LOGIN_REPLY_BYTES)
+    request = advance(steps)
+    while request is not None:
+        sock.sendall(encode_requests([request]))
+        request = advance(steps, _read_reply(sock, reader, "The server"))
+
+
+def _read_reply(sock: socket.socket, reader: ReplyReader, peer: str) -> Reply:
+    while (reply := reader.read()) is INCOMPLETE:
+        data = sock.recv(RECEIVE_BYTES)
+        if not data:
+            raise ConnectionResetError(f"{peer} closed the connection")
+        reader.feed(data)
+    return reply
 
 
 class BlockingConnection:
@@ -107,9 +125,7 @@ class BlockingConnection:
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self._tls is not None:
             self._socket = self._tls.wrap_socket(self._socket, server_hostname=self.address.host)
-        for request in plan_login(self.address, self._credentials, greets=self._greets):
-            self._write(request)
-            check_login(self.address, request, self._read())
+        log_in(self._socket, plan_login(self.address, self._credentials, greets=self._greets))
 
     def _write(self, *requests: Request) -> None:
         assert self._socket is not None
@@ -118,10 +134,6 @@ class BlockingConnection:
 
     def _read(self) -> Reply:
         assert self._socket is not None
-        while (reply := self._reader.read()) is INCOMPLETE:
-            data = self._socket.recv(RECEIVE_BYTES)
-            if not data:
-                raise ConnectionResetError(f"{self.address} closed the connection")
-            self._reader.feed(data)
+        reply = _read_reply(self._socket, self._reader, str(self.address))
         self._pending -= 1
         return reply

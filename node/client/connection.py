@@ -22,7 +22,7 @@ from sentrio.node.client.codec import (
     finish_call,
 )
 from sentrio.node.client.errors import Disconnected, Unreachable
-from sentrio.node.client.login import Credentials, check_login, plan_login
+from sentrio.node.client.login import MAX_LOGIN_REPLY_BYTES, Credentials, Steps, advance, plan_login
 from sentrio.node.system.network import Connector, describe_failure, socket_of
 
 MAX_IN_FLIGHT: Final = 256
@@ -190,12 +190,18 @@ class AsyncConnection:
             return self._stream
         host, port = self.address
         stream = self._stream = await self._network.connect(host, port, self._source, self._timeout)
-        for request in plan_login(
-            self.address, self.credentials, self.database, greets=self._greets
-        ):
-            await stream.send_all(encode_requests([request]))
-            check_login(self.address, request, await read_reply(stream, self._reader))
+        steps = plan_login(self.address, self.credentials, self.database, greets=self._greets)
+        await log_in(stream, steps)
         return stream
+
+
+async def log_in(stream: trio.abc.Stream, steps: Steps) -> None:
+    """Take the steps of a login. Raises Unreachable, BrokenResourceError and InvalidReply."""
+    reader = ReplyReader(max_bytes=MAX_LOGIN_REPLY_BYTES)
+    request = advance(steps)
+    while request is not None:
+        await stream.send_all(encode_requests([request]))
+        request = advance(steps, await read_reply(stream, reader))
 
 
 async def read_reply(

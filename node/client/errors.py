@@ -43,5 +43,13 @@ class OtherVersion(Unreachable):
     """A server is a Sentrio with another protocol version. The text names the remedy."""
 
 
+class OtherServer(Unreachable):
+    """The server at an address is not the one that is meant."""
+
+
+class Unproved(Unreachable):
+    """A server has not proved that it has the cluster secret."""
+
+
 class WrongPassword(Unreachable):
     """A server does not accept the password."""

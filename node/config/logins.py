@@ -38,32 +38,35 @@ def is_managed_node(config: Config) -> bool:
     return config.boolean("cluster-enabled") and bool(config.values("sync-sentinels"))
 
 
-def find_login(
-    config: Config, user: str = "masteruser", password: str = "masterauth"
-) -> Credentials:
-    """Return the credentials with which a node logs in to other servers.
+def find_login(config: Config, is_secret_common: bool) -> Credentials:
+    """Return the credentials with which a node logs in to other nodes and to routers.
 
     That is the cluster secret in a managed cluster that has one, and anywhere with
-    `protected-control`. Otherwise they come from the directives that ``user`` and ``password``
-    name.
+    `protected-control`. ``is_secret_common`` says that all servers are known to have it.
     """
-    if secret := find_control_secret(config):
-        return Credentials("", secret)
-    if is_managed_node(config) and (secret := find_secret(config)):
-        # With the name, AUTH also succeeds at an open server that has not been given the secret
-        # yet.
-        return Credentials("default", secret)
-    return Credentials(config.text(user), config.text(password))
+    return _choose_login(config, is_secret_common, "masteruser", "masterauth")
 
 
-def list_sentinel_logins(config: Config) -> list[Credentials]:
-    """Return the credentials that a node tries at its sentinels, in order.
+def find_sentinel_login(config: Config, is_secret_common: bool) -> Credentials:
+    """Return the credentials with which a node logs in to its sentinels.
 
-    The nodes may have a secret only for their bus, which the sentinels then lack.
+    The nodes may have a secret only for their bus, and the sentinels a password of their own.
     """
     user, password = "sync-sentinel-user", "sync-sentinel-pass"
-    first, second = (
-        find_login(config, user, password),
-        Credentials(*map(config.text, (user, password))),
-    )
-    return [first] if first == second or find_control_secret(config) else [first, second]
+    login = _choose_login(config, is_secret_common, user, password)
+    if login.is_secret_optional:
+        return login._replace(user=config.text(user), password=config.text(password))
+    return login
+
+
+def _choose_login(config: Config, is_secret_common: bool, user: str, password: str) -> Credentials:
+    configured = Credentials(config.text(user), config.text(password))
+    control_secret = find_control_secret(config)
+    if is_managed_node(config) and (secret := find_secret(config)):
+        return Credentials(
+            secret=secret, is_secret_optional=not (control_secret or is_secret_common)
+        )
+    if control_secret and configured.password != control_secret:
+        return Credentials(secret=control_secret)
+    # Redis cannot prove a secret, so it is sent if the operator has also named it as the password.
+    return configured

@@ -40,6 +40,9 @@ class ClusterView(Protocol):
     def find_address(self, session: Session, host: str, port: int) -> tuple[str, int]:
         """Translate a node's address as the client knows it to the address that this node uses."""
 
+    def find_node_id(self, host: str, port: int) -> str:
+        """Return the ID of the node at an address that this node uses, or "" if there is none."""
+
     def publish(self, argv: list[bytes], is_sharded: bool) -> bool:
         """Forward a PUBLISH or SPUBLISH to the other nodes. Return False if none needs it."""
 

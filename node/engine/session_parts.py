@@ -25,13 +25,15 @@ class ClientSocket:
 class ClientInfo:
     """What a client has said about itself. That does not affect its commands."""
 
-    __slots__ = ("name", "library_name", "library_version", "proof")
+    __slots__ = ("name", "library_name", "library_version", "proof", "secret", "is_server")
 
     def __init__(self) -> None:
         self.name = b""  # CLIENT SETNAME
         self.library_name = b""  # CLIENT SETINFO
         self.library_version = b""
         self.proof = b""  # how it has logged in (`acl/proofs.py`), or empty if it has not
+        self.secret = b""  # the SHA-256 of the cluster secret that it has logged in with, if any
+        self.is_server = False  # it has stated a protocol version
 
 
 class ClientModes:

@@ -41,7 +41,14 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
-from sentrio.node.client.errors import InvalidReply
+from sentrio.node.acl.users import DEFAULT
+from sentrio.node.client import blocking
+from sentrio.node.client.address import BoundAddress
+from sentrio.node.client.connection import log_in
+from sentrio.node.client.errors import InvalidReply, Unreachable
+from sentrio.node.client.login import Credentials, Steps, plan_login
+from sentrio.node.config.syntax import decode
+from sentrio.node.config.syntax import encode as encode_text
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Command, Group, KeySpec, key
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
@@ -132,6 +139,9 @@ class TargetError(Exception):
         self.final = final
 
 
+Target = tuple[str, int, str]  # the host, the port, and the secret that both sides have proved
+
+
 class TargetConnection:
     """A connection to the target of a migration.
 
@@ -154,7 +164,7 @@ class TargetConnection:
         "_fd",
     )
 
-    def __init__(self, address: tuple[str, int], stream: trio.abc.Stream, timeout: float) -> None:
+    def __init__(self, address: Target, stream: trio.abc.Stream, timeout: float) -> None:
         self.address = address
         self.stream = stream
         self.timeout = timeout
@@ -227,12 +237,23 @@ class MigrateOptions:
     Passwords in ``argv`` are redacted, since the slow log and MONITOR may show the request.
     """
 
-    __slots__ = ("host", "port", "timeout", "target_db", "copy", "replace", "credentials", "names")
+    __slots__ = (
+        "host",
+        "port",
+        "timeout",
+        "target_db",
+        "copy",
+        "replace",
+        "credentials",
+        "secret",
+        "names",
+    )
 
     def __init__(self, argv: list[bytes]) -> None:
         self.copy = False
         self.replace = False
         self.credentials: list[bytes] = []
+        self.secret = ""  # the cluster secret, if it takes the place of `credentials`
         self.names = [argv[3]]
         args = ArgumentCursor(argv, 6)
         while args.remaining():
@@ -343,7 +364,7 @@ class KeyTransfers(Component):
         self._paused_jobs: list[MigrateJob] = []
         self.migrating_keys: dict[bytes, None] = {}  # keys being moved, in any database
         # The cached connections, by the target's address.
-        self._idle: dict[tuple[str, int], list[TargetConnection]] = {}
+        self._idle: dict[Target, list[TargetConnection]] = {}
         self._idle_count = 0
 
     def groups(self) -> Sequence[Group]:
@@ -453,6 +474,9 @@ class KeyTransfers(Component):
     def _make_transfer(
         self, db: Database, names: list[bytes], options: MigrateOptions
     ) -> KeyTransfer:
+        *user, password = options.credentials or [b""]
+        if user in ([], [DEFAULT]) and self.engine.users.operator.accepts(password):
+            options.secret, options.credentials = decode(password), []
         return KeyTransfer(
             db,
             names,
@@ -683,7 +707,7 @@ class KeyTransfers(Component):
 
     def _take_idle(self, options: MigrateOptions) -> TargetConnection | None:
         """Return an idle connection to the target, or None."""
-        idle = self._idle.get((options.host, options.port))
+        idle = self._idle.get((options.host, options.port, options.secret))
         if not idle:
             return None
         self._idle_count -= 1
@@ -693,13 +717,26 @@ class KeyTransfers(Component):
 
     async def _connect(self, options: MigrateOptions) -> TargetConnection:
         """Open a connection. Raises TargetError."""
-        address = options.host, options.port
         try:
             with trio.fail_after(options.timeout):
-                stream = await self._network.connect(*address)
+                stream = await self._network.connect(options.host, options.port)
         except (OSError, trio.TooSlowError) as error:
             raise TargetError(_connect_error(error), final=True) from None
-        return TargetConnection(address, stream, options.timeout)
+        try:
+            with trio.fail_after(options.timeout):
+                await log_in(stream, self._plan_login(options))
+        except (OSError, trio.TooSlowError, trio.BrokenResourceError) as error:
+            await trio.aclose_forcefully(stream)
+            raise TargetError(_login_error(error), final=True) from None
+        target = options.host, options.port, options.secret
+        return TargetConnection(target, stream, options.timeout)
+
+    def _plan_login(self, options: MigrateOptions) -> Steps:
+        """Return the steps that prove the cluster secret. Without it, there are none."""
+        cluster = self.engine.cluster
+        node_id = cluster.find_node_id(options.host, options.port) if cluster else ""
+        address = BoundAddress(options.host, options.port, node_id)
+        return plan_login(address, Credentials(secret=options.secret))
 
     def _release(self, connection: TargetConnection) -> None:
         if self._idle_count >= MAX_IDLE_CONNECTIONS:
@@ -737,6 +774,10 @@ class KeyTransfers(Component):
         reply: Reply = OK
         failed = WRITE_FAILED
         with sock:
+            try:
+                blocking.log_in(sock, self._plan_login(options))
+            except OSError as error:
+                return _login_error(error)
             transfer.begin(-1)
             try:
                 while True:
@@ -765,6 +806,12 @@ def _connect_error(error: Exception) -> Error:
     """
     refused = isinstance(error, OSError) and error.errno in (errno.ECONNREFUSED, errno.EHOSTUNREACH)
     return WRITE_FAILED if refused else CONNECT_FAILED
+
+
+def _login_error(error: Exception) -> Error:
+    if isinstance(error, Unreachable):
+        return _target_error(encode_text(str(error)))
+    return READ_FAILED
 
 
 def _split(chunk: bytes) -> list[bytes | memoryview]:

@@ -308,3 +308,8 @@ RESERVED_NAME: Final = (
     b"REFUSED This client name is reserved for the connections of routers and sentinels, which "
     b"CLIENT LIST leaves out. Connect with another name."
 )
+NO_CLUSTER_SECRET: Final = b"REFUSED This server has no cluster-secret. Log in with a password."
+OTHER_SERVER: Final = b"REFUSED This login is meant for another server. Check the address."
+PASSWORD_NOT_VALID: Final = (
+    b"REFUSED The default user has no password with this hash. Name one of ACL GETUSER default."
+)

@@ -3,8 +3,8 @@
 Theory of operation:
 
 1. The replica sends PING. A reply shows that the master is running and not blocked.
-2. The replica sends AUTH, its protocol version and several REPLCONF at once, and reads the replies
-   in order. A failed AUTH is fatal, and so is a Sentrio master with another version. A failed
+2. The replica logs in. It then sends its protocol version and several REPLCONF at once, and reads
+   the replies. A failed login is fatal, and so is a Sentrio master with another version. A failed
    REPLCONF is not, since an old Redis may not support every option. In a cluster the replica also
    asks for the server's node ID, since another node may have the master's address by now.
 3. With synchronous replication, the replica introduces itself (:mod:`.sync.introduction`). If the
@@ -38,6 +38,10 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final
 
+from sentrio.node.client.address import Address, BoundAddress, get_server_name
+from sentrio.node.client.codec import Reply, encode_requests
+from sentrio.node.client.errors import ErrorReply, OtherServer, OtherVersion, Unreachable
+from sentrio.node.client.login import Credentials, advance, plan_login
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.persistence.lineage import Position
 from sentrio.node.protocol.peer_version import (
@@ -61,6 +65,9 @@ _HARMLESS: Final = (
 )
 # Transient errors in reply to PSYNC. They must not cause a fallback to SYNC, which has no offsets.
 _TRANSIENT: Final = (b"-BUSY", b"-LOADING", b"-NOMASTERLINK")
+_ANONYMOUS: Final = Credentials()
+_UNKNOWN_ADDRESS: Final = Address("", 0)
+_LOGIN: Final = "AUTH"
 _GREETING: Final = "HELLO"
 _IDENTITY: Final = "CLUSTER MYID"
 _CLAIM: Final = "REPLCONF history"
@@ -86,8 +93,8 @@ class ReplicaInfo:
     port: int | None = None
     version: bytes = b""
     address: bytes = b""
-    user: bytes = b""
-    password: bytes = b""
+    login: Credentials = _ANONYMOUS
+    master: Address = _UNKNOWN_ADDRESS
     node_id: bytes = b""
     own_id: bytes = b""
     claim: Claim | None = None
@@ -161,6 +168,7 @@ class ReplicaHandshake:
         "is_denied",
         "log_lines",
         "_info",
+        "_login",
         "_id",
         "_position",
         "_failover",
@@ -190,6 +198,8 @@ class ReplicaHandshake:
         self.is_denied = False  # the password is missing or wrong
         self.log_lines: list[str] = []  # lines for the caller to log and remove
         self._info = info
+        master = BoundAddress(*info.master, info.node_id.decode() or get_server_name(info.master))
+        self._login = plan_login(master, info.login)
         self._id = id
         self._position = position
         self._failover = failover
@@ -208,8 +218,10 @@ class ReplicaHandshake:
         if not line:
             return b""
         request = self._outstanding.pop(0)
-        if line.startswith(b"-") and (request == "AUTH" or line.startswith(b"-NOAUTH")):
+        if line.startswith(b"-NOAUTH"):
             self.is_denied = request != "PING"
+        if request == _LOGIN:
+            return self._log_in(ErrorReply(_show(line[1:])) if line[:1] == b"-" else line[1:])
         if request == "PSYNC":
             return self._handle_psync_reply(line)
         if request == _LINEAGE:
@@ -220,7 +232,7 @@ class ReplicaHandshake:
                 self.outcome = HandshakeFailure(f"Error reply to PING from master: '{_show(line)}'")
                 return b""
             self.log_lines.append("Master replied to PING, replication can continue...")
-            return self._send_replconf()
+            return self._log_in(None)
         if request == _GREETING:
             if is_other_version(version := read_answer(line[1:])):
                 self.outcome = HandshakeFailure(explain_mismatch("The master", version))
@@ -247,6 +259,19 @@ class ReplicaHandshake:
         self._outstanding.append(_CLAIM)
         return encode_request([b"REPLCONF", b"history", claim.encode()])
 
+    def _log_in(self, reply: Reply) -> bytes:
+        """Return the next request of the login, or those that follow it."""
+        try:
+            request = advance(self._login, reply)
+        except Unreachable as error:
+            self.is_denied = not isinstance(error, OtherServer | OtherVersion)
+            self.outcome = HandshakeFailure(f"Unable to AUTH to MASTER: {error}")
+            return b""
+        if request is None:
+            return self._send_replconf()
+        self._outstanding.append(_LOGIN)
+        return encode_requests([request])
+
     def _read_record(self, text: bytes) -> None:
         try:
             self.record = decode(Record, text)
@@ -257,9 +282,7 @@ class ReplicaHandshake:
             self._failover = False  # the server is the master already, so PSYNC needs no FAILOVER
 
     def _handle_error(self, request: str, line: bytes) -> None:
-        if request == "AUTH":
-            self.outcome = HandshakeFailure(f"Unable to AUTH to MASTER: {_show(line)}")
-        elif request == _CLAIM and line.startswith(b"-BEHIND"):
+        if request == _CLAIM and line.startswith(b"-BEHIND"):
             self.outcome = Behind()
         elif request in (_IDENTITY, _CLAIM, _INTRODUCTION) and line.startswith(_TRANSIENT):
             self.outcome = _transient_failure(line)
@@ -286,8 +309,6 @@ class ReplicaHandshake:
     def _send_replconf(self) -> bytes:
         info = self._info
         requests: dict[str, list[bytes]] = {}  # the arguments of each command
-        if info.password:
-            requests["AUTH"] = [info.user, info.password] if info.user else [info.password]
         requests[_GREETING] = list(GREETING[1:])
         if info.port is not None:
             requests["REPLCONF listening-port"] = [b"%d" % info.port]

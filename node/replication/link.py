@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.node.client.address import Address
+from sentrio.node.client.login import Credentials
 from sentrio.node.config.directive import ConfigError
 from sentrio.node.config.logins import find_login
-from sentrio.node.config.syntax import encode
 from sentrio.node.engine.information import Fields
 from sentrio.node.persistence.aof import ON
 from sentrio.node.replication.handshake import (
@@ -323,13 +323,11 @@ class MasterLink:
         port = config.integer("port")
         if config.boolean("tls-replication") and config.integer("tls-port"):
             port = config.integer("tls-port")
-        user, password = self.get_login()
         info = ReplicaInfo(
             port=config.integer("replica-announce-port") or port,
             version=READABLE_VERSION,
             address=config.raw_bytes("replica-announce-ip"),
-            user=user,
-            password=password,
+            login=self.get_login(),
             node_id=self.node_id.encode(),
             own_id=b"" if cluster is None else cluster.node_id.encode(),
             claim=self.safeguard.make_claim(),
@@ -339,9 +337,8 @@ class MasterLink:
         )
         return ReplicaHandshake(info, position.id, position.offset, self._failover.in_progress)
 
-    def get_login(self) -> tuple[bytes, bytes]:
-        login = find_login(self._server.config)
-        return encode(login.user), encode(login.password)
+    def get_login(self) -> Credentials:
+        return find_login(self._server.config, self._server.engine.users.is_secret_common)
 
     def check_loss(self, handshake: ReplicaHandshake) -> bool:
         if self.safeguard.accepts(handshake):

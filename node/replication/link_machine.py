@@ -39,6 +39,7 @@ from math import inf
 from typing import Final, Protocol
 
 from sentrio.node.client.address import Address, parse_address
+from sentrio.node.client.login import Credentials
 from sentrio.node.replication.divergence import FULL_COPY, LogSummary, Verdict
 from sentrio.node.replication.handshake import (
     Continue,
@@ -121,8 +122,8 @@ class LinkDriver(Protocol):
     def prepare_handshake(self) -> ReplicaHandshake:
         """Return a handshake that offers the loaded data to the master."""
 
-    def get_login(self) -> tuple[bytes, bytes]:
-        """Return the current user and password for other servers. Either may be empty."""
+    def get_login(self) -> Credentials:
+        """Return the current credentials for other nodes."""
 
     def check_loss(self, handshake: ReplicaHandshake) -> bool:
         """Return whether the resync would lose data that must be kept. If so, log that."""
@@ -386,11 +387,11 @@ class LinkMachine:
 
     def _prepare_startup_handshake(self, log: LogSummary) -> ReplicaHandshake:
         # The node announces neither its port nor its ID, so that no one takes it for a replica yet.
-        user, password = self._driver.get_login()
+        login = self._driver.get_login()
         if self.state == COPYING:
-            info = ReplicaInfo(user=user, password=password)
+            info = ReplicaInfo(login=login, master=self.peer)
             return ReplicaHandshake(info, goal=HandshakeGoal.SNAPSHOT)
-        info = ReplicaInfo(user=user, password=password, log=log)
+        info = ReplicaInfo(login=login, master=self.peer, log=log)
         return ReplicaHandshake(info, position=log.offset, goal=HandshakeGoal.VERDICT)
 
     def _check_verdict(self, files: StartupFiles, handshake: ReplicaHandshake) -> None:

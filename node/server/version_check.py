@@ -40,6 +40,7 @@ class VersionCheck:
     def answer(self, session: Session, version: int) -> Status:
         """Record the version in a greeting, and return the reply, which has this server's."""
         self._versions[session.id] = version
+        session.info.is_server = True
         if version != PROTOCOL_VERSION:
             self._note_session(session, version)
         return Status(ANSWER)

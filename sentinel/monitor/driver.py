@@ -64,9 +64,9 @@ class Driver(Protocol):
     def open(self, link: InstanceLink, connection_type: ConnectionType) -> None:
         """Begin to connect to ``link.address``.
 
-        The driver reports the result by `SentinelMachine.opened` or `SentinelMachine.lost`. The
-        machine itself then sends AUTH, CLIENT SETNAME and, on the connection for messages,
-        SUBSCRIBE.
+        The driver reports the result by `SentinelMachine.opened` or `SentinelMachine.lost`. If
+        ``link.login`` has a secret, both sides have proved it before the connection counts as open.
+        The machine sends AUTH, CLIENT SETNAME and, on the connection for messages, SUBSCRIBE.
         """
 
     def close(self, link: InstanceLink, connection_type: ConnectionType) -> None:

@@ -18,6 +18,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.peer_version import (
     GREETING,
     explain_mismatch,
@@ -79,6 +80,8 @@ class InstanceLinks:
         self._resolve(link)
         if not link.address.ip:
             return
+        link.expected_server = instance.run_id if isinstance(instance, Peer) else instance.node_id
+        link.login = self._find_login(instance)
         if commands:
             link.commands_opening = True
             link.commands_since = now
@@ -135,17 +138,17 @@ class InstanceLinks:
     # Connection events that the driver reports.
 
     def opened(self, link: InstanceLink, connection_type: ConnectionType) -> None:
-        """Authenticate on a new connection, name it, and subscribe if it is for messages."""
+        """Send a new connection's password, name it, and subscribe if it is for messages."""
         now = self._context.now
         instance = link.users[0]
+        link.login_fault = ""
         if connection_type == "commands":
             link.commands_opening = False
             link.commands_open = True
             link.has_reply = False
             link.commands_since = now
             link.pending = 0
-            link.auth_request = self._auth_request(instance)
-            for argv in (*link.auth_request, self._setname_request(instance, "cmd")):
+            for argv in (*self._auth_request(instance), self._setname_request(instance, "cmd")):
                 self._context.request(instance, argv)
             self._context.request(instance, GREETING, partial(self._check_version, link))
         else:
@@ -178,24 +181,33 @@ class InstanceLinks:
             # does not get them, and no in-sync set would keep it from being promoted.
             link.ping_sent = self._context.now
 
-    def _auth_request(self, instance: Instance) -> tuple[tuple[bytes, ...], ...]:
-        """Return the AUTH request, if there is a password (``sentinelSendAuthIfNeeded``)."""
+    def _find_login(self, instance: Instance) -> Credentials:
+        """Return the secret or the password for an instance (``sentinelSendAuthIfNeeded``)."""
         state = self._context.state
-        if state.control_secret:
-            user, password = "", state.control_secret
-        elif state.cluster_secret and any(map(_is_in_cluster, (instance, *instance.link.users))):
-            # With the name, AUTH also succeeds at an open server that lacks the secret so far.
-            user, password = "default", state.cluster_secret
-        elif isinstance(instance, Peer):
-            user, password = state.sentinel_user, state.sentinel_pass
-            if not password:
-                user, password = "", state.requirepass
+        secret = state.control_secret
+        if state.cluster_secret and any(map(_is_in_cluster, (instance, *instance.link.users))):
+            return Credentials("", "", state.cluster_secret, not (secret or state.is_secret_common))
+        if not isinstance(instance, Peer):
+            configured = Credentials(instance.options.auth_user, instance.options.auth_pass)
+        elif state.sentinel_pass:
+            configured = Credentials(state.sentinel_user, state.sentinel_pass)
         else:
-            user, password = instance.options.auth_user, instance.options.auth_pass
-        if not password:
-            return ()
-        words = [user, password] if user else [password]
-        return ((self._context.command(instance, "AUTH"), *(word.encode() for word in words)),)
+            configured = Credentials("", state.requirepass)
+        # Redis cannot prove a secret, so it is sent if it is also the configured password.
+        return Credentials(secret=secret) if secret not in ("", configured.password) else configured
+
+    def _auth_request(self, instance: Instance) -> tuple[tuple[bytes, ...], ...]:
+        """Return the AUTH request, if the link has a password. The driver proves a secret."""
+        words = [word.encode() for word in instance.link.login.words()]
+        return ((self._context.command(instance, "AUTH"), *words),) if words else ()
+
+    def note_login_failure(self, link: InstanceLink, fault: str, is_other_server: bool) -> None:
+        """Record that the proof of the secret has failed. The connection is then lost."""
+        if is_other_server and link.users[0].node_id:
+            link.reaches_other_node = True
+        if fault != link.login_fault:
+            link.login_fault = fault
+            self._context.log("warning", f"Can't log in to the {link.users[0].kind} {fault}")
 
     def _setname_request(self, instance: Instance, connection_type: str) -> tuple[bytes, ...]:
         """Return the CLIENT SETNAME request, which names the connection as in Redis."""
@@ -270,7 +282,8 @@ class InstanceLinks:
 
         If the link is not open, allow the next connection attempt at once.
         """
-        if link.commands_open and link.auth_request != self._auth_request(link.users[0]):
+        is_in_use = link.commands_open or link.commands_opening
+        if is_in_use and link.login[:3] != self._find_login(link.users[0])[:3]:
             self.drop(link)
         elif not link.commands_open:
             link.last_attempt = 0

@@ -16,6 +16,7 @@ from typing import Final
 
 from sentrio.catalog.acceptor import CatalogAcceptor
 from sentrio.catalog.topology import CatalogTopology
+from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.client_addresses import find_client
 from sentrio.node.replication.sync.protocol.acceptor import Acceptor
 from sentrio.node.replication.sync.protocol.messages import Runaway
@@ -136,9 +137,10 @@ class InstanceLink:
         self.messages_open = False
         self.commands_opening = False
         self.messages_opening = False
-        # The AUTH request sent on the command connection, if any. It is kept to detect whether the
-        # credentials have changed since.
-        self.auth_request: tuple[tuple[bytes, ...], ...] = ()
+        # The login of the last attempt to connect, and the expected server's ID, if known.
+        self.login = Credentials()
+        self.expected_server = ""
+        self.login_fault = ""  # why the last proof of the secret has failed; "" after a success
         self.pending = 0  # the number of unanswered requests on the command connection
         # When the command connection was opened, or, while it is opening, when the attempt began.
         self.commands_since = 0
@@ -524,8 +526,9 @@ class SentinelState:
         self.sentinel_user = ""
         self.sentinel_pass = ""
         self.requirepass = ""
-        self.control_secret = ""  # if set, the password for all servers and sentinels
-        self.cluster_secret = ""  # if set, the password for the nodes and sentinels of clusters
+        self.control_secret = ""  # if set, the secret for all servers and sentinels
+        self.cluster_secret = ""  # if set, the secret for the nodes and sentinels of clusters
+        self.is_secret_common = False  # all servers of those clusters are known to have it
         self.deny_scripts_reconfig = True
         self.translations: list[Translation] = []  # the announce-for rules, most specific first
 

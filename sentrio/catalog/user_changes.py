@@ -8,7 +8,9 @@ may be outdated, as after `helm rollback`, so it has less authority:
 2. It restores no user that a command has deleted or disabled, and no password that a command has
    removed. Nor does it touch a later user with the name of a deleted one. Such a part of a
    declaration is *withheld*, until an operator asks for it.
-3. It adds passwords to the default user, and removes none. It never opens or deletes that user.
+3. It adds passwords to the default user, and never opens or deletes that user. Only if all servers
+   start together does a changed password *replace* the old one. That one is not revoked, so that
+   the next start can correct a typo.
 
 A cluster is seeded once. A new one takes the users of the node that creates it. In a running one,
 every node reports its users, and the list gets only what all of them allow.
@@ -118,6 +120,11 @@ class UserDraft:
         revoked = tuple(each for each in known if each not in valid)[-MAX_REVOKED_PASSWORDS:]
         self._note(name, replace(history, revoked_passwords=revoked))
 
+    def retire(self, kept: bytes) -> None:
+        """Revoke all of the default user's passwords but one, and end the logins with them."""
+        self.set(DEFAULT, self._find(DEFAULT)._replace(passwords=(kept,)).encode())
+        self._note(DEFAULT, replace(self._find_history(DEFAULT), retired_in=self._version))
+
     def load(self, lines: Mapping[bytes, bytes]) -> None:
         """Replace all users by those of a file (ACL LOAD). It need not name the default user."""
         for name in sorted((self.lines.keys() - {DEFAULT}) | lines.keys()):
@@ -151,7 +158,7 @@ class UserDraft:
         has_new_password = make_fingerprint(declaration.password) not in known
         return has_new_password or bool(self._list_redeclared(declaration.lines))
 
-    def declare(self, declaration: Declaration) -> None:
+    def declare(self, declaration: Declaration, *, replaces: bool = False) -> None:
         """Apply what has changed since the last declaration, by the rules at the top."""
         for name in self._list_redeclared(declaration.lines):
             if self._find_history(name).is_detached:
@@ -162,8 +169,31 @@ class UserDraft:
                 self._write(name, b"")
         self.note_declared(declaration.lines)
         if self._note_password(declaration.password):
-            passwords = self._drop_revoked(DEFAULT, (declaration.password,))
-            self._write(DEFAULT, self._find(DEFAULT).add_passwords(passwords).encode())
+            self._declare_password(declaration, replaces)
+
+    def _declare_password(self, declaration: Declaration, replaces: bool) -> None:
+        user, password = self._find(DEFAULT), declaration.password
+        is_open = NOPASS in user.passwords
+        # Even a revoked password is better than leaving a cluster open that is meant to be closed.
+        added = (password,) if replaces and is_open else self._drop_revoked(DEFAULT, (password,))
+        listed = parse_line(declaration.lines.get(DEFAULT, b"")).passwords
+        old = [each for each in user.passwords if each not in (*listed, NOPASS)]
+        # Two valid passwords are a rotation, which `sentrio cluster password retire` ends.
+        if replaces and added and len(old) == 1 and old != [password]:
+            user = user._replace(passwords=tuple(p for p in user.passwords if p not in old))
+            self._note(DEFAULT, replace(self._find_history(DEFAULT), retired_in=self._version))
+        self._write(DEFAULT, user.add_passwords(added).encode())
+        self._revoke_passwords(DEFAULT, ())  # none that is valid counts as revoked
+
+    def drop_password(self, declaration: Declaration) -> None:
+        """Leave the default user only the passwords of its declared line, or else open it."""
+        listed = parse_line(declaration.lines.get(DEFAULT, b"")).passwords
+        if DEFAULT in declaration.lines and NOPASS not in listed:
+            passwords = self._drop_revoked(DEFAULT, listed) or self._find(DEFAULT).passwords
+        else:
+            passwords = (NOPASS,)
+        self._write(DEFAULT, self._find(DEFAULT)._replace(passwords=passwords).encode())
+        self._note(DEFAULT, replace(self._find_history(DEFAULT), declared_password=""))
 
     def _note_password(self, password: bytes) -> bool:
         """Record the declared `requirepass`, if there is one. Return whether it is a new one."""

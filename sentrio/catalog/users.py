@@ -41,6 +41,8 @@ class UserHistory:
     declared           The user's line in the last declaration: "" if the declaration has dropped
                        the user, and None if none has ever named it.
     declared_password  The last declared `requirepass`. Only the default user has one.
+    retired_in         The version in which the default user's passwords were last retired. A server
+                       that learns of it closes the connections that have used one.
     is_disputed        The nodes disagreed about the user when the list was seeded.
     surveyed           Until the list is seeded, the line that the nodes agree on, in hexadecimal.
     surveyed_version   The version that the USER entry had when ``surveyed`` was written.
@@ -52,6 +54,7 @@ class UserHistory:
     revoked_passwords: tuple[str, ...] = ()
     declared: str | None = None
     declared_password: str = ""
+    retired_in: int = 0
     is_disputed: bool = False
     surveyed: str = ""
     surveyed_version: int = 0

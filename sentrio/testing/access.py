@@ -34,7 +34,7 @@ class Access:
     @property
     def credentials(self) -> Credentials:
         """The login for the fixtures' own requests."""
-        return Credentials(password=self.secret or self.password)
+        return Credentials(secret=self.secret) if self.secret else Credentials("", self.password)
 
     @property
     def options(self) -> dict[str, Any]:

@@ -114,6 +114,7 @@ NEW: Final = frozenset(
         *(b"commandlog|reset", b"commandlog|help"),
         *(b"cluster|routers", b"cluster|router_announce", b"cluster|settings"),  # our own
         *(b"cluster|users", b"cluster|declare-users", b"cluster|await-users", b"cluster|user-ids"),
+        b"cluster|retire-passwords",
     }
 )
 

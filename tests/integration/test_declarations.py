@@ -13,7 +13,7 @@ import pytest
 from sentrio.testing import free_port, wait_until
 from tests.support.clients.scraping import http_get
 from tests.support.clients.wire import OK, Client
-from tests.support.operator.rotations import NEW, OLD, RotatedCluster, accepts
+from tests.support.operator.rotations import NEW, OLD, RotatedCluster, accepts, run_cluster
 
 SHOP = "user shop on >sesame ~* +@all\n"
 
@@ -42,14 +42,27 @@ def can_log_in(cluster: RotatedCluster, user: str, password: str) -> bool:
         return client("AUTH", user, password) == OK
 
 
-def test_a_changed_password_is_added_and_a_retired_one_withheld(cluster: RotatedCluster) -> None:
+def test_a_changed_password_replaces_the_old_one_unless_it_is_retired(
+    cluster: RotatedCluster,
+) -> None:
     assert "--askpass" not in start(cluster)
     assert "--askpass" in start(cluster, "--password", OLD)
     assert not can_log_in(cluster, "default", "anything")
+    start(cluster, "--password", "a typo")
+    assert not accepts(cluster.router, OLD)
+    start(cluster, "--password", OLD)
+    cluster.run("cluster", "password", "add", "--yes", new=NEW)
     assert "The old password still works" in start(cluster, "--password", NEW)
-    assert accepts(cluster.router, OLD)
     assert accepts(cluster.router, NEW)
-    cluster.run("cluster", "password", "retire", "--yes")
+    with Client(cluster.router) as worker:
+        assert worker("AUTH", OLD) == worker("CLIENT", "SETNAME", "forgotten") == OK
+        shown = cluster.run("cluster", "password", "retire", "--dry-run")
+        assert "1 connection from 127.0.0.1, name forgotten" in shown
+        assert worker("SET", "a", 1) == OK
+        retired = json.loads(cluster.run("cluster", "password", "retire", "--yes", "--json"))
+        assert [each["name"] for each in retired["clients"]] == ["forgotten"]
+        with pytest.raises(ConnectionError):
+            worker("PING")
     assert " --restore`" in start(cluster, "--password", OLD)
     assert not accepts(cluster.router, OLD)
     status = read_status(cluster)
@@ -99,3 +112,21 @@ def test_recovery_without_a_catalog_admits_only_the_secret(cluster: RotatedClust
     assert not accepts(cluster.port, OLD)
     cluster.run("cluster", "users", "--restore", "--yes")
     assert accepts(cluster.port, OLD)
+
+
+def test_the_secret_s_holder_queries_all_shards_without_the_default_user_s_rights(tmp_path):
+    query = ("TS.QUERYINDEX", "kind=load")
+    names = [b"load:%d" % number for number in range(8)]
+    with (
+        run_cluster(tmp_path / "up", 2, "--replicas", "0", "--sentinels", "1") as cluster,
+        Client(cluster.router) as routed,
+        Client(cluster.port) as direct,
+    ):
+        assert routed("AUTH", cluster.secret) == direct("AUTH", cluster.secret) == OK
+        for name in names:
+            routed("TS.ADD", name, 1, 1, "LABELS", "kind", "load")
+        assert routed("ACL", "SETUSER", "default", "reset") == OK
+        assert sorted(routed(*query)) == sorted(direct(*query)) == names
+        routed("MULTI")
+        routed(*query)
+        assert sorted(routed("EXEC")[0]) == names

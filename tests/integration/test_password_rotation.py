@@ -66,14 +66,16 @@ def test_the_password_and_the_secret_change_under_load(tmp_path: Path, protected
             values = OLD, NEW, secret, cluster.secret
             kill_master(cluster, worker)
             assert list_accepted(cluster, *values) == {values}
-            cluster.run(*RETIRE)
-            cluster.run(*RETIRE, "--secret")
+            assert worker.uncertain == 0
+            worker.stop()
+            worker = start_worker(use_redis_py(cluster.router, NEW), 2)
+            assert "connection from 127.0.0.1" in cluster.run(*RETIRE)
+            assert " from 127.0.0.1" in cluster.run(*RETIRE, "--secret")
             kill_master(cluster, worker)
             assert list_accepted(cluster, *values) == {(NEW, cluster.secret)}
-            # Each keeps its own rights, on connections that are opened only now.
-            for client, may_change in ((idle, protected == "no"), (operator, True)):
-                assert client("SELECT", 1) == OK
-                assert (client("CONFIG", "SET", "hz", 10) == OK) == may_change
+            for client in (idle, operator):
+                with pytest.raises(ConnectionError):
+                    client("PING")
         finally:
             idle.close()
             operator.close()

@@ -343,8 +343,7 @@ def test_the_folder_remembers_its_options(tmp_path: Path) -> None:
     assert "hidden" not in resumed
     opened = run("--unset", "password", "--unset", "tls", "--unset", "archive")
     assert "is ready" in opened
-    assert [sign for sign in signs if sign in opened] == ["--askpass"], opened
-    assert "although `requirepass` is not set" in opened
+    assert [sign for sign in signs if sign in opened] == [], opened
 
 
 @pytest.fixture

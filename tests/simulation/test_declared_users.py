@@ -80,6 +80,34 @@ def test_a_declared_password_is_added_and_a_missing_one_changes_nothing() -> Non
     play(scenario)
 
 
+def test_a_start_of_all_servers_replaces_the_password_and_locks_nobody_out() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        async def start(password: str, option: str = "REPLACE") -> list[str]:
+            await scene.restart_nodes(f'requirepass "{password}"')
+            await declare(scene, option)
+            candidates = ("first", "typo", "second", "third", "fourth")
+            return [each for each in candidates if await works(scene, "default", each)]
+
+        with closing(scene.open(scene.router, "default", "first")) as client:
+            await client.connect()
+            assert await start("typo") == ["typo"]
+            assert await secured.is_closed(client)
+        assert await start("first") == await start("") == ["first"]
+
+        await scene.send(scene.router, "ACL", "SETUSER", "default", ">second")
+        assert await start("second") == ["first", "second"]
+        await scene.send(scene.master, "CLUSTER", "RETIRE-PASSWORDS", digest_password(b"second"))
+        assert await start("first") == ["second"]
+        assert await start("third") == ["third"]
+        assert await start("third", "OPEN") == ["third"]
+
+        await start("", "OPEN")
+        assert await scene.send(scene.master, "PING", password="") == b"PONG"
+        assert await start("first") == ["first"]
+
+    play(scenario)
+
+
 def test_the_declared_password_is_the_newest_after_a_rollback() -> None:
     """`password retire` keeps the newest."""
 
@@ -289,7 +317,7 @@ def test_seeding_grants_nothing_that_a_node_has_refused() -> None:
                 node, [f"user ann on >ann {'>odd ~* &* +@all' if is_odd else '~ann +get'}"]
             )
         extend_config(scene.master, [f"user {BOB}"])
-        await introduce_secret(scene, scene.servers[::-1])
+        await introduce_secret(scene, [cluster.sentinel, *cluster.nodes[::-1], scene.router])
         await await_seeding(scene)
         assert await works(scene, "ann", "ann")
         assert not await works(scene, "ann", "odd")

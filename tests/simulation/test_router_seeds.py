@@ -10,6 +10,7 @@ import trio
 
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.probe import RECONNECT_SECONDS, UpstreamProbe
+from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.login import Credentials
@@ -18,6 +19,10 @@ from tests.simulation.routed import Scene, play
 from tests.simulation.safety.faults import attempt
 
 ENDLESS: Final = "while true do redis.call('TIME') end"  # each call advances the virtual time
+
+
+def locate(target):
+    return Address(target.host, target.port)
 
 
 @pytest.mark.parametrize("query", ["refresh", "identify"])
@@ -42,7 +47,7 @@ def test_a_host_name_is_resolved_again_after_reaching_the_wrong_server(query: st
         connected: list[str] = []
         network = Mock(connect=connect, share_socket=lambda _: None)
         target = UpstreamNode("seed", platform.port)
-        probe = UpstreamProbe(target, network, Credentials(), master.engine.clock, bool)
+        probe = UpstreamProbe(target, network, Credentials(), master.engine.clock, bool, locate)
         assert [await has_answered() for _ in range(3)] == [False] * 3
         addresses["seed"] = master.host
         await trio.sleep(RECONNECT_SECONDS)
@@ -60,7 +65,9 @@ def test_a_node_that_runs_a_long_script_keeps_its_connection() -> None:
         platform, master = scene.cluster.platform, scene.master
         assert isinstance(master, Node)
         target = UpstreamNode(master.host, platform.port)
-        probe = UpstreamProbe(target, platform.connector, Credentials(), master.engine.clock, bool)
+        probe = UpstreamProbe(
+            target, platform.connector, Credentials(), master.engine.clock, bool, locate
+        )
         await probe.refresh()
         await attempt(master, ("EVAL", ENDLESS, 0), seconds=RECONNECT_SECONDS)
         with pytest.raises(Unreachable, match="BUSY"):

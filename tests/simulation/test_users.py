@@ -489,7 +489,7 @@ def test_a_node_reports_its_users_to_other_servers() -> None:
         assert await scene.send(scene.replica, "CLUSTER", "AWAIT-USERS", epoch) == b"OK"
         reply = await scene.send(scene.replica, "CLUSTER", "AWAIT-USERS", epoch + 100)
         assert reply.code == "TRYAGAIN"
-        version, needs_password, users = await scene.send(scene.replica, "CLUSTER", "USER-IDS")
+        version, needs_password, users, *_ = await scene.send(scene.replica, "CLUSTER", "USER-IDS")
         assert (needs_password, dict(users)[b"app"]) == (0, version)
 
     play(scenario)

@@ -30,7 +30,7 @@ NOT_APPLIED: Final = Error(b"TRYAGAIN The sentinels have not sent this epoch of 
 
 
 class ClusterUserCommands(ManagedFamily):
-    """CLUSTER USERS, DECLARE-USERS, AWAIT-USERS and USER-IDS. Unmanaged nodes have no ``parts``."""
+    """The subcommands of CLUSTER that concern users. Unmanaged nodes have no ``parts``."""
 
     def __init__(
         self,
@@ -122,17 +122,34 @@ class ClusterUserCommands(ManagedFamily):
         complexity="O(N+S) for N users and S servers",
         summary="Applies the changes of the nodes' configured users and password to the cluster. "
         "Only Sentrio has this command.",
-        syntax="[RESTORE]",
+        syntax="[RESTORE | REPLACE | OPEN]",
     )
     def declare(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the names of the users that have changed (:mod:`sentrio.catalog.user_changes`).
 
-        RESTORE also brings back the declared users and passwords that commands have revoked.
+        RESTORE also brings back the declared users and passwords that commands have revoked. With
+        REPLACE, a changed password replaces the old one. OPEN drops it if none is declared.
         """
         _, commands = self._get_parts()
-        if [word.lower() for word in argv[2:]] not in ([], [b"restore"]):
+        option = b" ".join(argv[2:]).lower()
+        if option not in (b"", b"restore", b"replace", b"open"):
             raise ReplyError(SYNTAX_ERROR)
-        return commands.declare(ctx, argv, restores=len(argv) == 3)
+        return commands.declare(ctx, argv, option)
+
+    @GROUP.command(
+        "cluster|retire-passwords",
+        3,
+        "admin noscript loading stale no_multi",
+        traits="changes_users",
+        since="8.8.0",
+        complexity="O(C+S) for C clients and S servers",
+        summary="Revokes all of the default user's passwords but one, and disconnects the clients "
+        "that have used them. Only Sentrio has this command.",
+        syntax="kept-sha256",
+    )
+    def retire(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return OK once every reachable server has done so. The others follow when they can."""
+        return self._get_parts()[1].retire(ctx, argv)
 
     @GROUP.command(
         "cluster|await-users",
@@ -180,11 +197,20 @@ class ClusterUserCommands(ManagedFamily):
     def list_identities(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return the users' version, 1 if clients need a password, and each name and identity.
 
-        The version and the identities are decimal strings, since they exceed 64 bits.
+        Then follow the version that has last retired passwords, and the hashes of the default
+        user's valid ones. Versions and identities are decimal strings, since they exceed 64 bits.
         """
         shared, _ = self._get_parts()
         users = self.engine.users
         pairs: list[Reply] = [
             [name, b"%d" % split_proof(user.identity)[1]] for name, user in users.named.items()
         ]
-        return [b"%d" % shared.version, int(not users.default.is_open), pairs]
+        retired_in = b"%d" % shared.users.find_history(DEFAULT).retired_in
+        passwords: list[Reply] = [*users.default.passwords]
+        return [
+            b"%d" % shared.version,
+            int(not users.default.is_open),
+            pairs,
+            retired_in,
+            passwords,
+        ]

@@ -66,7 +66,7 @@ def answer_call(
 def _make_session(link: Session, request: ShardRequest) -> Session:
     """Return a session with the user, database and RESP version of the original client."""
     engine = link.engine
-    user = engine.users.find(request.user)
+    user = engine.users.find_for_peer(link.user, request.user)
     if user is None:
         raise ReplyError(NO_USER % request.user)
     if request.db >= len(engine.keyspace.databases):

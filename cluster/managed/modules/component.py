@@ -75,7 +75,7 @@ class ClusterShards(Component):
             function.name.encode(),
             request,
             execution.invocation.requested,
-            client.user.name,
+            client.engine.users.name_for_peers(client.user),
             client.db.index,
             client.protocol,
             self._metadata.revision.version,

@@ -125,7 +125,7 @@ class Links:
 
     async def _open(self, address: NodeAddress) -> AsyncConnection:
         config = self._server.config
-        credentials = find_login(config)
+        credentials = find_login(config, self._server.engine.users.is_secret_common)
         network, source = self._server.tls.to_masters, config.text("bind-source-addr")
         connection = AsyncConnection(
             network, address, credentials, CONNECT_SECONDS, source=source, greets=True

@@ -137,7 +137,7 @@ class Relaying:
             job.function.encode(),
             job.request,
             execution.invocation.requested,
-            client.user.name,
+            client.engine.users.name_for_peers(client.user),
             client.db.index,
             client.protocol,
             metadata.revision.version,

@@ -205,7 +205,7 @@ class UserCommands(TaskComponent):
         directives = self._settings.list_shared(argv[2::2] if ctx.is_proxy else [b"requirepass"])
         return self._begin(ctx, argv, edit, directives=directives)
 
-    def declare(self, ctx: Session, argv: list[bytes], restores: bool) -> Reply:
+    def declare(self, ctx: Session, argv: list[bytes], option: bytes) -> Reply:
         """Apply this node's declaration if all nodes have the same (CLUSTER DECLARE-USERS)."""
         if not self._prepare(ctx, argv):
             return NO_REPLY
@@ -215,15 +215,34 @@ class UserCommands(TaskComponent):
             if not draft.state.is_seeded:
                 raise ReplyError(refusals.USERS_NOT_SEEDED)
             before = dict(draft.lines)
-            draft.declare(declaration)
-            if restores:
+            draft.declare(declaration, replaces=option == b"replace")
+            if option == b"restore":
                 draft.restore(declaration)
+            elif option == b"open" and not declaration.password:
+                draft.drop_password(declaration)
             return [
                 name for name in sorted(draft.changed) if draft.lines.get(name) != before.get(name)
             ]
 
         compare = partial(self._peers.compare, "declaration", declaration.fingerprint)
         return self._begin(ctx, argv, edit, compare)
+
+    def retire(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Leave the default user only the password with a hash (CLUSTER RETIRE-PASSWORDS)."""
+        if not self._prepare(ctx, argv):
+            return NO_REPLY
+        kept = argv[2]
+
+        def edit(draft: UserDraft) -> Reply:
+            if kept == NOPASS or kept not in parse_line(draft.lines[DEFAULT]).passwords:
+                raise ReplyError(refusals.PASSWORD_NOT_VALID)
+            draft.retire(kept)
+            return OK
+
+        try:
+            return self._begin(ctx, argv, edit)
+        finally:
+            argv[2] = REDACTED
 
     # Making a change.
 

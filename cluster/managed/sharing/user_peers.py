@@ -12,7 +12,14 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.cluster.member.endpoints import find_replication_port
-from sentrio.node.client.address import LOOPBACK, Address, NodeAddress, parse_address
+from sentrio.node.client.address import (
+    LOOPBACK,
+    ROUTER,
+    Address,
+    BoundAddress,
+    NodeAddress,
+    parse_address,
+)
 from sentrio.node.client.codec import Reply, Request, parse_pairs
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -69,7 +76,9 @@ class UserPeers:
             routers = [] if isinstance(rows, ErrorReply) else map(parse_pairs, rows)
             lists.append([each["address"] for each in routers if each["state"] == "ok"])
         longest = max(lists, key=len)  # two nodes may know one router by different addresses
-        timeouts = dict.fromkeys(map(parse_address, longest), REPLY_TIMEOUT_SECONDS)
+        timeouts: dict[Address, float] = {
+            BoundAddress(*parse_address(each), ROUTER): REPLY_TIMEOUT_SECONDS for each in longest
+        }
         await self._ask(self._server.tls.to_nodes, timeouts, RELOAD, greets=False)
         for address, (reply, _) in answers.items():
             if isinstance(reply, ErrorReply) and reply.code == "TRYAGAIN":
@@ -97,7 +106,8 @@ class UserPeers:
         A router needs no greeting: a node lists only those that have its protocol version.
         """
         config = self._server.config
-        login, source = find_login(config), config.text("bind-source-addr")
+        login = find_login(config, self._server.engine.users.is_secret_common)
+        source = config.text("bind-source-addr")
         answers: dict[Address, list[Reply]] = {}
 
         async def ask(address: Address) -> None:

@@ -69,6 +69,7 @@ class SharedUsers(Component):
         # The versions of each user's line and history, as last applied.
         self._applied: dict[bytes, tuple[int, int]] = {}
         self._password = b""  # the hash of the configured `requirepass`
+        self._retired_in = 0  # the last retirement of passwords whose logins have been ended
         self._is_outdated = False  # whether a sentinel has reported later users
         cluster.on_settle.append(self._note_membership)
         cluster.shard_log.on_catalog_response.append(self.review)
@@ -119,6 +120,7 @@ class SharedUsers(Component):
         if catalog_id == self._catalog_id:
             return
         self._catalog_id, self._min_epoch, self.version = catalog_id, 0, 0
+        self.engine.users.is_secret_common = False
         self._stop_waiting()
         # A node that leaves keeps its last users, because the configured ones may be revoked.
         self._access.set_shared(bool(catalog_id))
@@ -182,6 +184,7 @@ class SharedUsers(Component):
         if self._reviewed != self.users.definitions.generation:
             self._reviewed = self.users.definitions.generation
             self._access.connections.reserve(includes_servers=is_seeded)
+            self.engine.users.is_secret_common = is_seeded
             self._cluster.set_introducing_secret(not is_seeded)
             if is_trusted:
                 self._apply(is_seeded)
@@ -223,6 +226,10 @@ class SharedUsers(Component):
         self.lines = wanted
         if changed:
             self._access.put(changed)
+        retired_in = self.users.find_history(DEFAULT).retired_in
+        if retired_in != self._retired_in:
+            self._retired_in = retired_in
+            self._access.end_retired_logins(users.default)
 
     def _replace_identity(self, name: bytes, identity: bytes) -> None:
         """Delete the user with this name if it is another one than the catalog's."""

@@ -9,13 +9,12 @@ import trio
 from sentrio.cluster.member.endpoints import find_replication_port
 from sentrio.cluster.protocol.slot_moves import LOST
 from sentrio.cluster.protocol.state import ClusterNode, State
-from sentrio.node.client.address import Address
+from sentrio.node.client.address import BoundAddress
 from sentrio.node.client.codec import Reply, ReplyReader, encode_requests, raise_if_error
-from sentrio.node.client.connection import read_reply
-from sentrio.node.client.errors import ErrorReply, InvalidReply
-from sentrio.node.client.login import IDENTIFY, check_version
+from sentrio.node.client.connection import log_in, read_reply
+from sentrio.node.client.errors import ErrorReply, InvalidReply, WrongPassword
+from sentrio.node.client.login import IDENTIFY, plan_login
 from sentrio.node.config.logins import find_login
-from sentrio.node.protocol.peer_version import GREETING
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -34,6 +33,7 @@ class MigrationDialer:
     def __init__(self, server: Server, state: State) -> None:
         self._tls = server.tls
         self._config = server.config
+        self._users = server.engine.users
         self._state = state
 
     @property
@@ -68,9 +68,9 @@ class MigrationDialer:
                     self._config.text("bind-source-addr"),
                 )
                 try:
-                    await self._log_in(stream)
-                    answer = await _exchange(stream, encode_requests([GREETING]))
-                    check_version(Address(node.ip, node.port), answer)
+                    address = BoundAddress(node.ip, node.port, node.name)
+                    login = find_login(self._config, self._users.is_secret_common)
+                    await log_in(stream, plan_login(address, login, greets=True))
                     await _check_identity(stream, node, role)
                     reply = await _exchange(stream, request, 1 if must_agree else MAX_REPLY_BYTES)
                     if must_agree:
@@ -80,7 +80,7 @@ class MigrationDialer:
                     raise
         except trio.TooSlowError:
             raise Rejected(f"Timed out while connecting to the {role}") from None
-        except (ErrorReply, InvalidReply) as error:
+        except (ErrorReply, InvalidReply, WrongPassword) as error:
             raise Rejected(f"Received error during handshake to {role}: -{error}") from None
         except OSError as error:
             reason = error.strerror or str(error)
@@ -90,11 +90,6 @@ class MigrationDialer:
             lost = LOST.format(role) if must_agree else f"Connection lost to the {role}"
             raise Rejected(lost) from None
         return stream, reply
-
-    async def _log_in(self, stream: trio.abc.Stream) -> None:
-        login = find_login(self._config).words()
-        if login:
-            raise_if_error(await _exchange(stream, encode_requests([("AUTH", *login)])))
 
 
 async def _check_identity(stream: trio.abc.Stream, node: ClusterNode, role: str) -> None:

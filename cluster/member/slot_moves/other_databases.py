@@ -30,7 +30,7 @@ def make_migrate(config: Config, target: ClusterNode, db: int, timeout_ms: int) 
     """Return a MIGRATE to another node, with this node's credentials but without KEYS."""
     port = target.client_port(config.boolean("tls-cluster"))
     words = [b"MIGRATE", target.ip.encode(), b"%d" % port, b"", b"%d" % db, b"%d" % timeout_ms]
-    return [*words, *map(encode, find_login(config).migrate_words())]
+    return [*words, *map(encode, find_login(config, is_secret_common=True).migrate_words())]
 
 
 class OtherDatabases:

@@ -170,6 +170,11 @@ def create(nodes: tuple[Address, ...], replicas: int, **options: Any) -> None:
     metavar="SECONDS",
     help="How long to wait for nodes that have not started yet.",
 )
+@click.option(
+    "--replace-password",
+    is_flag=True,
+    help="Retire the old password if the nodes have been started with another one.",
+)
 @migration_options
 @confirmation_options
 @common_options
@@ -179,6 +184,7 @@ def form(
     prune: bool,
     sentinels: tuple[Address, ...],
     wait: float,
+    replace_password: bool,
     **options: Any,
 ) -> None:
     """Make one cluster of these nodes, whatever state they are in.
@@ -188,7 +194,7 @@ def form(
     Like `users --apply`, it then applies changes of the nodes' configured users and password.
     """
     from sentrio.cluster.operator.admin import forming
-    from sentrio.cluster.operator.admin.users import apply_declaration
+    from sentrio.cluster.operator.admin.users import REPLACE, apply_declaration
     from sentrio.cluster.operator.resharding import journal
 
     moves = take_move_options(options, REPORT)
@@ -202,7 +208,7 @@ def form(
     async def work() -> tuple[dict[str, Any], bool]:
         document, is_complete = await forming.form(runner.pool, request, moves, runner.display)
         if document["state"] != "created":  # a new cluster has its nodes' users
-            await apply_declaration(runner.pool, runner.display)
+            await apply_declaration(runner.pool, runner.display, REPLACE * replace_password)
         return document, is_complete
 
     runner(work)

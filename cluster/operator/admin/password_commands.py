@@ -71,7 +71,8 @@ def add(entry: Address | None, **options: Any) -> None:
 def retire(entry: Address | None, **options: Any) -> None:
     """Make all servers refuse every password but the one that was added last.
 
-    Clients that are logged in keep working.
+    It first shows the clients that have logged in with another one, and then disconnects them.
+    With --dry-run, it only shows them.
     """
     _change(entry, True, options)
 

@@ -1,6 +1,6 @@
 """`password add` and `password retire`: change the default user's password in a managed cluster.
 
-Each is one ACL SETUSER, so it needs a majority of the sentinels, but no particular server.
+Each is one change of the catalog, which needs most sentinels, but no particular server.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from sentrio.cluster.operator.admin.old_logins import show_old_logins
 from sentrio.cluster.operator.admin.password_files import (
     NEW_VARIABLE,
     CredentialFiles,
@@ -18,7 +19,9 @@ from sentrio.cluster.operator.admin.password_files import (
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.routers import fetch_routers
 from sentrio.cluster.operator.model.users import OLD_PASSWORD, SEEDED, fetch_user_reports
+from sentrio.node.client.address import Address, parse_address
 from sentrio.node.client.codec import parse_pairs
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.config.credentials import hash_value
@@ -52,13 +55,27 @@ async def change_password(
     hashes = [digest.decode() for digest in user["passwords"]]  # the oldest first
     files = []
     for each in find_files(request.folders):
-        if each.secret == pool.credentials.password or hash_value(each.password) in hashes:
+        is_own = each.secret in (pool.credentials.secret, pool.credentials.password)
+        if is_own or hash_value(each.password) in hashes:
             files.append(each)
         else:
             display.warn(f"{each.folder} stays as it is, since it belongs to another cluster.")
-    change = _retire if request.is_retiring else _add
-    is_changed = await change(pool, request, hashes, files, display)
-    return {"kind": "password", "changed": is_changed}
+    if not request.is_retiring:
+        return {"kind": "password", "changed": await _add(pool, request, hashes, files, display)}
+    _check_files(hashes, files)
+    clients = await show_old_logins(
+        pool, await _list_servers(pool), "password", hashes[-1], display
+    )
+    is_changed = await _retire(pool, hashes, bool(clients), display)
+    return {"kind": "password", "changed": is_changed, "clients": clients}
+
+
+async def _list_servers(pool: NodePool) -> list[Address]:
+    """Return the nodes, routers and sentinels. Raises Refused, Unreachable."""
+    nodes = [member.address for member in (await pool.survey()).in_order()]
+    routers = [router.address for router in await fetch_routers(pool, nodes) or []]
+    settings = parse_pairs(await pool.call(pool.entry, "CONFIG", "GET", "sync-sentinels"))
+    return [*nodes, *routers, *map(parse_address, settings.get("sync-sentinels", "").split())]
 
 
 async def _add(
@@ -84,7 +101,7 @@ async def _add(
         return False
     if rules or outdated:
         display.confirm("Change the password?")
-    await _set_rules(pool, rules)
+    await _change_users(pool, "ACL", "SETUSER", "default", *rules)
     for each in outdated:
         each.replace_password(new)
     for each in stored:
@@ -95,36 +112,35 @@ async def _add(
     return bool(rules or outdated)
 
 
-async def _retire(
-    pool: NodePool,
-    _: PasswordRequest,
-    hashes: Sequence[str],
-    files: Sequence[CredentialFiles],
-    display: Display,
-) -> bool:
-    rules = [f"!{digest}" for digest in hashes[:-1]]
-    for each in files if rules else ():
+def _check_files(hashes: Sequence[str], files: Sequence[CredentialFiles]) -> None:
+    for each in files if len(hashes) > 1 else ():
         # An interrupted `add` may have generated a password that nobody knows.
         if each.has_hosts and hash_value(each.password) != hashes[-1]:
             raise Refused(
                 f"{each.folder} lacks the password that was added last. Run `sentrio cluster "
                 f"password add` again, with that password in {NEW_VARIABLE} if you know it."
             )
-    if rules:
+
+
+async def _retire(
+    pool: NodePool, hashes: Sequence[str], has_clients: bool, display: Display
+) -> bool:
+    if len(hashes) > 1:
         display.say("All servers will refuse every password but the one that was added last")
     if display.dry_run:
         return False
-    if rules:
+    is_changing = len(hashes) > 1 or has_clients
+    if is_changing:
         display.confirm("Retire the old password?")
-    await _set_rules(pool, rules)
-    display.good("Only the last password is valid. Logged-in clients keep working.")
-    return bool(rules)
+    await _change_users(pool, "CLUSTER", "RETIRE-PASSWORDS", hashes[-1])
+    display.good("Only the last password is valid, and no client is logged in with another.")
+    return is_changing
 
 
-async def _set_rules(pool: NodePool, rules: Sequence[str]) -> None:
-    """Change the default user. Without ``rules``, this waits until all servers have the user."""
+async def _change_users(pool: NodePool, *words: str) -> None:
+    """Send a change. Even if it changes nothing, this waits until all servers have the users."""
     try:
-        await pool.call(pool.entry, "ACL", "SETUSER", "default", *rules)
+        await pool.call(pool.entry, *words)
     except ErrorReply as error:
         if error.code == "REFUSED":
             raise Refused(error.text.partition(" ")[2]) from None

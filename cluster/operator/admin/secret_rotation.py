@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from sentrio.cluster.operator.admin.old_logins import NAME, show_old_logins
 from sentrio.cluster.operator.admin.password_files import (
     NEW_VARIABLE,
     CredentialFiles,
@@ -77,8 +78,7 @@ async def change_secret(
 class _Rotation:
     """One run of `password add` or `password retire`.
 
-    It keeps one connection to each server. The connections stay logged in even after the old
-    secret is retired.
+    It keeps one connection to each server, which stays open when it retires the old secret.
     """
 
     def __init__(
@@ -109,7 +109,13 @@ class _Rotation:
         for each in outdated:
             display.say(f"The files in {each.folder} will get the new secret")
         is_changing = any(due.values()) or bool(outdated)
-        document = {"kind": SECRET, "changed": is_changing and not display.dry_run}
+        document: dict[str, Any] = {"kind": SECRET, "changed": is_changing and not display.dry_run}
+        if request.is_retiring:
+            addresses = [each.connection.address for each in self._servers]
+            kept = hash_value(new)
+            document["clients"] = await show_old_logins(
+                self._pool, addresses, SECRET, kept, display
+            )
         if display.dry_run:
             return document
         if is_changing:
@@ -186,19 +192,20 @@ class _Rotation:
         have reported, since a recently added server may know only the new value.
         """
         pool = self._pool
-        logins = [pool.credentials, *(Credentials("", value) for value in self._list_values())]
+        # With an explicit user name, AUTH also succeeds on a sentinel without a password.
+        own = pool.credentials._replace(user=pool.credentials.user or "default")
+        logins = [own, *(Credentials(secret=value) for value in self._list_values())]
         connection = pool.open_anonymous(address, pool.timeout)
         self._connections.callback(connection.close)
         while True:
-            user, password = logins.pop(0)
-            # With an explicit user name, AUTH also succeeds on a sentinel without a password.
-            connection.credentials = Credentials(user or "default", password)
+            connection.credentials = logins.pop(0)
             try:
                 await connection.connect()
             except WrongPassword:
                 if not logins:
                     raise
             else:
+                await connection.call("CLIENT", "SETNAME", NAME)
                 return connection
 
     async def _add_sentinels(self) -> None:
@@ -328,7 +335,7 @@ class _Rotation:
     def _report(self, files: Sequence[CredentialFiles]) -> None:
         display = self._display
         if self._request.is_retiring:
-            display.good("Only the new secret is valid. Logged-in clients keep working.")
+            display.good("Only the new secret is valid, and no client is logged in with another.")
             return
         for each in files:
             display.say(f"The new secret is in {each.readable}")

@@ -21,19 +21,24 @@ from sentrio.cluster.operator.model.users import (
 )
 from sentrio.node.client.errors import ErrorReply
 
+RESTORE: Final = "RESTORE"
+REPLACE: Final = "REPLACE"
+OPEN: Final = "OPEN"
 LOADING_TIMEOUT_SECONDS: Final = 60.0
 """How long nodes that have just started may take to get the users from the sentinels."""
 
 
-async def apply_declaration(pool: NodePool, display: Display) -> None:
+async def apply_declaration(pool: NodePool, display: Display, option: str = "") -> None:
     """Apply the nodes' declaration if it has changed, and print what is not applied.
+
+    ``option`` is REPLACE or OPEN of CLUSTER DECLARE-USERS, or "".
 
     Every deployment calls this once its servers have started. It does nothing in a plain cluster.
     Raises Declined, Failed, Refused, Unreachable.
     """
     reports = await _await_reports(pool)
-    if is_pending(reports):
-        await _declare(pool, reports, False, display)
+    if is_pending(reports) or (reports and option == OPEN):
+        await _declare(pool, reports, option, display)
         reports = await fetch_user_reports(pool, reports)
     _report(reports, display)
     for report in list(reports.values())[:1]:
@@ -58,7 +63,7 @@ async def manage_users(
         raise Refused("No node answers CLUSTER USERS. Log in with the cluster secret.")
     changed = []
     if applies or restores:
-        changed = await _declare(pool, reports, restores, display)
+        changed = await _declare(pool, reports, RESTORE * restores, display)
         reports = await fetch_user_reports(pool, reports)
     findings = _report(reports, display)
     if not findings:
@@ -91,17 +96,17 @@ async def _await_reports(pool: NodePool) -> UserReports:
 
 
 async def _declare(
-    pool: NodePool, reports: UserReports, restores: bool, display: Display
+    pool: NodePool, reports: UserReports, option: str, display: Display
 ) -> list[str]:
     """Return the names of the changed users. Raises Declined, Failed, Refused, Unreachable."""
     node, report = next(iter(reports.items()))
-    if restores and report.withheld:
+    if option == RESTORE and report.withheld:
         display.say(f"These users will be restored as configured: {', '.join(report.withheld)}")
     if display.dry_run:
         return []
     display.confirm("Apply the nodes' configured users and password?")
     try:
-        names = await pool.call(node, "CLUSTER", "DECLARE-USERS", *["RESTORE"] * restores)
+        names = await pool.call(node, "CLUSTER", "DECLARE-USERS", *option.split())
     except ErrorReply as error:
         kind = Refused if error.code == "REFUSED" else Failed
         raise kind(f"The configured users were not applied: {error.text}") from None

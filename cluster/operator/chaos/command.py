@@ -17,6 +17,7 @@ from sentrio.cluster.operator.chaos.schedule import KINDS, Fault, generate_sched
 from sentrio.cluster.operator.cli.options import (
     DEFAULT_FOLDER,
     auth_options,
+    take_credentials,
     take_network,
     tls_options,
 )
@@ -253,7 +254,6 @@ def chaos(
     )
     from sentrio.cluster.operator.cli.entry import adopt_url
     from sentrio.cluster.operator.model.local import certificates, control
-    from sentrio.node.client.login import Credentials
 
     if length[0] > length[1]:
         raise click.UsageError("--length: MIN must not be greater than MAX.")
@@ -276,7 +276,7 @@ def chaos(
     if entries:
         adopt_url(entries[0], access)
     given = take_network(dict(access))
-    credentials = Credentials(access["user"], access["password"])
+    credentials = take_credentials(dict(access))
 
     def log(text: str) -> None:
         echo(text, err=is_json)
@@ -322,7 +322,7 @@ def chaos(
             router = target.router
         else:
             router, plan = await target.find_router(), await control.fetch_plan(folder)
-            login = credentials if any(credentials) else plan.credentials
+            login = plan.credentials if credentials.is_anonymous else credentials
             if plan.tls and not access["tls"]:
                 network = certificates.open_local_network(folder, True)
         router = routers[0] if routers else router

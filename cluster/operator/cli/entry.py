@@ -82,7 +82,8 @@ def adopt_url(url: Address, options: dict[str, Any]) -> None:
     """
     if not isinstance(url, ServerUrl):
         return
-    user, password = url.credentials
+    user, password = url.credentials.user, url.credentials.password
+    options["has_url_password"] = bool(password)
     options["user"] = user or options["user"]
     options["password"] = password or options["password"]
     if url.is_secure:
@@ -128,7 +129,6 @@ def _adopt_login_if_local(entry: Address, folder: Path, options: dict[str, Any])
 
 
 def _adopt_login(plan: ClusterPlan, folder: Path, options: dict[str, Any]) -> None:
-    if not options["user"]:
-        options["user"], options["password"] = plan.credentials
+    options["local_login"] = plan.credentials
     if plan.tls:
         options |= {"tls": True, **list_client_files(folder)}

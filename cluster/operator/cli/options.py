@@ -6,6 +6,7 @@ Shell completion imports this module, so the network modules are imported only o
 from __future__ import annotations
 
 import copy
+import os
 import re
 import shlex
 from collections.abc import Callable, Sequence
@@ -13,14 +14,17 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
+from click.core import ParameterSource
 
 from sentrio.help import CliCommand
 
 if TYPE_CHECKING:
     from sentrio.node.client.address import Address
+    from sentrio.node.client.login import Credentials
     from sentrio.node.system.network import Connector
 
 F = TypeVar("F", bound=Callable[..., Any])
+SECRET_VARIABLE: Final = "SENTRIO_SECRET"
 
 
 class ParsedType(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.5
@@ -126,10 +130,33 @@ def auth_options(function: F) -> F:
             "--pass",
             default="",
             envvar=["SENTRIO_AUTH", "REDISCLI_AUTH"],
-            help="The nodes' password. It is safer to set SENTRIO_AUTH or REDISCLI_AUTH.",
+            help="The nodes' password. It is safer to set SENTRIO_AUTH or REDISCLI_AUTH, or "
+            f"{SECRET_VARIABLE} for the cluster secret.",
         ),
     ]
     return add_options(function, options)
+
+
+def take_credentials(options: dict[str, Any]) -> Credentials:
+    """Remove the user and its password from ``options``, and return the login. Raises UsageError.
+
+    A password from the command line or a URL comes first. Next is the cluster secret, from the
+    folder of `sentrio up` or from SECRET_VARIABLE, and last a password from the environment.
+    """
+    from sentrio.node.client.login import Credentials
+
+    user, password = options.pop("user"), options.pop("password")
+    local: Credentials | None = options.pop("local_login", None)
+    source = click.get_current_context().get_parameter_source("password")
+    is_explicit = options.pop("has_url_password", False) or source is ParameterSource.COMMANDLINE
+    if user and not password and not options.get("askpass"):
+        raise click.UsageError("--user needs a password: -a, --askpass or SENTRIO_AUTH.")
+    if local is not None and not user:
+        return local
+    secret = os.environ.get(SECRET_VARIABLE, "")
+    if secret and not user and not is_explicit:
+        return Credentials(secret=secret)
+    return (local or Credentials()).as_user(user, password)
 
 
 def common_options(function: F) -> F:

@@ -12,7 +12,7 @@ import trio
 
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.cli.entry import choose_entries
-from sentrio.cluster.operator.cli.options import describe_folder, take_network
+from sentrio.cluster.operator.cli.options import describe_folder, take_credentials, take_network
 from sentrio.cluster.operator.model.errors import (
     EXIT_DONE,
     EXIT_INTERRUPTED,
@@ -51,10 +51,8 @@ class CommandRunner:
         self._processes = SupervisedProcesses(options["up_folder"], self.display.folder_option)
         self.entries = choose_entries(entry, options, fallback)
         self.network = take_network(options)
+        credentials = take_credentials(options)
         self._askpass = options.pop("askpass")
-        credentials = Credentials(options.pop("user"), options.pop("password"))
-        if credentials.user and not credentials.password and not self._askpass:
-            raise click.UsageError("--user needs a password: -a, --askpass or SENTRIO_AUTH.")
         self.pool = NodePool(self.network, self.entries[0], credentials, options.pop("timeout"))
         self.pool.on_progress.append(self.display.say)
 

@@ -24,10 +24,10 @@ from sentrio.cluster.operator.console.reports import Reports
 from sentrio.cluster.operator.console.settings import ConsoleSettings
 from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.renewal import RenewingConnection
 from sentrio.cluster.operator.observer.observer import DeploymentObserver
 from sentrio.node.client.address import Address
 from sentrio.node.client.codec import Reply, Request, Word
-from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.login import Credentials
 
@@ -103,7 +103,9 @@ class Account:
         Raises Failed if the node cannot tell, unless the action ``is_harmless`` and the last
         answer allowed the command. A user who has killed the last node can thus start it again.
         """
-        if self.credentials == self._settings.credentials:
+        own, password = self._settings.credentials, self.credentials.password
+        is_secret = self.name == "default" and bool(password) and password == own.secret
+        if self.credentials == own or is_secret:
             return
         try:
             await self._check_right(words, master)
@@ -173,7 +175,7 @@ class Accounts:
         self._create = partial(Account, settings, observer, nursery, on_change)
         # Visitors never act with the console's own login, which may be the cluster secret.
         self._anonymous = self._create(Credentials())
-        self._is_open = not settings.credentials.password
+        self._is_open = settings.credentials.is_anonymous
         self._has_answer = False  # whether a node has ever told
         # Each session's account and the time of its last request, by token. The least recently used
         # session comes first.
@@ -184,7 +186,7 @@ class Accounts:
         """Return whether visitors need no login. If no node tells, the last answer holds."""
         settings, now = self._settings, trio.current_time()
         is_due = now - self._anonymous.verified_at > VERIFY_INTERVAL_SECONDS
-        if is_due and settings.credentials.password and not settings.needs_login:
+        if is_due and not settings.credentials.is_anonymous and not settings.needs_login:
             limit = VERIFY_TIMEOUT_SECONDS if self._is_open else math.inf
             with trio.move_on_after(limit), suppress(Failed, Unreachable):
                 await self._observer.has_surveyed.wait()
@@ -231,7 +233,8 @@ class Accounts:
 
     async def log_in(self, user: str, password: str) -> str:
         """Return the token of a new session. Raises Failed, Refused, Unreachable."""
-        credentials = Credentials("" if user == "default" else user, password)
+        name = "" if user == "default" else user
+        credentials = self._settings.credentials.as_user(name, password)
         async with self._login_lock:
             try:
                 await self._verify(credentials)
@@ -297,6 +300,8 @@ async def _try_password(
     requests: Sequence[Request] = (),
 ) -> list[Reply]:
     """Return a node's replies to AUTH and to further requests. Raises Unreachable."""
-    connection = AsyncConnection(settings.network, node, Credentials(), PAGE_REPLY_TIMEOUT_SECONDS)
+    # The node proves the cluster secret first, if the console has it. RESET gives up its rights.
+    login = settings.credentials._replace(user="", password="")
+    connection = RenewingConnection(settings.network, node, login, PAGE_REPLY_TIMEOUT_SECONDS)
     with closing(connection):
-        return await connection.pipeline([("AUTH", name, password), *requests])
+        return (await connection.pipeline([("RESET",), ("AUTH", name, password), *requests]))[1:]

@@ -104,8 +104,8 @@ def _format_admin(folder: Path, plan: DeploymentPlan) -> str:
     urls = [format_url(folder, plan, node) for node in plan.nodes if node.port == FIRST_NODE_PORT]
     return (
         "# Source this file, and `sentrio status`, `top` and `cluster` need no address.\n"
-        f"export SENTRIO_AUTH={plan.cluster_secret}\n"
-        "export REDISCLI_AUTH=$SENTRIO_AUTH\n"
+        f"export SENTRIO_SECRET={plan.cluster_secret}\n"
+        "export REDISCLI_AUTH=$SENTRIO_SECRET\n"
         f"export SENTRIO_APP_PASSWORD={plan.password}\n"
         f"export SENTRIO_URL={shlex.quote(' '.join(urls))}\n"
     )

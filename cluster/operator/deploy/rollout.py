@@ -369,7 +369,7 @@ class Rollout:
         plan = self._plan
         authority = str(self._folder / AUTHORITY_NAMES[0])
         network = open_network(cacert=authority) if plan.tls else SystemNetwork()
-        credentials = Credentials(password=plan.cluster_secret)
+        credentials = Credentials(secret=plan.cluster_secret)
         pool = NodePool(network, plan.nodes[0], credentials, REPLY_TIMEOUT_SECONDS)
         pool.on_progress.append(self._display.say)
         return pool

@@ -210,7 +210,7 @@ def format_archiver_environment(plan: DeploymentPlan, variables: Mapping[str, st
     """Return the text of ARCHIVER_ENVIRONMENT, with the ARCHIVE_VARIABLES from ``variables``."""
     return _join(
         [
-            f"SENTRIO_AUTH={plan.cluster_secret}",
+            f"SENTRIO_SECRET={plan.cluster_secret}",
             FOLLOW_LINE,
             f"SENTRIO_URL={' '.join(map(str, plan.nodes))}",
             f"TMPDIR={DATA_FOLDER}/archiver",
@@ -223,7 +223,7 @@ def format_form_environment(plan: DeploymentPlan) -> str:
     """Return the text of FORM_ENVIRONMENT. That file keeps the password off the command line."""
     return _join(
         [
-            f"SENTRIO_AUTH={plan.cluster_secret}",
+            f"SENTRIO_SECRET={plan.cluster_secret}",
             FOLLOW_LINE,
             f"XDG_STATE_HOME={DATA_FOLDER}/form",
         ]

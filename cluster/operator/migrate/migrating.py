@@ -85,7 +85,9 @@ async def migrate(
     try:
         servers = await Servers.connect(pool)
     except WrongPassword as refusal:
-        raise Unreachable(f"{refusal} Set SENTRIO_AUTH to the target's password.") from None
+        raise Unreachable(
+            f"{refusal} Set SENTRIO_SECRET to the target's secret, or SENTRIO_AUTH to its password."
+        ) from None
     folder = request.journal / f"migrate-{hashlib.sha256(request.name.encode()).hexdigest()[:16]}"
     if (folder / CUTOVER_MARKER).exists():
         raise Refused(

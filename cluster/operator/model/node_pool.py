@@ -18,7 +18,7 @@ from sentrio.cluster.operator.model.renewal import RenewingConnection, renew_cre
 from sentrio.cluster.operator.model.retries import TRANSIENT, classify
 from sentrio.cluster.operator.model.slot_jobs import DIALECTS, REDIS, Dialect, SlotJob
 from sentrio.cluster.operator.model.topology import Member, Topology
-from sentrio.node.client.address import Address, NodeAddress, get_node_id
+from sentrio.node.client.address import Address, BoundAddress, NodeAddress, get_server_name
 from sentrio.node.client.codec import Reply, Request, Word, finish_call
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import Disconnected, ErrorReply, StillLoading, Unreachable
@@ -109,7 +109,7 @@ class NodePool:
         self, address: Address, database: int = 0
     ) -> AsyncIterator[AsyncConnection]:
         """Borrow a connection to a node's database, for the caller's exclusive use."""
-        idle = self._idle.setdefault((address, get_node_id(address), database), [])
+        idle = self._idle.setdefault((address, get_server_name(address), database), [])
         connection = idle.pop() if idle else self.open(address, self.timeout, database)
         connection.close_if_stale()
         try:
@@ -151,7 +151,7 @@ class NodePool:
         only when it is used, and the sentinels of a master outside a cluster close its connections
         at any moment.
         """
-        key = (address, get_node_id(address), database)
+        key = (address, get_server_name(address), database)
         deadline = trio.current_time() + self.timeout
         for _ in range(MAX_DISCONNECTIONS):
             try:
@@ -317,7 +317,8 @@ class NodePool:
                 if not line.is_usable:
                     raise Unreachable("its address is unknown")
                 member = await self.inspect(
-                    line.address, FAILED_NODE_TIMEOUT_SECONDS if line.is_failing else None
+                    BoundAddress(*line.address, line.id),
+                    FAILED_NODE_TIMEOUT_SECONDS if line.is_failing else None,
                 )
                 if member.id != line.id:
                     raise Unreachable(f"another node answers at {line.address}")

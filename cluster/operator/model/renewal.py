@@ -35,8 +35,9 @@ def renew_secret(value: str) -> str:
 def renew_credentials(credentials: Credentials) -> Credentials:
     """Return the credentials with the current cluster secret in place of a former one.
 
-    The credentials of a user other than the default one are returned unchanged.
+    The secret may also be the default user's password, as that of SENTRIO_AUTH.
     """
+    credentials = credentials._replace(secret=renew_secret(credentials.secret))
     if credentials.user not in ("", "default"):
         return credentials
     return credentials._replace(password=renew_secret(credentials.password))

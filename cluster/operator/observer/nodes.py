@@ -116,6 +116,10 @@ class NodeTracker:
                     self._remove(address)
         self.members = [each for each in self.probes if each in reported] or list(self.probes)
         self._internal = dict(self._match_masters())
+        # While no node answers, the list may be outdated: they may all have changed their places.
+        ids = {address: name for name, address in self.names().items()} if self.answering() else {}
+        for address, probe in self.probes.items():
+            probe.expect(ids.get(address, ""))
 
     def _match_masters(self) -> Iterator[tuple[Address, Address]]:
         """Yield each unknown address that a replica follows, and where its master is polled."""

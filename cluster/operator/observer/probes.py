@@ -16,7 +16,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.model.guarantees import UNAVAILABLE_STATES
-from sentrio.node.client.address import Address
+from sentrio.node.client.address import Address, BoundAddress
 from sentrio.node.client.codec import Reply, Request
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -98,6 +98,10 @@ class ServerProbe:
         if self._asked_at is not None and now - self._asked_at >= UNRESPONSIVE_AFTER_SECONDS:
             return now - (since or self._asked_at)
         return None
+
+    def expect(self, server: str) -> None:
+        """Let later logins mean only the server with this ID or of this kind."""
+        self._connection.address = BoundAddress(*self.address, server)
 
     def poll_now(self) -> None:
         """Poll at once, or as soon as the poll in progress has ended."""

@@ -73,7 +73,7 @@ class PromptClient(PromptSession):
             return False
         if name == "auth":
             *user, password = (word.decode(errors="surrogateescape") for word in words[1:])
-            self._log_in(Credentials("".join(user), password))
+            self._log_in(self.pool.credentials.as_user("".join(user), password))
         elif name == "reset":
             self._log_in(Credentials())
             self.connection.database = 0

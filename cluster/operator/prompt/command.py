@@ -12,7 +12,12 @@ import click
 import trio
 
 from sentrio.cluster.operator.cli.entry import choose_entries
-from sentrio.cluster.operator.cli.options import ADDRESS, connection_options, take_network
+from sentrio.cluster.operator.cli.options import (
+    ADDRESS,
+    connection_options,
+    take_credentials,
+    take_network,
+)
 from sentrio.cluster.operator.cli.terminal import is_interactive
 from sentrio.cluster.operator.model.errors import (
     EXIT_DONE,
@@ -30,7 +35,6 @@ from sentrio.help import CliCommand
 from sentrio.node.client.address import LOOPBACK, Address
 from sentrio.node.client.errors import Unreachable, WrongPassword
 from sentrio.node.client.info import parse_info
-from sentrio.node.client.login import Credentials
 from sentrio.node.client.url import ServerUrl
 from sentrio.node.protocol.lines import EncodingError, read_lines
 
@@ -109,11 +113,10 @@ def cli(
         server = Address(host, ROUTER_PORT if server is None else server.port)
     entries = choose_entries(server, options, DEFAULT_SERVER, prefers_router=True)
     network = take_network(options)
+    credentials = take_credentials(options)
     if options["askpass"]:
-        options["password"] = click.prompt("Password", hide_input=True, err=True)
-    credentials = Credentials(options["user"], options["password"])
-    if credentials.user and not credentials.password:
-        raise click.UsageError("--user needs a password: -a, --askpass or SENTRIO_AUTH.")
+        password = click.prompt("Password", hide_input=True, err=True)
+        credentials = credentials.as_user(credentials.user, password)
     if database is None:
         database = entries[0].database if isinstance(entries[0], ServerUrl) else 0
     is_raw = not sys.stdout.isatty() if raw is None else raw

@@ -198,7 +198,7 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     "secret",
     default="",
     envvar=["SENTRIO_AUTH", "REDISCLI_AUTH"],
-    help="The password of the default user and of --user. A changed one is added to the old one. "
+    help="The password of the default user and of --user. A changed one replaces the old one. "
     "It is safer to set SENTRIO_AUTH or REDISCLI_AUTH.",
 )
 @click.option(

@@ -39,6 +39,7 @@ from sentrio.cluster.operator.model.local.plan import (
     ClusterPlan,
 )
 from sentrio.cluster.operator.model.local.saved_options import (
+    PASSWORDS,
     check_protections,
     check_sentinels,
     write_options,
@@ -95,6 +96,7 @@ def launch(
             write_size(folder, plan)
         listener = claims.enter_context(listen(folder))
         plan = add_cluster_secret(plan, folder)
+        plan = replace(plan, drops_password=not (plan.requirepass or PASSWORDS.isdisjoint(unset)))
         if plan.tls:
             certificates.prepare(folder)
         ours, theirs = socket.socketpair()

@@ -19,7 +19,7 @@ from typing import Final
 import trio
 
 from sentrio.cluster.operator.admin.forming import check_memory
-from sentrio.cluster.operator.admin.users import apply_declaration
+from sentrio.cluster.operator.admin.users import OPEN, REPLACE, apply_declaration
 from sentrio.cluster.operator.cli.display import EventDisplay
 from sentrio.cluster.operator.cli.options import describe_folder
 from sentrio.cluster.operator.model.deadline import ProgressDeadline
@@ -404,8 +404,9 @@ class ClusterSupervisor:
         raise Failed("All nodes have exited.")
 
     async def _apply_users(self) -> None:
+        option = OPEN if self.plan.drops_password else REPLACE
         try:
-            await apply_declaration(self.pool, EventDisplay(self.log))
+            await apply_declaration(self.pool, EventDisplay(self.log), option)
         except EXPECTED_ERRORS as error:
             self.log(f"Warning: {error}")
 

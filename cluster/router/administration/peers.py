@@ -32,7 +32,7 @@ from sentrio.cluster.router.workers.siblings import (
 )
 from sentrio.cluster.router.workers.worker import WorkerProcess
 from sentrio.cluster.transactions.protocol.messages import MAX_CLOCK_SKEW_MS
-from sentrio.node.client.address import Address, parse_address
+from sentrio.node.client.address import ROUTER, Address, BoundAddress, parse_address
 from sentrio.node.client.codec import Word, parse_pairs, raise_if_error
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -264,7 +264,7 @@ class Peers:
 
     async def connect_to_node(self, client: Client, node: UpstreamNode) -> AsyncConnection:
         """Return a new connection with a client's rights. Raises Unreachable and ErrorReply."""
-        address = Address(node.host, node.port)
+        address = self._discovery.find_address(node)
         credentials = self._discovery.credentials
         return (await self._log_in_as(client.login, address, credentials, greets=True))[0]
 
@@ -278,7 +278,8 @@ class Peers:
         if has_own_password(self._config) and not find_secret(self._config):
             # `masterauth` is valid only at the nodes, so use the routers' own password.
             credentials = Credentials(credentials.user, self._config.text("requirepass"))
-        connection, client_id = await self._log_in_as(login, address, credentials, greets=False)
+        router = BoundAddress(*address, ROUTER)
+        connection, client_id = await self._log_in_as(login, router, credentials, greets=False)
         is_sibling = self._worker is not None and self._worker.find_owner(client_id)
         if address.host == WORKER_HOST or not (is_sibling or self.is_own(client_id)):
             return connection
@@ -295,15 +296,14 @@ class Peers:
         """
         worker = self._worker if address.host == WORKER_HOST else None
         network = self._network if worker is None else WorkerNetwork(worker.table)
-        connection = AsyncConnection(
-            network, address, Credentials(), REPLY_TIMEOUT_SECONDS, greets=greets
-        )
+        secret = Credentials(secret=credentials.secret)
+        connection = AsyncConnection(network, address, secret, REPLY_TIMEOUT_SECONDS, greets=greets)
         hello: list[Word] = ["HELLO", 2, "SETNAME", ROUTER_NAME, "PROXY"]
         try:
             if credentials.password:
                 await connection.call(*hello, "AUTH", credentials.user, credentials.password)
             else:
-                if self._config.boolean("tls-cluster"):
+                if self._config.boolean("tls-cluster") and not credentials.secret:
                     await connection.call("RESET")  # undoes a login by the router's certificate
                 await connection.call(*hello)  # the client's user need not be allowed PROXY
             auth = [] if login is ROUTER_LOGIN else login.make_auth()

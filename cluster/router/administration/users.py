@@ -23,6 +23,7 @@ from sentrio.node.engine.proxies import is_internal
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
 from sentrio.node.services.access.commands import is_changing_users
+from sentrio.node.services.clients.filters import has_other_password
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -71,6 +72,7 @@ class UserRouting:
         # The latest users that a node has listed: their version, and their identities by name.
         self._version = -1
         self._identities: dict[bytes, int] = {}
+        self._retired_in = b"0"  # the last retirement of passwords whose clients have been closed
         for name in (b"acl|setuser", b"acl|deluser", b"acl|load"):
             handlers[name] = partial(clients.begin, self.change)
         discovery.on_users_version.append(self._note_version)
@@ -148,7 +150,9 @@ class UserRouting:
                 self._identities = {name: int(identity) for name, identity in reply[2]}
                 self._rights.forget_all()
                 self._auth_gate.set_password_required(bool(reply[1]))
-                self._disconnect_deleted()
+                # Other changes of the passwords close no connection, as in Redis.
+                self._disconnect_revoked(set(reply[4]) if reply[3] != self._retired_in else None)
+                self._retired_in = reply[3]
                 self._dispatcher.flush()
 
     def _is_deleted(self, login: Login) -> bool:
@@ -157,10 +161,12 @@ class UserRouting:
         is_missing = self._identities.get(login.user) != identity
         return login.user != DEFAULT and identity <= self._version and is_missing
 
-    def _disconnect_deleted(self) -> None:
+    def _disconnect_revoked(self, passwords: set[bytes] | None) -> None:
+        """Close the clients of deleted users, and the default user's with other password hashes."""
         for session in list(self._dispatcher.engine.sessions.values()):
             client = session.promises
-            if isinstance(client, Client) and self._is_deleted(client.login):
+            is_retired = passwords is not None and has_other_password(passwords, session)
+            if isinstance(client, Client) and (is_retired or self._is_deleted(client.login)):
                 if session.close is not None and not is_changing_users(session):
                     session.close()
 

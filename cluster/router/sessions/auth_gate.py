@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from sentrio.cluster.router.client import Client
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
+from sentrio.node.acl.proofs import split_proof
 from sentrio.node.acl.user import User
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.config.logins import find_secret
@@ -88,10 +89,10 @@ class AuthGate:
         is_open = wire == encode_error(NO_PASSWORD) and self._config.text("requirepass")
         return encode_error(WRONG_PASSWORD) if is_open else wire
 
-    def admit(self, session: Session, name: bytes) -> None:
-        """Mark a client as authenticated after a node has accepted its credentials."""
+    def admit(self, session: Session, name: bytes, proof: bytes, secret: bytes) -> None:
+        """Mark a client as authenticated. ``secret`` is the hash of the secret that it has used."""
         user = self._default
         if name not in (b"", DEFAULT):
             user = User(name)  # for CLIENT LIST and KILL; its rights are checked elsewhere
             user.allow_everything()
-        self._connections.log_in(session, user, b"")
+        self._connections.log_in(session, user, split_proof(proof)[0], secret)

@@ -19,6 +19,7 @@ from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import NO_ACCESS
 from sentrio.cluster.router.upstream.identity import ANONYMOUS, Identity, Login
 from sentrio.node.acl.proofs import OPERATOR, PROOF_PREFIX
+from sentrio.node.acl.user import digest_password
 from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine.command import ADMIN, NO_AUTH, Command
 from sentrio.node.engine.cursor import ArgumentCursor
@@ -29,6 +30,7 @@ from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import NO_REPLY, OK, Encoded, Error, Reply, encode_error
 from sentrio.node.protocol.retries import DENIALS
+from sentrio.node.protocol.scram import is_scram
 
 if TYPE_CHECKING:
     from sentrio.node.engine.blocking import Wait
@@ -116,7 +118,7 @@ class Logins:
             return Error(WRONG_PASSWORD)
         if user in (b"", DEFAULT) and self._auth_gate.is_secret(password):
             # The secret needs no node, so an operator gets in while the nodes are down.
-            self._admit(client, DEFAULT, OPERATOR)
+            self._admit(client, DEFAULT, OPERATOR, digest_password(password))
             return None
         if not password.startswith(PROOF_PREFIX):
             login = self._auth_gate.translate(user, password)
@@ -127,19 +129,29 @@ class Logins:
             return Error(WRONG_PASSWORD)
         user, password = login
         request = [b"AUTH", user, password] if user else [b"AUTH", password]
-        finish = partial(self._finish_login, client, client.block(call), user or DEFAULT)
+        # A login for which the secret vouches must end with that secret.
+        secret = session.info.secret if password.startswith(PROOF_PREFIX) else b""
+        finish = partial(self._finish_login, client, client.block(call), user or DEFAULT, secret)
         dispatcher = self._dispatcher
         dispatcher.ask(dispatcher.control, request, client.home_slot, finish, True, client)
         return NO_REPLY
 
-    def _admit(self, client: Client, user: bytes, proof: bytes) -> None:
+    def admit_operator(self, session: Session) -> None:
+        """Admit a client that has proved the cluster secret to this router."""
+        client = session.promises
+        if isinstance(client, Client):
+            self._admit(client, DEFAULT, OPERATOR, session.info.secret)
+
+    def _admit(self, client: Client, user: bytes, proof: bytes, secret: bytes) -> None:
         client.login = Login(user, proof)
         client.is_new_login = True
         client.has_current_identity = False
-        self._auth_gate.admit(client.session, user)
+        self._auth_gate.admit(client.session, user, proof, secret)
         self._on_login(client)
 
-    def _finish_login(self, client: Client, wait: Wait, user: bytes, wire: bytes) -> None:
+    def _finish_login(
+        self, client: Client, wait: Wait, user: bytes, secret: bytes, wire: bytes
+    ) -> None:
         """Log the client in with the proof that a node has sent, or reply with its error."""
         session = client.session
         wire = self._auth_gate.adapt_error(wire)
@@ -147,7 +159,7 @@ class Logins:
         if wire.startswith((b"-WRONGPASS", NO_ACCESS)):
             self._dispatcher.slots.refresh_soon()  # the nodes may have a new password
         if wire[0] != ERROR:
-            self._admit(client, user, read_text(wire))
+            self._admit(client, user, read_text(wire), secret)
             wire = OK.wire
         if session.blocked is not wait:
             return
@@ -227,7 +239,7 @@ def claims_to_be_proxy(session: Session, argv: list[bytes]) -> bool:
 
     A HELLO with credentials is routed again after the login, and only then has an effect.
     """
-    if session.is_proxy or find_credentials(argv):
+    if session.is_proxy or find_credentials(argv) or is_scram(argv):
         return False
     args = ArgumentCursor(argv, 2)
     while args.remaining() > 0:

@@ -16,7 +16,9 @@ from sentrio.cluster.router.upstream.node import UNKNOWN
 from sentrio.cluster.router.upstream.pool import Upstream
 from sentrio.cluster.router.upstream.probe import LoginDenied
 from sentrio.cluster.router.upstream.request import Request
-from sentrio.node.client.errors import Unreachable
+from sentrio.node.client.connection import log_in
+from sentrio.node.client.errors import WrongPassword
+from sentrio.node.client.login import Credentials, plan_login
 from sentrio.node.config.syntax import encode
 from sentrio.node.engine.suspension import BUSY
 from sentrio.node.protocol import refusals, traits
@@ -62,7 +64,7 @@ class PoolConnector:
         close = partial(_close, stream)
         try:
             refusal = await self._set_up(stream, upstream)
-        except (Unreachable, OSError, MalformedReply, trio.BrokenResourceError, trio.TooSlowError):
+        except (OSError, MalformedReply, trio.BrokenResourceError, trio.TooSlowError):
             close()
             upstream.fail()
             return
@@ -106,14 +108,23 @@ class PoolConnector:
         except LoginDenied:
             return NO_ACCESS
         with trio.fail_after(self._find_timeout(upstream)):
-            refusal = await _handshake(self._make_login(), stream, upstream)
+            credentials = self._discovery.credentials
+            if credentials.secret:
+                address = self._discovery.find_address(upstream.target)
+                try:
+                    await log_in(stream, plan_login(address, credentials))
+                except WrongPassword:
+                    return NO_ACCESS
+            refusal = await _handshake(self._make_login(credentials), stream, upstream)
             if not refusal and upstream.process is UNKNOWN:
                 await _serve_urgent(stream, upstream)
                 return encode_error(BUSY.text)
         return refusal
 
-    def _make_login(self) -> list[list[bytes]]:
-        credentials = self._discovery.credentials
+    def _make_login(self, credentials: Credentials) -> list[list[bytes]]:
+        """Return the requests that log in without the cluster secret."""
+        if credentials.secret:
+            return []
         if credentials.password:
             return [[b"AUTH", encode(credentials.user), encode(credentials.password)]]
         # RESET undoes an automatic login by the router's certificate.

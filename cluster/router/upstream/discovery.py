@@ -24,7 +24,7 @@ from sentrio.cluster.router.upstream.probe import (
     UpstreamProbe,
 )
 from sentrio.cluster.router.upstream.successors import Successors
-from sentrio.node.client.address import Address
+from sentrio.node.client.address import NODE, Address, BoundAddress
 from sentrio.node.client.codec import Reply
 from sentrio.node.client.errors import OtherVersion, Unreachable
 from sentrio.node.client.login import Credentials
@@ -83,6 +83,8 @@ class Discovery:
         self._lines: list[NodeLine] = []  # the CLUSTER NODES lines that came with the slot map
         # The masters with slots and their replicas, without those that are flagged FAIL.
         self.live_nodes: list[UpstreamNode] = []
+        # No node has answered the last refresh. They may all have exchanged their addresses.
+        self._is_map_lost = False
         self._refresh_requested = trio.Event()
         self._logged_errors: dict[UpstreamNode, str] = {}  # what was last logged about each node
         self.known = trio.Event()  # set once the cluster has answered
@@ -108,12 +110,19 @@ class Discovery:
             self._forget(target)
         self.refresh_soon()
 
+    def find_address(self, target: UpstreamNode) -> Address:
+        """Return the address at which a login means the node that the slot map has there."""
+        node_id = "" if self._is_map_lost else target.node_id
+        return BoundAddress(target.host, target.port, node_id or NODE)
+
     def find_probe(self, target: UpstreamNode) -> UpstreamProbe:
         """Return the router's own connection to a node."""
         probe = self._probes.get(target)
         if probe is None:
             clock = self._dispatcher.engine.clock
-            probe = UpstreamProbe(target, self._network, self.credentials, clock, self._is_ours)
+            probe = UpstreamProbe(
+                target, self._network, self.credentials, clock, self._is_ours, self.find_address
+            )
             self._probes[target] = probe
         return probe
 
@@ -228,6 +237,7 @@ class Discovery:
                     pinged = self._ping_all(pending)
             else:
                 self._catalog_id = info["cluster_catalog_id"]
+                self._is_map_lost = False
                 await self._check_auth(probe)
                 for listener in () if self.known.is_set() else self.on_first_contact:
                     await listener(target)
@@ -244,6 +254,7 @@ class Discovery:
             answering = {view.own.id for _, view, _ in fallbacks}
             self._apply_view(*max(fallbacks, key=lambda each: _sum_epochs(each[1])), answering)
         else:
+            self._is_map_lost = True
             self._dispatcher.slots.refusal = refusal
             self.refresh_soon()
 

@@ -49,7 +49,8 @@ class PlainNode(Unreachable):
 class UpstreamProbe:
     """Queries one node over the router's own connection, and records its health in ``target``.
 
-    ``is_ours`` returns whether a catalog ID is that of the router's cluster.
+    ``is_ours`` returns whether a catalog ID is that of the router's cluster. ``find_address``
+    returns a node's address, with the ID of the server that is meant there.
     """
 
     def __init__(
@@ -59,6 +60,7 @@ class UpstreamProbe:
         credentials: Credentials,
         clock: Clock,
         is_ours: Callable[[str], bool],
+        find_address: Callable[[UpstreamNode], Address],
     ) -> None:
         self.target = target
         self._address = Address(target.host, target.port)
@@ -68,6 +70,7 @@ class UpstreamProbe:
         )
         self._clock = clock
         self._is_ours = is_ours
+        self._find_address = find_address
         self._lock = trio.Lock()
         self.is_script_busy = False  # the node's last reply was BUSY
         self.is_open = False
@@ -182,6 +185,8 @@ class UpstreamProbe:
             was_open = self.is_open
             began_ns = self._clock.monotonic_ns()
             began = trio.current_time()
+            if not was_open:
+                self._connection.address = self._find_address(self.target)
             try:
                 greeting = [] if was_open else [SET_NAME]
                 replies = await self._connection.pipeline(

@@ -141,8 +141,7 @@ class Workspace:
         self._reply_room = 0  # bytes that the replies of the request may still take
         self._tracking = tracking
         self._modes = b""  # those of the client whose steps run
-        # Steps get an operator's ACL rules, but may not run the commands reserved for operators.
-        self._operator = engine.users.operator.copy()
+        self._operator = engine.users.step_operator
 
     def use_link(self, link: Session | None) -> None:
         """Set the coordinator's connection, if any, on whose behalf the next commands run."""

@@ -12,12 +12,14 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import trio
 
-from sentrio.node.client.address import parse_address
+from sentrio.node.client.address import SENTINEL, BoundAddress, parse_address
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.node.client.errors import ErrorReply, WrongPassword
-from sentrio.node.config.logins import list_sentinel_logins
+from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.login import Credentials
+from sentrio.node.config.logins import find_sentinel_login
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.consensus.corroboration import Response
+from sentrio.node.protocol.scram import EXCEPT
 from sentrio.node.replication.sync.protocol.timing import RESPONSE_TIMEOUT_MS
 from sentrio.node.system.network import MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS
 
@@ -100,17 +102,20 @@ class SentinelConnections(Generic[R]):
 
     async def _serve(self, sentinel: str, mailbox: _Mailbox) -> None:
         config = self._server.config
-        logins = list_sentinel_logins(config)
+        users = self._server.engine.users
         network = self._server.tls.to_masters
         address, source = parse_address(sentinel), config.text("bind-source-addr")
         connection = AsyncConnection(
-            network, address, logins[0], TIMEOUT_SECONDS, source=source, greets=True
+            network, address, Credentials(), TIMEOUT_SECONDS, source=source, greets=True
         )
         slack = 0.0
         with mailbox.scope, closing(connection):
             while True:
                 await mailbox.is_filled.wait()
                 mailbox.is_filled = trio.Event()
+                if not connection.is_open:
+                    connection.address = BoundAddress(*address, self._name_sentinel(mailbox))
+                    connection.credentials = find_sentinel_login(config, users.is_secret_common)
                 needs_handshake = config.boolean("tls-replication") and not connection.is_open
                 extra = MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS if needs_handshake else 0.0
                 began = trio.current_time()
@@ -125,14 +130,6 @@ class SentinelConnections(Generic[R]):
                         self._response_type, reply if isinstance(reply, bytes | str) else b""
                     )
                 except (ConnectionError, ErrorReply, ValueError) as error:
-                    is_denied = isinstance(error, WrongPassword) or "NOPERM" in str(error)
-                    if is_denied and connection.credentials != logins[-1]:
-                        connection.credentials = logins[-1]
-                        connection.close()
-                        mailbox.is_filled.set()
-                        continue
-                    if not connection.is_open:
-                        connection.credentials = logins[0]
                     self._note_failure(sentinel, mailbox, error)
                 else:
                     if mailbox.error:
@@ -147,6 +144,14 @@ class SentinelConnections(Generic[R]):
                 # Extend the next timeout after a slow answer. A timeout causes a reconnect, which
                 # would add to the load of a sentinel that is merely slow.
                 slack = min(2 * (trio.current_time() - began), MAX_EXTRA_TIMEOUT_SECONDS)
+
+    def _name_sentinel(self, mailbox: _Mailbox) -> str:
+        """Return the name for a login: any sentinel but those that answer at other addresses.
+
+        The last ID at this address would not do, because a sentinel may be replaced.
+        """
+        others = (each.voter for each in self._mailboxes.values() if each is not mailbox)
+        return EXCEPT.decode().join([SENTINEL, *filter(None, others)])
 
     def _note_failure(self, sentinel: str, mailbox: _Mailbox, error: Exception) -> None:
         mailbox.voter = ""

@@ -14,7 +14,7 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Final, Literal
 
-from sentrio.node.client.address import parse_address
+from sentrio.node.client.address import SENTINEL, BoundAddress, parse_address
 from sentrio.node.client.blocking import BlockingConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.login import Credentials
@@ -93,34 +93,28 @@ def _make_tls_context(settings: dict[str, Any]) -> SSLContext:
     )
 
 
-def _forward(requests: SimpleQueue[list[str]], connections: list[BlockingConnection]) -> None:
-    """Forward queued requests to one sentinel forever, skipping all but the newest.
-
-    Each connection has another login. The first one that works is used.
-    """
+def _forward(requests: SimpleQueue[list[str]], connection: BlockingConnection) -> None:
+    """Forward queued requests to one sentinel forever, skipping all but the newest."""
     while True:
         request = requests.get()
-        for connection in connections if requests.empty() else ():
+        if requests.empty():
             with contextlib.suppress(OSError, ErrorReply):
                 connection.call(*request)
-                break
 
 
 def main() -> None:
     """Report the master's stalls to the sentinels until standard input ends."""
     settings = json.loads(sys.stdin.buffer.readline())
-    logins = [Credentials(*login) for login in settings["logins"]]
+    login = Credentials(*settings["login"])
     context = _make_tls_context(settings["tls"]) if settings["tls"] else None
     queues: list[SimpleQueue[list[str]]] = []
-    for address in map(parse_address, settings["sentinels"]):
+    for host, port in map(parse_address, settings["sentinels"]):
         queues.append(SimpleQueue())
-        connections = [
-            BlockingConnection(
-                address, login, TIMEOUT_SECONDS, tls=context, source=settings["source"], greets=True
-            )
-            for login in logins
-        ]
-        threading.Thread(target=_forward, args=(queues[-1], connections), daemon=True).start()
+        address = BoundAddress(host, port, SENTINEL)
+        connection = BlockingConnection(
+            address, login, TIMEOUT_SECONDS, tls=context, source=settings["source"], greets=True
+        )
+        threading.Thread(target=_forward, args=(queues[-1], connection), daemon=True).start()
     judge = StallJudge(settings["run_id"], settings["limit_ms"])
     for sample in sys.stdin.buffer:
         if request := judge.judge(sample, read_thread_state(Path(settings["thread"]))):

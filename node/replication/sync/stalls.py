@@ -22,7 +22,7 @@ import sys
 import threading
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.config.logins import list_sentinel_logins
+from sentrio.node.config.logins import find_sentinel_login
 from sentrio.node.server.tls import DIRECTIVES as TLS_DIRECTIVES
 from sentrio.node.system.files import explain
 
@@ -61,7 +61,7 @@ class StallReports:
             "limit_ms": limit_ms,
             "thread": f"/proc/{os.getpid()}/task/{threading.get_native_id()}",
             "sentinels": config.values("sync-sentinels"),
-            "logins": list_sentinel_logins(config),
+            "login": find_sentinel_login(config, server.engine.users.is_secret_common),
             "source": config.text("bind-source-addr"),
             "tls": server.tls.describe_client() if config.boolean("tls-replication") else None,
         }

@@ -42,6 +42,7 @@ from sentrio.node.protocol.words import quote_if_needed
 from sentrio.node.server.process import CannotStart
 from sentrio.node.services.access.log import AclLog
 from sentrio.node.services.clients.connection import Connections
+from sentrio.node.services.clients.filters import has_other_password
 from sentrio.node.system.replacement import read_file, replace_file
 
 if TYPE_CHECKING:
@@ -264,6 +265,16 @@ class AccessControl(Component):
         self.connections.update_all_gates()
         for notify in self.on_change:
             notify()
+
+    def end_retired_logins(self, user: User) -> None:
+        """Disconnect the default user's clients whose password ``user`` no longer has."""
+        for session in list(self.engine.sessions.values()):
+            if session.principal is user and has_other_password(user.passwords, session):
+                session.authenticated = (
+                    False  # for one that still waits for the reply to this change
+                )
+                self._disconnect(session)
+        self.connections.update_all_gates()
 
     def check_logins(self) -> None:
         """Disconnect the clients whose logins the current users would refuse."""

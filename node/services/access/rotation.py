@@ -230,7 +230,8 @@ class SecretRotation(Component):
         """Advance a change of the secret to the given stage, or report the last change.
 
         In stage ADD the server accepts both the old and the new secret, in USE it also logs in to
-        others with the new one, and in RETIRE it accepts only the new one.
+        others with the new one, and in RETIRE it accepts only the new one, and disconnects whoever
+        has logged in with another.
 
         The report has the stage, the new value and the hashes of all known values. Sentinels and
         routers report only the stage, since a weak secret can be recovered from its hash. CHECK
@@ -271,6 +272,8 @@ class SecretRotation(Component):
         except OSError as error:
             details = encode(self.path), encode(explain(error))
             raise ReplyError(refusals.CREDENTIALS_NOT_SAVED % details) from None
+        if stage == RETIRE and ctx.info.secret:
+            ctx.info.secret = hash_value(new).encode()  # the caller knows it, and stays connected
         self.adopt(change)
         self.engine.log.notice(f"The change of the secret has reached the stage {change.stage}.")
         return OK

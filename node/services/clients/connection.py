@@ -51,7 +51,9 @@ from sentrio.node.protocol.resp import (
     encode,
     encode_error,
 )
+from sentrio.node.protocol.scram import is_scram
 from sentrio.node.protocol.words import find_byte
+from sentrio.node.services.access.challenges import Challenges
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -129,9 +131,10 @@ class Connections(Component):
 
     New clients start as the default user, whose initial password is ``requirepass``. HELLO reports
     ``mode`` and the result of ``get_role`` as the server's mode and role. A sentinel has no role.
+    ``kind`` is NODE, SENTINEL or ROUTER.
     """
 
-    def __init__(self, server: Server, mode: str, get_role: Callable[[], bytes]) -> None:
+    def __init__(self, server: Server, kind: str, mode: str, get_role: Callable[[], bytes]) -> None:
         super().__init__(server.engine)
         self._loop = server.loop
         self._versions = server.versions
@@ -142,6 +145,9 @@ class Connections(Component):
         # Called after a failed login with the session, the user name and the command (AUTH or
         # HELLO).
         self.on_wrong_password: list[Callable[[Session, bytes, bytes], None]] = []
+        self.challenges = Challenges(server.engine, kind)
+        # Called when a client has proved the cluster secret, after it has become an operator.
+        self.on_secret_proved: list[Callable[[Session], None]] = []
         self._protected = True
         self._level = NOTHING_RESERVED  # the argument of `reserve`
         self._ordinary: list[bytes] = []  # the cluster secrets that have been `requirepass`
@@ -164,6 +170,7 @@ class Connections(Component):
 
     def session_closed(self, session: Session) -> None:
         self._versions.forget(session)
+        self.challenges.forget(session)
 
     def _configure(self) -> None:
         self._protected = self.engine.config.boolean("protected-mode")
@@ -192,9 +199,22 @@ class Connections(Component):
         # It stays an ordinary password after `requirepass` has changed, and so is revoked.
         passwords = [] if is_protected else [*self._ordinary, config.raw_bytes("requirepass")]
         self._ordinary = [each for each in secrets if each in passwords]
-        self._users.set_secrets([each for each in secrets if each and each not in self._ordinary])
+        self.challenges.secrets = [each for each in secrets if each and each not in self._ordinary]
+        self._users.set_secrets(self.challenges.secrets)
+        self._end_retired_logins()
         level = self._level if find_secret(config) else NOTHING_RESERVED
         self._users.reserved_from = CONTROL if is_protected else level
+
+    def _end_retired_logins(self) -> None:
+        """Disconnect whoever has logged in with a secret that is no longer valid.
+
+        The client that is making the change knows the new secret, and stays.
+        """
+        valid = self._users.operator.passwords
+        for session in list(self.engine.sessions.values()):
+            is_retired = bool(session.info.secret) and session.info.secret not in valid
+            if is_retired and session.running is None and session.close is not None:
+                session.close()
 
     # Authentication.
 
@@ -260,12 +280,16 @@ class Connections(Component):
     def reset_user(self, session: Session) -> None:
         """Switch the client to the default user, authenticated if no password is required."""
         session.user = self._users.default
-        session.info.proof = b""
+        session.info.proof = session.info.secret = b""
         session.authenticated = self._is_open_to(session)
         self._update(session)
 
-    def log_in(self, session: Session, user: User, proof: bytes) -> None:
-        """Let the client act as this user. The caller has checked its password or certificate."""
+    def log_in(self, session: Session, user: User, proof: bytes, secret: bytes = b"") -> None:
+        """Let the client act as this user. The caller has checked its password or certificate.
+
+        ``secret`` is the hash of the cluster secret, if the login rests on it.
+        """
+        session.info.secret = secret
         session.user = user
         session.info.proof = proof
         session.authenticated = True
@@ -279,12 +303,14 @@ class Connections(Component):
         """
         users = self._users
         is_trusted = session.authenticated and users.may_impersonate(session.user)
+        secret = session.info.secret
         if is_trusted and password.startswith(PROOF_PREFIX):
             proof = password.removeprefix(PROOF_PREFIX)
             user = users.find_proven(session.user, name, proof)
         else:
             proof = b""
             user = users.find_login(name, password)
+            secret = digest_password(password) if user is users.operator else b""
         if user is not users.operator and users.is_loading:
             raise ReplyError(USERS_LOADING)
         if user is not users.operator and self._needs_secret(session):
@@ -301,8 +327,23 @@ class Connections(Component):
             proof = digest_password(password) if proof in (b"", OPERATOR) else split_proof(proof)[0]
         if session.impersonation is not None:
             return proof + user.identity
-        self.log_in(session, user, proof)
+        self.log_in(session, user, proof, secret)
         return OK
+
+    def _answer_challenge(self, session: Session, argv: list[bytes]) -> Reply:
+        if session.impersonation is not None:
+            raise ReplyError(SYNTAX_ERROR)
+        try:
+            reply, secret = self.challenges.answer(session, argv)
+        except ReplyError as error:
+            for notify in self.on_wrong_password if error.text == WRONG_PASSWORD else ():
+                notify(session, b"default", argv[0])
+            raise
+        if secret:
+            self.log_in(session, self._users.operator, OPERATOR, digest_password(secret))
+            for admit in self.on_secret_proved:
+                admit(session)
+        return reply
 
     # Commands.
 
@@ -356,8 +397,11 @@ class Connections(Component):
         """Apply all of HELLO's options, or none if one is rejected, and describe the server.
 
         Routers send the option PROXY, a Sentrio extension (see `engine/proxies.py`). A server's
-        greeting only exchanges the protocol version (`protocol/peer_version.py`).
+        greeting only exchanges the protocol version (`protocol/peer_version.py`), and
+        a login with the cluster secret only its proofs (`protocol/scram.py`).
         """
+        if is_scram(argv):
+            return self._answer_challenge(ctx, argv)
         if is_greeting(argv):
             return self._versions.answer(ctx, integer(argv[-1]))
         protocol = ctx.protocol

@@ -4,16 +4,22 @@ Redis 8 has a few of these options. Valkey 9 has all, including negated forms su
 client must pass all filters. An option that is repeated replaces the earlier one, but repeated
 lists of IDs are combined. The exception is the ID option of CLIENT KILL, where the last list wins,
 as in Redis.
+
+Sentrio adds OTHER-PASSWORD and OTHER-SECRET, which take a SHA-256. They match the clients that have
+logged in as the default user with another password, or as an operator with another cluster secret.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from functools import partial
 from typing import Final
 
+from sentrio.node.acl.proofs import CERTIFICATE, NOPASS, OPERATOR
+from sentrio.node.acl.users import DEFAULT
 from sentrio.node.engine.arguments import SYNTAX_ERROR, cut_at_nul, integer
 from sentrio.node.engine.cursor import ArgumentCursor
+from sentrio.node.engine.proxies import is_internal_name
 from sentrio.node.engine.session import CLASS_NORMAL, CLASS_PUBSUB, CLASS_REPLICA, Session
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.services.clients.description import client_class_of, describe_flags
@@ -238,6 +244,18 @@ def _has_ip(wanted: bytes, session: Session) -> bool:
     return ip == wanted and not session.socket.is_unix
 
 
+def has_other_password(hashes: Container[bytes], session: Session) -> bool:
+    """Return whether a client has logged in as the default user with a password not among these."""
+    proof = session.info.proof
+    is_password = proof not in (b"", OPERATOR, NOPASS, CERTIFICATE)
+    return is_password and proof not in hashes and session.principal.name == DEFAULT
+
+
+def _has_other_secret(digest: bytes, session: Session) -> bool:
+    is_server = session.info.is_server or is_internal_name(session.info.name)
+    return session.info.secret not in (b"", digest) and not is_server
+
+
 # An empty name means that none is set, so it matches no filter.
 
 
@@ -266,6 +284,8 @@ _TEXT_FILTERS: Final[dict[bytes, Callable[[bytes, Session], bool]]] = {
     b"LIB-NAME": _has_library_name,
     b"LIB-VER": _has_library_version,
     b"IP": _has_ip,
+    b"OTHER-PASSWORD": lambda digest, session: has_other_password((digest,), session),
+    b"OTHER-SECRET": _has_other_secret,
 }
 _NEGATABLE: Final = frozenset((b"TYPE", b"USER", b"DB", b"FLAGS", b"CAPA", *_TEXT_FILTERS))
 _OPTIONS: Final = _NEGATABLE | {b"SKIPME", b"MAXAGE", b"IDLE"}

@@ -20,7 +20,6 @@ def parse(path: Path, content: str) -> tuple[SentinelState, Config]:
     path.write_text(content)
     config = make_config()
     config.adopt("port", 26379)
-    config.adopt("protected-mode", False)
     config.file = str(path)
     config.read_file(str(path))
     state = SentinelState("")

@@ -249,3 +249,20 @@ def test_addresses_for_networks_can_be_changed(desk: Desk) -> None:
     assert desk.client("SENTINEL", "CONFIG", "SET", "announce-for", "") == OK
     assert "announce-for" not in desk.path.read_text()
     desk.close()
+
+
+@pytest.mark.parametrize(
+    ("lines", "is_warned"),
+    [
+        (MASTER, False),
+        ("sentinel monitor shop 10.0.0.1 7000 2\n", True),
+        (f"{MASTER}sentinel known-sentinel shop 10.0.0.1 26379 {RIVAL}\n", True),
+        ("sentinel monitor shop 10.0.0.1 7000 2\nrequirepass sesame\n", False),
+        ("sentinel monitor shop 10.0.0.1 7000 2\nprotected-mode no\n", False),
+    ],
+)
+def test_protected_mode_is_on_and_says_if_it_locks_out_peers(tmp_path, lines, is_warned):
+    desk = Desk(tmp_path / "sentinel.conf", lines)
+    assert desk.server.config.boolean("protected-mode") == ("protected-mode" not in lines)
+    assert ("although it works with 10.0.0.1" in desk.log) == is_warned
+    desk.close()

@@ -75,6 +75,7 @@ class ClusterPlan:
       files. It has the form of ``directives``, but stays off the command lines.
     - ``secret`` is the value of --password.
     - ``cluster_secret`` is generated when a cluster first starts.
+    - ``drops_password`` says that this start opens the cluster, for `--unset password`.
     - ``default_flags`` are the default user's flags in ACL GETUSER, once the cluster runs.
     - ``port_conflicts`` has a warning for each default port that was in use at the start.
     """
@@ -93,6 +94,7 @@ class ClusterPlan:
     secret: str = ""
     directives: tuple[str, ...] = ()
     cluster_secret: str = ""
+    drops_password: bool = False
     archive: str = ""
     port_conflicts: tuple[str, ...] = ()
     resolved: tuple[str, ...] = ()
@@ -155,7 +157,7 @@ class ClusterPlan:
     @property
     def credentials(self) -> Credentials:
         """The login of this program and the other tools, which no change of users affects."""
-        return Credentials("", self.cluster_secret)
+        return Credentials(secret=self.cluster_secret, is_direct=True)
 
     @property
     def is_closed(self) -> bool:

@@ -20,12 +20,14 @@ from sentrio.cluster.operator.model.local.folder import (
     SENTINEL_PREFIX,
     list_sentinel_ports,
 )
-from sentrio.cluster.operator.model.local.plan import SENTINELS, ClusterPlan
+from sentrio.cluster.operator.model.local.plan import SENTINELS, ClusterPlan, find_directive
 from sentrio.node.config.settings import STATEMENTS
 from sentrio.node.system.replacement import read_file, replace_file
 
 PROTECTIONS: Final = ("password", "tls", "archive")
 """The options that protect the data."""
+PASSWORDS: Final = frozenset(("password", "requirepass"))
+"""Without --user, these options are two names for one password."""
 
 
 def read_options(folder: Path) -> dict[str, Any]:
@@ -67,21 +69,25 @@ def merge_options(
         known = ", ".join(index_options(saved)) or "none"
         raise click.UsageError(f"--unset: {min(unknown)} is not among the saved options: {known}.")
     dropped = set(unset)
-    # Without --user, the two are names for one password.
-    passwords = {"password", "requirepass"}
-    if not {**saved, **explicit}.get("user") and passwords & {*unset, *index_options(explicit)}:
-        dropped |= passwords
+    if not {**saved, **explicit}.get("user") and PASSWORDS & {*unset, *index_options(explicit)}:
+        dropped |= PASSWORDS
     kept = {field: value for field, value in saved.items() if name_option(field) not in dropped}
     old, new = (group_directives(each.get("directives", ())) for each in (saved, explicit))
     groups = [words for key, words in old.items() if key[0] not in dropped and key not in new]
     directives = (*(word for words in groups for word in words), *explicit.get("directives", ()))
     merged = {**kept, **explicit, "directives": directives}
-    before, after = index_options(saved), index_options(merged)
-    loses_password = any(map(before.get, passwords)) and not any(map(after.get, passwords))
-    if loses_password and not {"user", "protected-control"} & {*before, *after, *unset}:
+    names = {*index_options(saved), *index_options(merged), *unset}
+    is_emptied = _has_password(saved) and not _has_password(merged) and PASSWORDS.isdisjoint(unset)
+    if is_emptied and not {"user", "protected-control"} & names:
         # The cluster still has the password, which must not become an operator's.
         merged["directives"] += ("--protected-control", "yes")
     return merged
+
+
+def _has_password(options: Mapping[str, Any]) -> bool:
+    return bool(
+        options.get("secret") or find_directive(options.get("directives", ()), "requirepass")
+    )
 
 
 def group_directives(words: Sequence[str]) -> dict[tuple[str, str], list[str]]:

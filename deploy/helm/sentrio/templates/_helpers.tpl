@@ -195,14 +195,14 @@ volumeMounts:
 env:
   - name: POD_NAME
     valueFrom: {fieldRef: {fieldPath: metadata.name}}
-  {{- /* The variables ending in _AUTH are for `kubectl exec ... sentrio cluster`, which prefers SENTRIO_AUTH. */}}
+  {{- /* REDISCLI_AUTH and SENTRIO_SECRET are for `kubectl exec`. `sentrio cluster` prefers the latter. */}}
   {{- $isOptional := include "sentrio.runsFirst" (index . 1) | empty | not }}
   {{- range list "PASSWORD" "REDISCLI_AUTH" }}
   - name: {{ . }}
     valueFrom:
       secretKeyRef: {name: {{ include "sentrio.secretName" $root | quote }}, key: password, optional: {{ $isOptional }}}
   {{- end }}
-  {{- range $variable, $key := dict "CLUSTER_SECRET" "cluster-secret" "SENTRIO_AUTH" "cluster-secret" "PREVIOUS_CLUSTER_SECRET" "previous-cluster-secret" }}
+  {{- range $variable, $key := dict "CLUSTER_SECRET" "cluster-secret" "SENTRIO_SECRET" "cluster-secret" "PREVIOUS_CLUSTER_SECRET" "previous-cluster-secret" }}
   - name: {{ $variable }}
     valueFrom:
       secretKeyRef: {name: {{ include "sentrio.secretName" $root | quote }}, key: {{ $key }}, optional: true}

@@ -32,6 +32,7 @@ spec:
             # Known by its name, a sentinel that has lost its volume replaces its former self.
             - name: SENTINEL
               value: |
+                protected-mode no
                 sentinel resolve-hostnames yes
                 sentinel announce-hostnames yes
                 sentinel announce-ip $(POD_NAME).{{ include "sentrio.sentinelDomain" . }}

@@ -21,7 +21,7 @@ from sentrio.node.client.url import ServerUrl, parse_address_or_url
 def test_urls(text: str, address: str, credentials: tuple[str, str], is_secure: bool) -> None:
     url = parse_address_or_url(text)
     assert isinstance(url, ServerUrl)
-    assert (str(url), url.credentials, url.is_secure) == (address, credentials, is_secure)
+    assert (str(url), url.credentials[:2], url.is_secure) == (address, credentials, is_secure)
 
 
 @pytest.mark.parametrize(

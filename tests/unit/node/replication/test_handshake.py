@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.peer_version import GREETING, PROTOCOL_VERSION, UPGRADE_STEP
 from sentrio.node.protocol.resp import RequestParser
 from sentrio.node.replication.handshake import (
@@ -35,18 +36,18 @@ def introduce(handshake: ReplicaHandshake) -> bytes:
 
 def test_replica_sends_auth_and_all_replconf_options() -> None:
     handshake = ReplicaHandshake(
-        ReplicaInfo(7001, b"7.2.4", address=b"10.0.0.1", user=b"replica", password=b"secret")
+        ReplicaInfo(7001, b"7.2.4", address=b"10.0.0.1", login=Credentials("replica", "secret"))
     )
     handshake.begin()
-    assert requests(handshake.receive(b"+PONG")) == [
-        [b"AUTH", b"replica", b"secret"],
+    assert requests(handshake.receive(b"+PONG")) == [[b"AUTH", b"replica", b"secret"]]
+    assert requests(handshake.receive(b"+OK")) == [
         list(GREETING),
         [b"REPLCONF", b"listening-port", b"7001"],
         [b"REPLCONF", b"ip-address", b"10.0.0.1"],
         [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"],
         [b"REPLCONF", b"version", b"7.2.4"],
     ]
-    for _ in range(5):
+    for _ in range(4):
         assert handshake.receive(b"+OK") == b""
     assert requests(handshake.receive(b"+OK")) == [[b"PSYNC", b"?", b"-1"]]
 
@@ -128,7 +129,7 @@ def test_bad_reply_to_ping_fails_the_handshake(line: bytes, text: str) -> None:
 
 
 def test_a_wrong_password() -> None:
-    handshake = ReplicaHandshake(ReplicaInfo(1, b"7", password=b"wrong"))
+    handshake = ReplicaHandshake(ReplicaInfo(1, b"7", login=Credentials("", "wrong")))
     handshake.begin()
     handshake.receive(b"+PONG")
     handshake.receive(b"-WRONGPASS invalid username-password pair or user is disabled.")

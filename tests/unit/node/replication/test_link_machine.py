@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from sentrio.node.client.address import Address
+from sentrio.node.client.login import Credentials
 from sentrio.node.consensus.codec import encode
 from sentrio.node.protocol.peer_version import PROTOCOL_VERSION
 from sentrio.node.protocol.resp import RequestParser
@@ -100,13 +101,11 @@ class Transcript:
         self.lines.append("disconnect")
 
     def prepare_handshake(self) -> ReplicaHandshake:
-        info = ReplicaInfo(
-            user=b"user", password=b"secret", introduction=self.introduction, log=LOG
-        )
+        info = ReplicaInfo(login=self.get_login(), introduction=self.introduction, log=LOG)
         return ReplicaHandshake(info, OLD.encode(), LOG.offset, self.is_failing_over)
 
-    def get_login(self) -> tuple[bytes, bytes]:
-        return b"user", b"secret"
+    def get_login(self) -> Credentials:
+        return Credentials("user", "secret")
 
     def check_loss(self, handshake: ReplicaHandshake) -> bool:
         return self.is_loss

@@ -148,7 +148,7 @@ def test_the_files_of_a_host(tmp_path: Path) -> None:
     assert secret not in ("", password)
     for name in ("node-7001.conf", "sentinel.conf", "router.conf"):
         assert f"cluster-secret {secret}\nprotected-control yes\n".encode() in files[name]
-    assert f"SENTRIO_AUTH={secret}\n" in (folder / "admin.env").read_text()
+    assert f"SENTRIO_SECRET={secret}\n" in (folder / "admin.env").read_text()
     assert os.access(folder / HOSTS[1] / "install", os.X_OK)
 
 
@@ -286,7 +286,7 @@ def test_no_limit_is_lowered_below_the_present_use(
 
 def test_starting_over_keeps_replicas_zones_and_memory(tmp_path: Path) -> None:
     zoned = [f"{host}=zone-{number}" for number, host in enumerate(HOSTS)]
-    assert run(tmp_path, *zoned, "--replicas", "2", "--memory", "16gb").exit_code == 0
+    assert run(tmp_path, *zoned, "--no-tls", "--replicas", "2", "--memory", "16gb").exit_code == 0
     first = read_all(tmp_path)
     assert run(tmp_path, *HOSTS, "--overwrite").exit_code == 0
     assert read_all(tmp_path) == first
@@ -294,7 +294,8 @@ def test_starting_over_keeps_replicas_zones_and_memory(tmp_path: Path) -> None:
 
 
 def test_starting_over_keeps_shards_and_containers(tmp_path: Path) -> None:
-    assert run(tmp_path, *HOSTS, "--shards", "2", "--compose", "--image", "shop:1").exit_code == 0
+    words = ("--no-tls", "--shards", "2", "--compose", "--image", "shop:1")
+    assert run(tmp_path, *HOSTS, *words).exit_code == 0
     first = read_all(tmp_path)
     assert "Add --compose" in run(tmp_path, *HOSTS, "--overwrite").output
     assert run(tmp_path, *HOSTS, "--overwrite", "--compose").exit_code == 0
@@ -303,11 +304,8 @@ def test_starting_over_keeps_shards_and_containers(tmp_path: Path) -> None:
 
 
 def test_starting_over_keeps_what_clients_depend_on(tmp_path: Path) -> None:
-    assert run(tmp_path, *HOSTS, "--tls", "--tls-name", "db.example.com").exit_code == 0
-    first = read_all(tmp_path)
-    assert "Add --tls" in run(tmp_path, *HOSTS, "--overwrite", "--memory", "8gb").output
-    assert read_all(tmp_path) == first
-    assert run(tmp_path, *HOSTS, "--overwrite", "--tls").exit_code == 0
+    assert run(tmp_path, *HOSTS, "--tls-name", "db.example.com").exit_code == 0
+    assert run(tmp_path, *HOSTS, "--overwrite").exit_code == 0
     certificate = x509.load_pem_x509_certificate(read_all(tmp_path)[f"{HOSTS[0]}/tls/tls.crt"])
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert names.get_values_for_type(x509.DNSName) == ["db.example.com"]
@@ -328,7 +326,7 @@ def test_starting_over_keeps_what_clients_depend_on(tmp_path: Path) -> None:
         ("10.0.0.1 10.0.0.2 10.0.0.3 --replicas 3", 4, "need 4 hosts"),
         ("10.0.0.1 10.0.0.2 10.0.0.3 --memory 1gb", 4, "too little"),
         ("10.0.0.1 10.0.0.2 10.0.0.3 --memory 16", 2, "not a size"),
-        ("10.0.0.1 10.0.0.2 10.0.0.3 --tls-name db", 2, "needs a deployment with --tls"),
+        ("10.0.0.1 10.0.0.2 10.0.0.3 --no-tls --tls-name db", 2, "needs a deployment with TLS"),
         ("--add 10.0.0.4", 4, "has no deployment.json"),
     ],
 )
@@ -397,7 +395,7 @@ def test_an_archiver_is_added_to_the_first_host(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "key")
-    run(tmp_path, *HOSTS)
+    run(tmp_path, *HOSTS, "--no-tls")
     assert not [name for name in read_all(tmp_path) if "archiver" in name]
     assert run(tmp_path, "--overwrite", "--archive", "s3://a b").exit_code == 2
     assert run(tmp_path, "--overwrite", "--archive", "s3://backups/shop").exit_code == 0
@@ -537,13 +535,21 @@ def test_an_archiver_that_moves_keeps_the_keys_of_its_store(
     assert ("\nAWS_ACCESS_KEY_ID=key\n" in variables, HOSTS[0] in variables) == (True, False)
 
 
-@pytest.mark.parametrize("option", ["tls", "compose"])
-def test_a_switch_that_installed_hosts_refuse_can_be_undone(tmp_path: Path, option: str) -> None:
-    run(tmp_path, *HOSTS)
+def test_a_new_plan_has_tls_and_an_existing_one_keeps_its_choice(tmp_path):
+    def has_tls(*words):
+        assert run(tmp_path, *HOSTS, "--overwrite", *words).exit_code == 0
+        return read_plan(tmp_path).tls
+
+    choices = [has_tls(), has_tls(), has_tls("--no-tls"), has_tls(), has_tls("--tls")]
+    assert choices == [True, True, False, False, True]
+
+
+def test_a_switch_that_installed_hosts_refuse_can_be_undone(tmp_path: Path) -> None:
+    run(tmp_path, *HOSTS, "--no-tls")
     before = read_all(tmp_path)
-    assert run(tmp_path, *HOSTS, "--overwrite", f"--{option}").exit_code == 0
-    assert f"--no-{option}" in run(tmp_path, *HOSTS, "--overwrite").output
-    assert run(tmp_path, *HOSTS, "--overwrite", f"--no-{option}").exit_code == 0
+    assert run(tmp_path, *HOSTS, "--overwrite", "--compose").exit_code == 0
+    assert "--no-compose" in run(tmp_path, *HOSTS, "--overwrite").output
+    assert run(tmp_path, *HOSTS, "--overwrite", "--no-compose").exit_code == 0
     assert before.items() <= read_all(tmp_path).items()
 
 

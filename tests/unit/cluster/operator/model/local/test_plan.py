@@ -61,7 +61,7 @@ def test_secrets_in_an_included_file_are_used_and_stay_off_command_lines(tmp_pat
     password, secret = "open sesame", "s" * 32
     text = f"requirepass '{password}'\ncluster-secret {secret}\ndir ./\ndaemonize no\n"
     plan = add_cluster_secret(plan_with_file(tmp_path, text), tmp_path)
-    assert (plan.password, plan.credentials.password) == (password, secret)
+    assert (plan.password, plan.credentials.secret) == (password, secret)
     assert not {password, secret} & {*plan.node_words(plan.addresses[0]), *plan.router_words()}
 
 
@@ -78,7 +78,7 @@ def test_servers_and_tools_always_log_in_with_the_secret(
     plan: ClusterPlan, protection: str, tmp_path: Path
 ) -> None:
     plan = add_cluster_secret(plan, tmp_path)
-    assert plan.credentials == ("", (tmp_path / "secret.conf").read_text().split()[1])
+    assert plan.credentials[:3] == ("", "", (tmp_path / "secret.conf").read_text().split()[1])
     for words in (plan.node_words(plan.addresses[0]), plan.router_words()):
         assert find_directive(words, "include") == "../secret.conf"
         assert find_directive(words, "protected-control") == protection

@@ -25,7 +25,7 @@ from sentrio.cluster.operator.model.local.saved_options import (
         ("--loadmodule /a.py", "--loadmodule /b.py", "", "--loadmodule /a.py --loadmodule /b.py"),
         ("--loadmodule /1/a.py", "--loadmodule /2/a.py", "", "--loadmodule /2/a.py"),
         ("--aclfile /a --hz 5", "", "aclfile", "--hz 5"),
-        ("--requirepass a", "", "password", "--protected-control yes"),
+        ("--requirepass a", "", "password", ""),
     ],
 )
 def test_directives_are_replaced_by_name(saved: str, given: str, unset: str, merged: str) -> None:
@@ -47,7 +47,8 @@ def test_an_empty_value_drops_no_protection(field: str) -> None:
 
 @pytest.mark.parametrize("saved", [{"secret": "a"}, {"directives": ["--requirepass", "a"]}])
 def test_control_stays_protected_without_the_password(saved: dict[str, object]) -> None:
-    merged = merge_options(saved, {}, ["password"])
+    assert merge_options(saved, {}, ["password"]) == {"directives": ()}
+    merged = merge_options(saved, {"directives": ["--requirepass", ""]}, [])
     assert ClusterPlan(1, 0, 7000, **merged).is_control_protected
     merged = merge_options(merged, {}, ["protected-control"])
     assert not ClusterPlan(1, 0, 7000, **merged).is_control_protected
