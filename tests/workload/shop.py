@@ -58,7 +58,7 @@ class Shop:
         self.history: list[Order] = []
         self.deliveries: list[bytes] = []
         self.announced: set[bytes] = set()  # tokens of transfers, from messages and events
-        self.sums: list[tuple[Order, int]] = []  # of all counters, by MGET
+        self.sums: list[tuple[Order, int]] = []  # of all counters or scores, by one read
         self.failures: list[Order] = []  # errors and timeouts that clients of routers have had
 
     def check(self, lists: Mapping[bytes, list[bytes]], counters: Mapping[bytes, int]) -> None:

@@ -211,8 +211,8 @@ class ShopClient(Client):
         keys = [_name_score(account) for account in self._shop.bank]
         order = self._begin_order(link, "ZUNION")
         reply = await self._request(link, tag, order, [("ZUNION", len(keys), *keys, "WITHSCORES")])
-        if reply and reply != [b"score", b"0"]:
-            raise Broken(f"{order} is not of one instant: it is answered with {reply!r}")
+        if reply:
+            self._shop.sums.append((order, int(reply[1])))
 
     async def _reshelve(self, link: Link, tag: bytes) -> None:
         """Move a whole value between shards, which some deployments do in tiny chunks."""
