@@ -387,6 +387,25 @@ def test_the_line_ending_of_a_file_is_no_part_of_its_secret(tmp_path: Path, endi
     assert subprocess.check_output(command, env=variables) == b"sesame\n"
 
 
+@pytest.mark.parametrize("role", ["node", "sentinel", "router"])
+def test_a_config_file_is_private_unless_it_was_given(tmp_path: Path, role: str) -> None:
+    programs = Programs(recorded=True)
+
+    def start(**variables: str) -> Path:
+        variables |= {"NODES": "a:1"} if role == "router" else {}
+        done = programs.run(role, DATA=str(tmp_path), PASSWORD="x", MONITORED="m", **variables)
+        return Path(json.loads(done.stdout)[0][1])
+
+    own = {"SENTINEL": "sentinel monitor m a 1 2"} if role == "sentinel" else {}
+    path = start(**own)
+    assert stat.S_IMODE(path.stat().st_mode) == 0o600
+    path.chmod(0o644)
+    assert stat.S_IMODE(start(**own).stat().st_mode) == 0o600
+    path.write_text("hz 20\n")
+    path.chmod(0o664)
+    assert stat.S_IMODE(start().stat().st_mode) == 0o664
+
+
 def test_a_release_is_published_only_if_all_checks_pass() -> None:
     workflow = yaml.safe_load((ROOT / ".github" / "workflows" / "release.yml").read_text())
     publish = workflow["jobs"].pop("publish")
