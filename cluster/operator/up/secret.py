@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import secrets
 from dataclasses import replace
 from pathlib import Path
@@ -10,8 +11,9 @@ from typing import Final
 from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.operator.model.local.plan import SECRET_NAME, ClusterPlan
 from sentrio.cluster.operator.up.sentinels import read_directive
+from sentrio.node.protocol.lines import SAVE_AS_UTF8
 from sentrio.node.protocol.words import quote_if_needed
-from sentrio.node.system.replacement import replace_file
+from sentrio.node.system.replacement import read_file, replace_file
 
 SECRET_BYTES: Final = 32
 
@@ -22,6 +24,9 @@ def add_cluster_secret(plan: ClusterPlan, folder: Path) -> ClusterPlan:
     Raises Refused.
     """
     path = folder / SECRET_NAME
+    with contextlib.suppress(OSError):
+        if b"\0" in read_file(str(path)):
+            raise Refused(f"{path} has a NUL character, so {SAVE_AS_UTF8}")
     secret = (
         plan.find_value("cluster-secret")
         or read_directive(path, b"cluster-secret")

@@ -14,6 +14,7 @@ from sentrio.cluster.operator.model.local.plan import ClusterPlan, find_directiv
 from sentrio.cluster.operator.up.command import up
 from sentrio.cluster.operator.up.options import check_applicable, find_given, make_plan
 from sentrio.cluster.operator.up.secret import add_cluster_secret
+from tests.support.saved_text import NAMES_ENCODING, Save, each_readable_form, each_utf16_form
 
 DIRECTIVES = ("--router-order", "full", "--save", "60", "5", "--ROUTER-TIMEOUT", "9", "--hz", "20")
 
@@ -83,6 +84,19 @@ def test_servers_and_tools_always_log_in_with_the_secret(
         assert find_directive(words, "include") == "../secret.conf"
         assert find_directive(words, "protected-control") == protection
         assert not {"--masterauth", "--masteruser", "--sync-sentinel-pass"} & set(words)
+
+
+@each_readable_form
+def test_a_saved_secret_is_kept_however_it_is_saved(tmp_path: Path, save: Save) -> None:
+    (tmp_path / "secret.conf").write_bytes(save("cluster-secret sesame\n# Changed in May\n"))
+    assert add_cluster_secret(ClusterPlan(1, 1, 7000), tmp_path).cluster_secret == "sesame"
+
+
+@each_utf16_form
+def test_a_secret_in_utf16_is_not_replaced(tmp_path: Path, save: Save) -> None:
+    (tmp_path / "secret.conf").write_bytes(save("cluster-secret sesame\n"))
+    with pytest.raises(Refused, match=NAMES_ENCODING):
+        add_cluster_secret(ClusterPlan(1, 1, 7000), tmp_path)
 
 
 def test_the_password_cannot_be_the_secret(tmp_path: Path) -> None:
