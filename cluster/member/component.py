@@ -483,7 +483,7 @@ class ClusterMode(Component, ClusterDriver):
         return self.engine.suspension.is_active
 
     def is_ahead_of_master(self) -> bool:
-        return self._replication.link.safeguard.is_refusing
+        return self._replication.link.safeguard.awaits_promotion
 
     def has_diverged(self) -> bool:
         return self._replication.history.failures > 0

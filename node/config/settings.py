@@ -293,6 +293,10 @@ class Config:
         is_volatile = not self.save_points() or self.text("appendfsync") == "no"
         return is_volatile and not self.boolean("appendonly")
 
+    def declares_cache(self) -> bool:
+        """Return whether the operator has explicitly given up durability. Defaults do not count."""
+        return "appendonly" in self.loaded and self.gives_up_durability()
+
     def path(self, name: str) -> str:
         """Return the absolute path of the file that a text directive names, relative to `dir`."""
         return str(Path(self.text("dir"), self.text(name)))

@@ -34,6 +34,10 @@ from sentrio.node.replication.stream import StreamParser
 from sentrio.node.replication.sync.frames import FRAME, SCRUB
 
 MULTI: Final = b"multi"
+# The requests of a stream that change no data, as masters spell them.
+MESSAGES: Final = frozenset(
+    (b"PING", b"ping", b"REPLCONF", b"PUBLISH", b"publish", b"SPUBLISH", b"spublish", b"SELECT")
+)
 # Values of `propagation-error-behavior`. With any other value, the process exits when a command of
 # the master fails.
 IGNORE: Final = "ignore"
@@ -70,6 +74,7 @@ class StreamExecutor:
         "session",
         "halted",
         "frames",
+        "message_bytes",
         "_log_verbatim",
         "_engine",
         "_end",
@@ -99,6 +104,7 @@ class StreamExecutor:
         # The SYNCFRAME requests that have arrived. They are the master's control messages
         # (`sync/frames.py`), and do not count towards the replication offset.
         self.frames: list[list[bytes]] = []
+        self.message_bytes = 0  # how many bytes at the end of the last result changed no data
         self._log_verbatim = log_verbatim
         self._engine = engine
         self._end = end
@@ -274,12 +280,15 @@ class StreamExecutor:
         parser = self._parser
         data = parser.data
         executed = used
+        count = len(requests)
         if self.session.transaction is not None:
             # Leave out the open transaction. Its MULTI is in this chunk, or in an earlier one.
             begun = len(requests) - 1
             while begun >= 0 and (not requests[begun] or requests[begun][0].lower() != MULTI):
                 begun -= 1
             executed = parser.end_of(begun) if begun >= 0 else 0
+            count = max(begun, 0)
+        self.message_bytes = self._measure_messages(requests, count)
         applied = b""
         if executed:
             applied = self._cut_frames(requests, executed) if self.frames else data[:executed]
@@ -291,6 +300,18 @@ class StreamExecutor:
             self._open.append(data[executed:used])
             self._open_size += used - executed
         return applied
+
+    def _measure_messages(self, requests: list[list[bytes]], count: int) -> int:
+        """Return the bytes of the messages with which the first ``count`` requests end."""
+        size = 0
+        while count and requests[count - 1]:
+            name = requests[count - 1][0]
+            if name in MESSAGES:
+                size += self._parser.end_of(count) - self._parser.end_of(count - 1)
+            elif name != FRAME:
+                break
+            count -= 1
+        return size
 
     def _cut_frames(self, requests: list[list[bytes]], end: int) -> bytes:
         """Return the parser's data up to ``end``, without the control messages (SYNCFRAME)."""

@@ -7,7 +7,8 @@ object for all replicas that are ONLINE.
 With ``appendfsync always``, changes leave in the groups in which they are synced. Under synchronous
 replication, a group leaves when its sync begins, so that all members sync it at the same time.
 Otherwise it leaves when that sync has ended. An asynchronous replica is thus not ahead of a master
-that has restarted, which would look like a loss of writes (:mod:`.restart`).
+that has restarted, which would look like a loss of writes (:mod:`.restart`). For the same reason, a
+resync waits for the disk too, and the offset that messages have advanced is synced once a second.
 
 A replica that lags after a resync is sent the backlog in chunks, and gets the next chunk whenever
 its output buffer is empty. So the data that several lagging replicas need are in memory only once.
@@ -70,6 +71,8 @@ class Feed:
         self._pending: list[bytes] = []
         self._pending_start = 0
         self._syncing = 0  # how many items of `_pending` wait for the running sync to end
+        # Callbacks that wait for the disk, each with the value of the log's `durable` that it needs.
+        self._awaiting_disk: list[tuple[int, Callable[[], None]]] = []
         self._trim_threshold = 0  # the length at which the backlog is trimmed next
         # The start and end offsets of the last run of requests that change no data (PING, GETACK).
         # If `_control_end` equals the replication offset, the stream ends with this run.
@@ -143,6 +146,31 @@ class Feed:
         aof = self._aof
         return aof.writer.syncs_each_write and not aof.writer.is_synchronous and aof.is_complete()
 
+    def sync_position(self) -> None:
+        """Have the log sync the current offset, if replicas must not get ahead of the disk."""
+        if self._follows_disk and any(each.is_follower for each in self.replicas.values()):
+            self._aof.writer.annotate()
+            self._aof.writer.request_sync()
+
+    def call_when_synced(self, callback: Callable[[], None]) -> None:
+        """Call back once a replica may have the stream up to the current offset."""
+        self.sync_position()
+        self._awaiting_disk.append((self._aof.writer.logged, callback))
+        self.review_disk()
+
+    def review_disk(self) -> None:
+        """Run the callbacks whose wait has ended. A failed disk must not prevent a copy."""
+        if not self._awaiting_disk:
+            return
+        writer = self._aof.writer
+        is_waiting = self._follows_disk and not writer.error and writer.durable != writer.logged
+        waiting, self._awaiting_disk = self._awaiting_disk, []
+        for logged, callback in waiting:
+            if is_waiting and writer.durable < logged:
+                self._awaiting_disk.append((logged, callback))
+            else:
+                callback()
+
     def _begin_group(self) -> None:
         if self._follows_disk:
             self._syncing = len(self._pending)
@@ -153,6 +181,7 @@ class Feed:
         if self._syncing:
             self._queue(self._syncing)
         self.end_batch()
+        self.review_disk()
 
     def flush(self) -> None:
         """Queue new data for the ONLINE replicas."""
@@ -245,15 +274,30 @@ class Feed:
             return
         if replica.is_archiver and replica.position >= replica.requested:
             return
-        data = backlog.read(replica.position, min(CATCH_UP_BYTES, self.max_lag))
-        if data:
+        size = min(CATCH_UP_BYTES, self.max_lag)
+        end = backlog.end
+        if self._follows_disk and not replica.is_archiver:
+            # What may not be on disk yet must reach this replica as it reaches the online ones.
+            if self._pending:
+                end = max(self._pending_start, replica.position)
+            elif not self.online and end - replica.position <= size:
+                end = replica.position
+        if replica.position < end:
+            data = backlog.read(replica.position, min(size, end - replica.position))
             replica.position += len(data)
             self.send(replica, data)
-        if replica.position < backlog.end or replica.is_archiver:
+        if replica.position < end or replica.is_archiver:
             return
         replica.state = ONLINE
         replica.session.on_drained = None
         self.online.append(replica)
+        if not self._pending and end < backlog.end:
+            self._pending_start = end
+            while end < backlog.end:
+                self._pending.append(backlog.read(end, size))
+                end += len(self._pending[-1])
+            self.sync_position()
+            self.end_batch()
 
     def remove(self, replica: Replica) -> None:
         """Remove a replica that has disconnected."""

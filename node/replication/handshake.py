@@ -9,7 +9,8 @@ Theory of operation:
    asks for the server's node ID, since another node may have the master's address by now.
 3. With synchronous replication, the replica introduces itself (:mod:`.sync.introduction`). If the
    master does not replicate synchronously, the replica may report its position before an automatic
-   resync (:mod:`.claim`), and stops if the reply is BEHIND.
+   resync (:mod:`.claim`), and stops if the master lacks it. If the master does not know that
+   request, the replica may ask for its INFO instead.
 4. A replica with an append-only file asks where its log parts from the master's
    (:mod:`.divergence`), and stops if it has to truncate its log.
 5. The replica sends PSYNC with its replication ID and offset, or ``PSYNC ... FAILOVER`` if the
@@ -41,6 +42,7 @@ from typing import Final
 from sentrio.node.client.address import Address, BoundAddress, get_server_name
 from sentrio.node.client.codec import Reply, encode_requests
 from sentrio.node.client.errors import ErrorReply, OtherServer, OtherVersion, Unreachable
+from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials, advance, plan_login
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.persistence.lineage import Position
@@ -71,6 +73,10 @@ _LOGIN: Final = "AUTH"
 _GREETING: Final = "HELLO"
 _IDENTITY: Final = "CLUSTER MYID"
 _CLAIM: Final = "REPLCONF history"
+_GROUP: Final = "REPLCONF group-id"
+_INFO: Final = "INFO"
+_INFO_END: Final = "PING after INFO"
+_MAX_INFO_LINES: Final = 10_000
 _LINEAGE: Final = "REPLCONF lineage"
 _INTRODUCTION: Final = "REPLCONF in-sync"
 
@@ -101,6 +107,8 @@ class ReplicaInfo:
     introduction: bytes = b""
     compares: bool = False  # whether to request SCRUB frames, which carry checksums of the data
     log: LogSummary | None = None
+    wants_group: bool = False  # whether to ask for the master's group ID
+    wants_info: bool = False  # whether to ask a master that ignores ``claim`` for its INFO
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +145,9 @@ class HandshakeFailure:
 
 @dataclass(frozen=True, slots=True)
 class Behind:
-    """The master has restarted, and lacks data that the replica has reported."""
+    """The master lacks data that the replica has reported, and may have others in their place."""
+
+    has_diverged: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,6 +175,8 @@ class ReplicaHandshake:
         "record",
         "verdict",
         "is_approved",
+        "group",
+        "master_info",
         "is_denied",
         "log_lines",
         "_info",
@@ -174,6 +186,7 @@ class ReplicaHandshake:
         "_failover",
         "_goal",
         "_outstanding",
+        "_info_lines",
     )
 
     def __init__(
@@ -195,6 +208,9 @@ class ReplicaHandshake:
         self.verdict: Verdict | None = None  # only a Sentrio master gives one
         # True if the master has confirmed that it has all of the replica's data.
         self.is_approved = False
+        self.group = ""  # the master's group ID, if it has one
+        self.master_info: dict[str, str] = {}  # the master's INFO, if it was asked and allowed to
+        self._info_lines: list[bytes] = []
         self.is_denied = False  # the password is missing or wrong
         self.log_lines: list[str] = []  # lines for the caller to log and remove
         self._info = info
@@ -226,6 +242,8 @@ class ReplicaHandshake:
             return self._handle_psync_reply(line)
         if request == _LINEAGE:
             return self._handle_verdict(line)
+        if request in (_INFO, _INFO_END):
+            return self._read_info(request, line)
         if request == "PING":
             awaits_claims = self._info.claim is not None and line.startswith(b"-LOADING")
             if not line.startswith((b"+", *_HARMLESS)) and not awaits_claims:
@@ -236,6 +254,8 @@ class ReplicaHandshake:
         if request == _GREETING:
             if is_other_version(version := read_answer(line[1:])):
                 self.outcome = HandshakeFailure(explain_mismatch("The master", version))
+        elif request == _GROUP:
+            self.group = line[1:].decode().lower() if _is_id(line[1:]) else ""
         elif line.startswith(b"-"):
             self._handle_error(request, line)
         elif request == _IDENTITY:
@@ -250,6 +270,10 @@ class ReplicaHandshake:
             self.psync_sent = True
             self._outstanding.append(_INTRODUCTION)
             return encode_request([b"REPLCONF", OPTION, self._info.introduction])
+        if request == _CLAIM and not self.is_approved and self._info.wants_info:
+            # The lines of INFO are not counted, so the reply to PING marks their end.
+            self._outstanding.append(_INFO)
+            return encode_request([b"INFO"]) + encode_request([b"PING"])
         claim = self._info.claim
         if claim is None or self.is_approved or request == _CLAIM:
             return self._send_lineage()
@@ -272,6 +296,15 @@ class ReplicaHandshake:
         self._outstanding.append(_LOGIN)
         return encode_requests([request])
 
+    def _read_info(self, request: str, line: bytes) -> bytes:
+        if request == _INFO_END and line.startswith((b"+", b"-")):
+            self.master_info = parse_info(b"\r\n".join(self._info_lines))
+            return self._send_lineage()
+        if request == _INFO_END and len(self._info_lines) < _MAX_INFO_LINES:
+            self._info_lines.append(line)
+        self._outstanding.append(_INFO_END)
+        return b""
+
     def _read_record(self, text: bytes) -> None:
         try:
             self.record = decode(Record, text)
@@ -282,8 +315,8 @@ class ReplicaHandshake:
             self._failover = False  # the server is the master already, so PSYNC needs no FAILOVER
 
     def _handle_error(self, request: str, line: bytes) -> None:
-        if request == _CLAIM and line.startswith(b"-BEHIND"):
-            self.outcome = Behind()
+        if request == _CLAIM and line.startswith((b"-BEHIND", b"-DIVERGED")):
+            self.outcome = Behind(has_diverged=line.startswith(b"-DIVERGED"))
         elif request in (_IDENTITY, _CLAIM, _INTRODUCTION) and line.startswith(_TRANSIENT):
             self.outcome = _transient_failure(line)
         elif request == _INTRODUCTION and not line.startswith(b"-ERR Unrecognized REPLCONF"):
@@ -320,6 +353,8 @@ class ReplicaHandshake:
             requests["REPLCONF rdb-only"] = [b"1"]
         if info.version:
             requests["REPLCONF version"] = [info.version]
+        if info.wants_group:
+            requests[_GROUP] = [b"?"]
         if info.own_id:
             requests["REPLCONF set-cluster-node-id"] = [info.own_id]
         if info.node_id:

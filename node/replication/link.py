@@ -242,6 +242,7 @@ class MasterLink:
             self.data.resume(resync)
             received = sock.unread
         await trio.lowlevel.checkpoint_if_cancelled()
+        self.data.join_group(self._machine.master_group, self._machine.master)
         self._machine.begin_stream()
         self.stream.open(sock, self._machine.master, self._machine.lose_stream)
         await self.stream.run(sock, resync, received)
@@ -334,6 +335,8 @@ class MasterLink:
             introduction=self._membership.introduce(self._failover.in_progress),
             compares=True,
             log=self.data.summarize_log() if config.boolean("appendonly") else None,
+            wants_group=cluster is None,
+            wants_info=self.safeguard.needs_operator,
         )
         return ReplicaHandshake(info, position.id, position.offset, self._failover.in_progress)
 
@@ -341,11 +344,12 @@ class MasterLink:
         return find_login(self._server.config, self._server.engine.users.is_secret_common)
 
     def check_loss(self, handshake: ReplicaHandshake) -> bool:
-        if self.safeguard.accepts(handshake):
+        if self.safeguard.accepts(handshake, self._machine.master):
             return False
         # Reset the link's downtime. This replica has newer data than its master, so sentinels must
         # not consider it too stale for promotion.
-        self.stream.down_since = int(self._server.clock.wall())
+        if self.safeguard.awaits_promotion:
+            self.stream.down_since = int(self._server.clock.wall())
         return True
 
     def admit(self, record: Record | None) -> bool:
@@ -399,6 +403,8 @@ class MasterLink:
             down = int(clock.wall()) - stream.down_since
             fields.append(("master_link_down_since_seconds", down if stream.down_since else -1))
         if self.safeguard.is_refusing:
+            fields.append(("slave_refuses_resync", 1))
+        if self.safeguard.awaits_promotion:
             fields.append(("master_lacks_history", 1))
         # Report priority 0 if this replica must not be promoted, because sentinels never promote a
         # replica of that priority. A replica that has never been connected keeps its priority,

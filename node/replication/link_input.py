@@ -54,4 +54,4 @@ class LinkInput:
         dirty = self._engine.keyspace.dirty
         if dirty != self.dirty:
             self.dirty = dirty
-            self._safeguard.offset = self._history.offset
+            self._safeguard.offset = self._history.offset - executor.message_bytes

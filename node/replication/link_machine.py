@@ -183,6 +183,11 @@ class LinkMachine:
         assert isinstance(self._handshake.outcome, Truncate)
         return self._handshake.outcome
 
+    @property
+    def master_group(self) -> str:
+        """The group ID that the master has sent on the current connection, or ""."""
+        return "" if self._handshake is None else self._handshake.group
+
     def _enter(self, state: str) -> None:
         assert state == IDLE or state in TRANSITIONS[self.state], (self.state, state)
         assert state not in CONNECTION_STATES or (self.has_master and self.peer == self.master)

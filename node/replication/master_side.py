@@ -42,7 +42,7 @@ from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, Status, encode_request
 from sentrio.node.protocol.words import split_words
 from sentrio.node.replication.acknowledgements import Acknowledgements
-from sentrio.node.replication.claim import parse_claim
+from sentrio.node.replication.claim import CLAIM_SYNTAX, parse_claim
 from sentrio.node.replication.disk_feed import DiskFeed
 from sentrio.node.replication.divergence import LINEAGE, LogSummary, Verdict, compare
 from sentrio.node.replication.feed import MAX_LAG_BYTES, UNLIMITED, Feed
@@ -67,6 +67,7 @@ if TYPE_CHECKING:
     from sentrio.node.persistence.child import ForkChild
     from sentrio.node.persistence.snapshots import Snapshots
     from sentrio.node.replication.control import ReplicationControl
+    from sentrio.node.replication.group import ReplicationGroup
     from sentrio.node.replication.history import History
     from sentrio.node.replication.restart import Restart
     from sentrio.node.replication.role import Role
@@ -106,6 +107,7 @@ class MasterSide(Component):
         snapshots: Snapshots,
         pause: Pause,
         restart: Restart,
+        group: ReplicationGroup,
         sync: SyncReplication,
         control: ReplicationControl,
     ) -> None:
@@ -118,6 +120,7 @@ class MasterSide(Component):
         self._loop = server.loop
         self._pause = pause
         self._restart = restart
+        self._group = group
         self._control = control
         self._feed = feed
         self._aof = aof
@@ -251,6 +254,8 @@ class MasterSide(Component):
             if option == LINEAGE and len(argv) == 3:
                 self._require_version(ctx)
                 return self._compare_logs(self._replica_of(ctx), argv[2])
+            if option == b"group-id" and len(argv) == 3 and self._group.id:
+                return Status(self._group.id.encode())
             if option in (b"archive-age", b"archiver-skew", b"restore"):
                 self._apply_backup_option(ctx, option, args.take())
             else:
@@ -343,7 +348,7 @@ class MasterSide(Component):
         elif option == b"history":
             claim = parse_claim(value)
             if claim is None:
-                raise ReplyError(b"ERR REPLCONF history needs <replication ID>:<offset>:<0 or 1>")
+                raise ReplyError(b"ERR REPLCONF history needs %b" % CLAIM_SYNTAX)
             self._restart.check_claim(self._replica_of(ctx).name, claim)
         else:
             raise ReplyError(b"ERR Unrecognized REPLCONF option: %b" % cut_at_nul(written))
@@ -509,6 +514,8 @@ class MasterSide(Component):
 
     def _register(self, replica: Replica) -> None:
         """Register the client as a replica. Its commands get no replies from now on."""
+        if replica.is_follower:
+            self._group.expect_replica()
         session = replica.session
         session.client_class = CLASS_REPLICA
         self.engine.client_stats.recount(session)
@@ -637,6 +644,7 @@ class MasterSide(Component):
         if feed.replicas and not self._role.is_replica and not self._pause.is_frozen:
             if self._seconds % config.integer("repl-ping-replica-period") == 0:
                 feed.append_control(PING)
+            feed.sync_position()
         limit = config.integer("repl-timeout") * 1000
         now = self.engine.keyspace.now
         for replica in self._list_fed():

@@ -149,6 +149,11 @@ class Replica:
         return self.port == port and self.host.lower() == host.lower()
 
     @property
+    def is_follower(self) -> bool:
+        """Whether this is a server that keeps a copy, and not a tool that saves one."""
+        return not self.snapshot_only and not self.is_archiver
+
+    @property
     def streaming(self) -> bool:
         """Whether the replica has its initial data, and receives the stream or is about to."""
         return self.state >= WAIT_FIRST_ACK

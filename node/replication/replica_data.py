@@ -18,9 +18,11 @@ from sentrio.node.replication.transfer import Transfer
 from sentrio.node.server.server import LoadFailed
 
 if TYPE_CHECKING:
+    from sentrio.node.client.address import Address
     from sentrio.node.persistence.aof import AppendOnlyFile
     from sentrio.node.persistence.child import ForkChild
     from sentrio.node.persistence.loading import Loading
+    from sentrio.node.replication.group import ReplicationGroup
     from sentrio.node.replication.handshake import Continue, FullResync
     from sentrio.node.replication.history import History
     from sentrio.node.replication.link_socket import LinkSocket
@@ -45,6 +47,7 @@ class ReplicaData:
         child: ForkChild,
         master_side: MasterSide,
         safeguard: Safeguard,
+        group: ReplicationGroup,
         membership: SyncReplicaSide,
         restore_position: Callable[[LoadedPosition], None],
     ) -> None:
@@ -55,6 +58,7 @@ class ReplicaData:
         self.history = history
         self.aof = aof
         self.safeguard = safeguard
+        self._group = group
         self._server = server
         self._loader = loader
         self._child = child
@@ -94,6 +98,12 @@ class ReplicaData:
         if end is None:
             return LogSummary()
         return summarize(end.lineage, end.start, self.aof.stream.base_offset)
+
+    def join_group(self, id: str, master: Address) -> None:
+        """Adopt the group ID of the master whose data these are now, if it has one."""
+        if id and id != self._group.id:
+            self._master_side.disconnect_all()  # this server's replicas learn it when they return
+        self._group.join(id, str(master))
 
     # Ceasing to be a copy.
 

@@ -18,13 +18,14 @@ from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import CLASS_REPLICA, Session
 from sentrio.node.persistence.aof import LoadedPosition
-from sentrio.node.persistence.lineage import Position
+from sentrio.node.persistence.lineage import Position, format_lineage, parse_lineage
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.ports import MAX_PORT
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.replication.failover import NONE as NO_FAILOVER
 from sentrio.node.replication.failover import Failover
 from sentrio.node.replication.feed import Feed
+from sentrio.node.replication.group import ReplicationGroup
 from sentrio.node.replication.history import FAILURES, ID_LENGTH, History, read_failures
 from sentrio.node.replication.link import MasterLink
 from sentrio.node.replication.loss_bound import LossBound
@@ -52,6 +53,10 @@ if TYPE_CHECKING:
     from sentrio.node.services.pubsub import PubSub
 
 GROUP: Final = Group("server")
+
+# The auxiliary field of a snapshot with the earlier replication IDs. A replica that has missed
+# several restarts of its master still has one of them.
+ANCESTORS: Final = b"repl-ancestors"
 
 UNBLOCKED: Final = (
     b"UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
@@ -81,17 +86,18 @@ class Replication(Component):
         self.role = role
         self.history = history  # shared by all parts of replication
         supervision = Supervision(server, role, pubsub)
-        # Keeps a restarted master from serving its data while a replica has newer data.
-        self.restart = restart = Restart(server, role, history, supervision, self)
         self._feed = feed = Feed(self.engine, role, history, aof)
+        group = ReplicationGroup(server, feed, supervision)
+        # Keeps a restarted master from serving its data while a replica has newer data.
+        self.restart = restart = Restart(server, role, history, supervision, group, self)
         self.sync = sync = SyncReplication(server, role, history, feed, aof, pause, restart, self)
         # Serves this server's replicas, on a master and on a replica.
         self.master_side = master_side = MasterSide(
-            server, role, history, feed, aof, child, snapshots, pause, restart, sync, self
+            server, role, history, feed, aof, child, snapshots, pause, restart, group, sync, self
         )
         # Executes FAILOVER on a master.
         self.failover = failover = Failover(server, role, history, master_side, pause, sync, self)
-        safeguard = Safeguard(supervision, server.clock, server.log)
+        safeguard = Safeguard(server, supervision, group)
         membership = SyncReplicaSide(sync, role, history, aof, self)
         data = ReplicaData(
             server,
@@ -101,6 +107,7 @@ class Replication(Component):
             child,
             master_side,
             safeguard,
+            group,
             membership,
             self.restore_position,
         )
@@ -116,6 +123,7 @@ class Replication(Component):
             Shutdown(server, role, history, master_side, pause, sync),
             ReplicaRestrictions(server, role, self.link, failover),
             supervision,
+            group,
             restart,
             sync,
             LossBound(role, feed, aof, sync),
@@ -178,6 +186,8 @@ class Replication(Component):
             b"repl-id": self.history.id,
             b"repl-offset": b"%d" % self.history.offset,
         }
+        if self.history.ancestors:
+            aux[ANCESTORS] = format_lineage(self.history.ancestors).encode()
         if self.history.failures:
             aux[FAILURES] = b"%d" % self.history.failures
         return aux
@@ -191,8 +201,9 @@ class Replication(Component):
             has_id = len(replid) == ID_LENGTH
             is_exact = has_id and selected < len(self.engine.keyspace.databases)
             position = Position(replid if has_id else self.history.id, int(offset))
+            ancestors = parse_lineage(aux.get(ANCESTORS, b"").decode(errors="replace"))
             self.restore_position(
-                LoadedPosition([position], read_failures(aux), selected, is_exact)
+                LoadedPosition([position, *ancestors], read_failures(aux), selected, is_exact)
             )
 
     def restore_position(self, loaded: LoadedPosition) -> None:

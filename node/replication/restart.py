@@ -2,12 +2,13 @@
 
 After a restart without files, or from outdated files, a replica may have the only copy of
 acknowledged writes. The replica reports its position before it resyncs (:mod:`.claim`), and is then
-promoted. Until the promotion, this master refuses all commands that need data, because its replies
+promoted, by an operator if there are neither sentinels nor a cluster. Until the promotion, this master refuses all commands that need data, because its replies
 would be wrong and its writes would be lost. It answers PING with an error that makes sentinels
 consider it down. After its demotion, it keeps refusing until it has the new master's data.
 
-Replicas need a moment to reconnect. So a master under sentinels also withholds its data for the
-first few seconds. A master in a cluster has a separate rule with the same effect.
+Replicas need a moment to reconnect. So a master also withholds its data for the first few seconds,
+if it has sentinels, or had replicas and may have lost writes. A master in a cluster has a separate
+rule with the same effect.
 """
 
 from __future__ import annotations
@@ -21,10 +22,11 @@ from sentrio.node.engine.guards import STAGE_REPLICA
 from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import Error, Reply, ReplyError
-from sentrio.node.replication.claim import BEHIND, FOREIGN, Claim
+from sentrio.node.replication.claim import BEHIND, DIVERGED, FOREIGN, Claim
 
 if TYPE_CHECKING:
     from sentrio.node.replication.control import ReplicationControl
+    from sentrio.node.replication.group import ReplicationGroup
     from sentrio.node.replication.history import History
     from sentrio.node.replication.role import Role
     from sentrio.node.replication.supervision import Supervision
@@ -38,8 +40,8 @@ CLAIM_VALIDITY_NS: Final = 10 * SECOND_NS
 because the replica may be gone for good.
 """
 ESTABLISHED_NS: Final = 60 * SECOND_NS
-"""After this uptime, a master that has accepted writes ignores returning replicas that claim to
-have more data.
+"""After this uptime, a master that has accepted writes keeps serving when a returning replica
+claims to have more data. That replica keeps its data, too.
 """
 
 # The error code is LOADING, because client libraries retry that error more often than any other.
@@ -57,6 +59,7 @@ class Restart(Component):
         role: Role,
         history: History,
         supervision: Supervision,
+        group: ReplicationGroup,
         control: ReplicationControl,
     ) -> None:
         super().__init__(server.engine)
@@ -67,12 +70,14 @@ class Restart(Component):
         self._role = role
         self._history = history
         self._supervision = supervision
+        self._group = group
         self._control = control
         # The server has been a master ever since it started.
         self._is_restarted = True
         # The monotonic time at which loading ended, and the keyspace's change counter at that time.
         self._loaded_ns = 0
         self._loaded_dirty = 0
+        self._has_loaded_keys = False
         self._waits = False  # true shortly after startup, while replicas get time to reconnect
         self._awaits_resync = False  # demoted for lack of data, and not yet resynced
         # The replicas that have newer data, by name, with the monotonic time at which they last
@@ -84,8 +89,16 @@ class Restart(Component):
     def _begin(self) -> None:
         self._loaded_ns = self._server.clock.monotonic_ns()
         self._loaded_dirty = self.engine.keyspace.dirty
-        self._waits = self._is_restarted and self._supervision.has_sentinels
+        self._has_loaded_keys = self.engine.keyspace.count > 0
+        self._waits = self._is_restarted and (self._supervision.has_sentinels or self._may_lack())
         self._update()
+
+    def _may_lack(self) -> bool:
+        """Return whether a replica of the previous run may have writes that the files lack."""
+        config, group = self._server.config, self._group
+        is_durable = config.boolean("appendonly") and config.text("appendfsync") == "always"
+        is_intact = is_durable and self._history.loaded is not None
+        return group.saved.expects_replicas and not group.is_cache and not is_intact
 
     def _end(self) -> None:
         self._awaits_resync = self._role.is_replica and bool(self._claims)
@@ -105,6 +118,8 @@ class Restart(Component):
         """Raise ReplyError if a resync from this server would lose the named replica's data."""
         if self._server.loading:
             raise ReplyError(WITHHELD.text)
+        if self._history.includes(claim.position) or self._is_expendable(claim):
+            return
         now_ns = self._server.clock.monotonic_ns()
         if not self._lacks(claim, now_ns):
             is_foreign = claim.is_recent and not self._history.has_had(claim.position.id)
@@ -112,21 +127,56 @@ class Restart(Component):
                 # The replica followed another server at this address. Refuse the resync, but keep
                 # serving clients, because this server has lost no data of its own.
                 raise ReplyError(FOREIGN)
+            if self._has_diverged(claim):
+                raise ReplyError(DIVERGED)
             return
         if replica not in self._claims:
             loaded = self._history.loaded
+            remedy = (
+                ""
+                if self._supervision.is_active
+                else " Send that replica REPLICAOF NO ONE, and make this server its replica. To "
+                "discard its data instead, repeat its REPLICAOF."
+            )
             self._server.log.warning(
                 f"Replica {replica} has data up to {claim.position}, but this master has restarted "
                 f"with {'none of them' if loaded is None else f'data up to {loaded}'}. Refusing "
-                "requests until a replica has been promoted."
+                f"requests until a replica has been promoted.{remedy}"
             )
         self._claims[replica] = now_ns
         self._update()
         raise ReplyError(BEHIND)
 
-    def _lacks(self, claim: Claim, now_ns: int) -> bool:
-        if not self._is_restarted or self._history.is_since_start(claim.position.id):
+    def _is_expendable(self, claim: Claim) -> bool:
+        keyspace = self.engine.keyspace
+        is_empty = not keyspace.count and not keyspace.libraries
+        return (claim.is_cache and self._group.is_cache) or (claim.is_empty and is_empty)
+
+    def _is_from_earlier_run(self, claim: Claim) -> bool:
+        return self._is_restarted and not self._history.is_since_start(claim.position.id)
+
+    def _is_of_other_group(self, claim: Claim) -> bool:
+        is_related = claim.position.id in dict(self._history.lineage) or self._history.has_had(
+            claim.position.id
+        )
+        return claim.group not in ("", self._group.id) and not is_related
+
+    def _has_diverged(self, claim: Claim) -> bool:
+        """Return whether this master has gone on without changes that the replica has."""
+        if not self._is_from_earlier_run(claim):
             return False
+        if claim.exceeds(self._history.loaded) or self._is_of_other_group(claim):
+            return True
+        # The history may have branched before the replica's position, and have outgrown it before
+        # the last restart. Under sentinels or in a cluster, that is what a failover leaves behind.
+        return not self._supervision.is_active and claim.position.id in dict(self._history.lineage)
+
+    def _lacks(self, claim: Claim, now_ns: int) -> bool:
+        """Return whether the replica should replace this master."""
+        if not self._is_from_earlier_run(claim):
+            return False
+        if self._has_loaded_keys and self._is_of_other_group(claim):
+            return False  # this server has data of its own, and has lost none
         has_writes = self.engine.keyspace.dirty != self._loaded_dirty
         if has_writes and now_ns - self._loaded_ns > ESTABLISHED_NS and not self._claims:
             return False

@@ -10,6 +10,7 @@ archiver.
 from __future__ import annotations
 
 import os
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -61,6 +62,7 @@ class Synchronizer:
         self._snapshots = snapshots
         # The snapshot being made or streamed; there is at most one.
         self._sync: FullSync | None = None
+        self._is_released = False  # whether that snapshot may be sent
         self._relay_wanted = trio.Event()  # set when there is a snapshot to stream
 
     def admit(self, replica: Replica) -> None:
@@ -104,6 +106,7 @@ class Synchronizer:
 
     def start_waiting(self) -> None:
         """Start a snapshot for the replicas in state WAIT_BGSAVE_START, if it is time."""
+        self._feed.review_disk()
         if (
             self._child.running
             or self._sync is not None
@@ -174,6 +177,7 @@ class Synchronizer:
             return
         sync.forked()
         self._sync = sync
+        self._is_released = False
         self._log.notice(
             f"Background RDB transfer started by pid {pid}"
             if streamed
@@ -181,8 +185,18 @@ class Synchronizer:
         )
         for replica in replicas:
             self._await(replica, sync)
-        if streamed:
+        if any(replica.is_follower for replica in replicas):
+            self._feed.call_when_synced(partial(self._release, sync))
+        else:
+            self._release(sync)
+
+    def _release(self, sync: FullSync) -> None:
+        """Allow a snapshot to be sent, since it has no change that a power cut could undo here."""
+        self._is_released = True
+        if sync.streamed:
             self._relay_wanted.set()
+        elif sync.ended:
+            self._conclude(sync)
 
     def _await(self, replica: Replica, sync: FullSync) -> None:
         """Attach a replica to a snapshot. Its stream will begin at the snapshot's position."""
@@ -240,7 +254,7 @@ class Synchronizer:
             what = "transfer" if sync.streamed else "saving"
             how = f"terminated by signal {end.signal}" if end.signal else "error"
             self._log.warning(f"Background {what} {how}")
-        if sync.relayed:
+        if sync.relayed and self._is_released:
             self._conclude(sync)
 
     def _conclude(self, sync: FullSync) -> None:

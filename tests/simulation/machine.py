@@ -267,6 +267,8 @@ class Machine(Process):
             return True
         if self.master is None:
             return not self.is_replica
+        if self.link.safeguard.is_refusing:
+            return False  # the operator repeats REPLICAOF, and so gives up the replica's data
         return self.is_replica and self.link.host == self.master.name
 
     def _hear_log(self, message: str) -> None:

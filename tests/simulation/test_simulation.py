@@ -291,7 +291,7 @@ def test_the_workload_finds_a_replica_that_gives_up_the_only_copy(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Safeguard, "make_claim", lambda safeguard: None)
-    monkeypatch.setattr(Safeguard, "accepts", lambda safeguard, handshake: True)
+    monkeypatch.setattr(Safeguard, "accepts", lambda safeguard, handshake, master: True)
     with pytest.raises(Broken, match="lost"):
         repeat_fault("restart empty")
 

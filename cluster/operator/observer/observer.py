@@ -35,6 +35,7 @@ from sentrio.cluster.operator.observer.reading import (
     is_joining,
     list_clock_problems,
     list_notes,
+    list_refusals,
     list_sync_problems,
     read_node,
     read_router,
@@ -440,7 +441,8 @@ class DeploymentObserver:
             is_cluster=bool(lines),
             is_deployed=any(is_deployed(each.server) for each in self._nodes.probes.values()),
             outages=tuple(each.text for each in problems if each.kind in (*STOPS, WAITING)),
-            warnings=tuple(each.text for each in problems if each.kind != NO_SPARE)
+            warnings=tuple(list_refusals(nodes, self._nodes.probes))
+            + tuple(each.text for each in problems if each.kind != NO_SPARE)
             + skews
             + faults,
             notes=(

@@ -17,8 +17,15 @@ from sentrio.cluster.operator.model.guarantees import (
     find_sync_problems,
     read_sync_report,
 )
+from sentrio.cluster.operator.model.remedies import format_request
 from sentrio.cluster.operator.model.routers import RouterReport
-from sentrio.cluster.operator.observer.probes import REFUSED, NodeProbe, ServerProbe, get_integer
+from sentrio.cluster.operator.observer.probes import (
+    REFUSED,
+    NodeProbe,
+    ServerProbe,
+    get_integer,
+    read_master,
+)
 from sentrio.cluster.operator.observer.sentinels import SentinelProbe
 from sentrio.cluster.operator.observer.slowdowns import read_times
 from sentrio.cluster.operator.observer.survey import (
@@ -128,6 +135,31 @@ def list_sync_problems(
             if node.state == "deposed" and not node.guarantee
         }
     return find_sync_problems(masters, reports)
+
+
+def list_refusals(nodes: Sequence[NodeStatus], probes: Mapping[Address, NodeProbe]) -> list[str]:
+    """Return a warning for each replica outside a cluster that refuses its master's data."""
+    warnings = []
+    for node in nodes:
+        probe = probes[node.address]
+        master = read_master(probe.info)
+        is_refusing = node.is_reachable and probe.info.get("slave_refuses_resync") == "1"
+        if master is None or not is_refusing or probe.is_cluster:
+            continue
+        keep = "Save what you need from it."
+        if probe.info.get("master_lacks_history") == "1":
+            promote = format_request(node.address, "REPLICAOF NO ONE")
+            follow = f"REPLICAOF {node.address.host} {node.address.port}"
+            keep = (
+                f"Unless sentinels promote it, run {promote}, and for a master that has restarted, "
+                f"{format_request(node.master or master, follow)}."
+            )
+        discard = format_request(node.address, f"REPLICAOF {master.host} {master.port}")
+        warnings.append(
+            f"Replica {node.address} refuses to copy {master}, which lacks some of its writes. "
+            f"{keep} To discard those writes instead: {discard}"
+        )
+    return warnings
 
 
 def list_notes(

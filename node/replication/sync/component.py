@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from sentrio.node.client.address import Address
-from sentrio.node.config import Config, ConfigError
+from sentrio.node.config import ConfigError
 from sentrio.node.config.replication import NO_SENTINELS
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.guards import STAGE_DISK
@@ -97,11 +97,6 @@ DIRECTIVES: Final = (
 )
 
 
-def _describes_cache(config: Config) -> bool:
-    """Return whether the operator has explicitly given up durability. Defaults do not count."""
-    return "appendonly" in config.loaded and config.gives_up_durability()
-
-
 class SyncReplication(Component):
     """Connects the :class:`~.protocol.machine.SyncMachine` with the server.
 
@@ -147,7 +142,7 @@ class SyncReplication(Component):
         self.on_event: list[Callable[[], None]] = []  # called after each state machine event
         self._server = server
         self._config = server.config
-        self._was_started_as_cache = _describes_cache(server.config)
+        self._was_started_as_cache = server.config.declares_cache()
         self._role = role
         self._history = history
         self._feed = feed

@@ -354,6 +354,36 @@ async def test_a_shorter_history_of_a_redis_master_is_refused(
         assert replica.counter == 5
 
 
+@pytest.mark.parametrize(
+    ("info", "is_refused"),
+    [
+        (b"aof_enabled:1\r\n\r\n# Keyspace\r\ndb0:keys=1,expires=0\r\n", False),
+        (b"aof_enabled:1\r\n\r\n# Keyspace\r\n", True),
+        (b"aof_enabled:0\r\n\r\n# Keyspace\r\ndb0:keys=1,expires=0\r\n", True),
+        (b"", True),
+    ],
+    ids=["loaded its log", "lost its log", "older snapshot", "INFO is forbidden"],
+)
+async def test_without_sentinels_a_restarted_redis_master_is_judged_by_its_info(
+    network: Network, autojump_clock: trio.testing.MockClock, info: bytes, is_refused: bool
+) -> None:
+    async with running(network) as replica:
+        master = await network.accept()
+        await synchronize(master, 5, 1000)
+        await until(lambda: replica.link.connected)
+        await master.close()
+        master = await network.accept()
+        while (argv := await master.read())[0] != b"PSYNC":
+            if argv == [b"INFO"]:
+                await master.say(b"$%d\r\n%b\r\n" % (len(info), info) if info else b"-NOPERM\r\n")
+            else:
+                await master.say(b"-ERR unknown\r\n" if b"history" in argv else b"+OK\r\n")
+        data = snapshot(6)
+        await master.say(b"+FULLRESYNC %b 0\r\n$%d\r\n%b" % (OTHER_ID, len(data), data))
+        await until(lambda: replica.link.safeguard.is_refusing or replica.link.connected)
+        assert replica.counter == (5 if is_refused else 6)
+
+
 async def test_partial_resync_adopts_a_new_replication_id(
     network: Network, autojump_clock: trio.testing.MockClock
 ) -> None:

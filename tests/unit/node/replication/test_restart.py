@@ -9,7 +9,7 @@ import pytest
 from sentrio.node.engine.proxies import HELLO_CHANNEL
 from sentrio.node.persistence.lineage import Position
 from sentrio.node.replication import restart
-from sentrio.node.replication.claim import BEHIND, FOREIGN, Claim, parse_claim
+from sentrio.node.replication.claim import BEHIND, DIVERGED, FOREIGN, Claim, parse_claim
 from tests.support.clients.wire import OK, Error
 from tests.support.engine.faulty import FaultyFiles
 from tests.support.engine.inprocess import LocalServer
@@ -29,10 +29,13 @@ def list_logs() -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in Path("master").glob("*.incr.aof")}
 
 
+@pytest.mark.parametrize("monitored", [False, True])
 @pytest.mark.parametrize("disk", ["empty", "older snapshot", "shortened log"])
-async def test_a_replica_keeps_what_its_master_has_lost(pair: Pair, disk: str) -> None:
+async def test_a_replica_keeps_what_its_master_has_lost(
+    pair: Pair, disk: str, monitored: bool
+) -> None:
     options = AOF if disk == "shortened log" else ()
-    async with pair.replica() as replica:
+    async with pair.replica(monitored=monitored) as replica:
         async with pair.master(*options) as master:
             await write(master, replica, b"old")
             if disk == "older snapshot":
@@ -111,13 +114,15 @@ async def test_replicaof_discards_the_copy_on_purpose(pair: Pair) -> None:
             assert replica.call("DBSIZE") == master.call("DBSIZE") == 0
 
 
-async def test_an_unmonitored_replica_resyncs_with_a_warning(pair: Pair) -> None:
+async def test_both_servers_tell_the_operator_what_to_do(pair: Pair) -> None:
     async with pair.replica(monitored=False) as replica:
         async with pair.master() as master:
-            await write(master, replica, b"lost")
+            await write(master, replica, b"only copy")
         async with pair.master():
-            await wait_until(lambda: replica.call("DBSIZE") == 0)
-    assert "The master has restarted" in replica.log.read_text()
+            await wait_until(lambda: replica.link.safeguard.is_refusing)
+    assert "REPLICAOF NO ONE" in master.log.read_text()
+    assert "REPLICAOF NO ONE" in replica.log.read_text()
+    assert f"send this replica REPLICAOF 127.0.0.1 {pair.port}" in replica.log.read_text()
 
 
 async def test_a_monitored_master_waits_for_its_replicas(
@@ -142,7 +147,8 @@ async def test_an_established_master_does_not_yield(
     async with pair.master() as master:
         assert master.call(*claim) == Error(BEHIND)
         await wait_until(lambda: master.call("SET", "key", "x") == OK)
-        assert master.call(*claim) == OK
+        assert master.call(*claim) == Error(DIVERGED)
+        assert master.call("GET", "key") == b"x"
 
 
 async def test_a_master_turns_the_replica_of_another_one_away(

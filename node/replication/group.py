@@ -1,0 +1,152 @@
+"""The identity of a *replication group*: a master outside a cluster, and its replicas.
+
+A restart changes a server's run ID and often its replication ID, so neither tells a former master
+from an unrelated server at the same address. The group ID does. Each server begins with its own, and a
+replica adopts its master's with the data. It is kept in a file of its own, so that it also survives
+in a server without persistence. A server that neither replicates nor is monitored writes no file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final
+
+from sentrio.node.client.address import Address
+from sentrio.node.consensus.codec import decode, encode
+from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
+from sentrio.node.engine.information import Fields, Section
+from sentrio.node.replication.history import ID_LENGTH
+from sentrio.node.system.files import explain
+from sentrio.node.system.log import once_per_text
+from sentrio.node.system.replacement import read_file, replace_file
+
+if TYPE_CHECKING:
+    from sentrio.node.replication.feed import Feed
+    from sentrio.node.replication.supervision import Supervision
+    from sentrio.node.server.server import Server, ShutdownRequest
+
+REPLICA_GRACE_NS: Final = 60_000_000_000
+"""How long a master still expects its replicas after its start, and after the last one left."""
+
+
+@dataclass(frozen=True, slots=True)
+class SavedGroup:
+    """What a server remembers of its replication group.
+
+    - ``master``: the address of the master that it last copied, or "".
+    - ``configured``: the address in `replicaof` at its last start, or "".
+    - ``expects_replicas``: a crash now may leave a replica with more data than the files have.
+    """
+
+    id: str
+    master: str = ""
+    configured: str = ""
+    expects_replicas: bool = False
+
+    def validate(self) -> None:
+        """Raise ValueError if the ID is malformed."""
+        if len(self.id) != ID_LENGTH or self.id.strip("0123456789abcdef"):
+            raise ValueError("the ID is malformed")
+
+
+class ReplicationGroup(Component):
+    """Keeps this server's group ID, in memory and in the file ``replication-<port>.json``."""
+
+    def __init__(self, server: Server, feed: Feed, supervision: Supervision) -> None:
+        super().__init__(server.engine)
+        config = server.config
+        self.is_cache = config.declares_cache()  # as of the start: CONFIG SET makes no cache
+        self._server = server
+        self._feed = feed
+        self._supervision = supervision
+        self._warn = once_per_text(server.log.warning)
+        # The file's name includes the port, because several servers may share a directory.
+        self._path = f"replication-{config.integer('port') or config.integer('tls-port')}.json"
+        self._is_clustered = config.boolean("cluster-enabled")
+        self._written = None if self._is_clustered else self._load()
+        saved = self._written or SavedGroup(server.run_id)
+        words = config.values("replicaof")
+        configured = str(Address(words[0], int(words[1]))) if words else ""
+        # Whether an operator has put another master into the configuration since the last start.
+        self.has_new_master = self._written is not None and configured not in (
+            "",
+            saved.master,
+            saved.configured,
+        )
+        self.saved = replace(saved, configured=configured)
+        self._is_member = self._written is not None  # whether the file is needed
+        self._replica_seen_ns = server.clock.monotonic_ns()
+        server.loaded_hooks.append(self._begin)
+        server.shutdown_hooks.append(self._shut_down)
+
+    @property
+    def id(self) -> str:
+        """The group ID, or "" in a cluster, whose nodes have IDs of their own."""
+        return "" if self._is_clustered else self.saved.id
+
+    def _load(self) -> SavedGroup | None:
+        try:
+            return decode(SavedGroup, read_file(self._path, self._server.files))
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError) as error:
+            fault = explain(error) if isinstance(error, OSError) else str(error)
+            self._warn(f"Can't read {self._path}: {fault}. This server takes a new group ID.")
+            return None
+
+    def store(self, saved: SavedGroup) -> None:
+        """Adopt a new state, and write it durably if a restart needs it. A failure is logged."""
+        self.saved = saved
+        self._is_member = True
+        is_needless = self.is_cache and self._written is None and not self._supervision.is_active
+        if self._is_clustered or is_needless or saved == self._written:
+            return
+        try:
+            replace_file(self._path, encode(saved) + b"\n", 0o600, self._server.files, self._warn)
+        except OSError as error:
+            self._warn(
+                f"Can't write {self._path}, by which this server is recognized after a restart: "
+                f"{explain(error)}. It is tried again."
+            )
+        else:
+            self._written = saved
+
+    def join(self, id: str, master: str) -> None:
+        """Note that the data are now a copy of this master's. A Redis master has no ``id``."""
+        self.store(replace(self.saved, id=id or self.saved.id, master=master))
+
+    def expect_replica(self) -> None:
+        """Note that a replica is about to get data."""
+        self._replica_seen_ns = self._server.clock.monotonic_ns()
+        self.store(replace(self.saved, expects_replicas=True))
+
+    def _begin(self) -> None:
+        self._replica_seen_ns = self._server.clock.monotonic_ns()
+
+    def _shut_down(self, request: ShutdownRequest) -> None:
+        config = self._server.config
+        is_saved = bool(config.save_points()) if request.save is None else request.save
+        is_complete = (is_saved or config.boolean("appendonly")) and not self._server.loading
+        if self._is_member:
+            is_expecting = self.saved.expects_replicas and not is_complete
+            self.store(replace(self.saved, expects_replicas=is_expecting))
+
+    def tick(self, now_ns: int) -> None:
+        if self._is_clustered or not (self._is_member or self._supervision.has_sentinels):
+            return
+        saved = self.saved
+        if any(replica.is_follower for replica in self._feed.replicas.values()):
+            self._replica_seen_ns = now_ns
+        elif saved.expects_replicas and now_ns - self._replica_seen_ns > REPLICA_GRACE_NS:
+            saved = replace(saved, expects_replicas=False)
+        self.store(saved)
+
+    def idle_time(self) -> float:
+        return MAX_IDLE_SECONDS
+
+    def sections(self) -> Sequence[Section]:
+        return (Section("Replication", self._collect, watch=lambda: self.saved.id),)
+
+    def _collect(self) -> Fields:
+        return [("repl_group_id", self.id)] if self.id else []
