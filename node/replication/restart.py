@@ -143,9 +143,18 @@ class Restart(Component):
                 f"with {'none of them' if loaded is None else f'data up to {loaded}'}. Refusing "
                 f"requests until a replica has been promoted.{remedy}"
             )
+        if claim.group and self._has_begun_empty(now_ns):
+            # This server has lost its folder, and its few keys were meant for the replica's group.
+            # Under a group ID of its own, the sentinels would not dare to demote it.
+            self._group.join(claim.group, "")
         self._claims[replica] = now_ns
         self._update()
         raise ReplyError(BEHIND)
+
+    def _has_begun_empty(self, now_ns: int) -> bool:
+        """Return whether all keys were written just now, before a replica could object."""
+        is_new = not self._has_loaded_keys and now_ns - self._loaded_ns < RECONNECT_NS
+        return is_new and self.engine.keyspace.count > 0
 
     def _is_expendable(self, claim: Claim) -> bool:
         keyspace = self.engine.keyspace

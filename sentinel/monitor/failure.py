@@ -121,7 +121,7 @@ class DownDetector:
         if self._is_dead(instance) or self._is_unable_to_serve(instance):
             return True
         if any(
-            replica.master_lacks_history
+            (replica.master_lacks_history or (replica.refuses_resync and instance.has_foreign_keys))
             and replica.link.commands_open
             and not replica.has(S_DOWN)
             and context.follows(replica, instance)

@@ -8,7 +8,16 @@ nothing. A server is foreign if it has unknown IDs *and* belongs elsewhere:
 
 - its IDs are those of another monitored master's group; or
 - it replicates from a master outside the group; or
-- it has replicas, and all of them are outside the group.
+- it has replicas, and all of them are outside the group; or
+- it has keys, and another identity.
+
+A Sentrio node's identity is its group ID, which it keeps in its folder. Redis has none, so its INFO
+is compared with that of the last server at its address. If nothing differs, it counts as that
+server. An empty server has nothing to lose, but its IDs are learned only once it replicates with
+the group, since it may get keys of its own first.
+
+The last rule does not take the monitored master down, because an operator may have replaced it on
+purpose. If it lacks their data, its replicas refuse it and one is promoted. It is never demoted.
 
 Hellos of another deployment's sentinels can arrive from a reused address, too, and their master may
 have the same name. So the hello of an unknown sentinel is accepted only if it names a master of the
@@ -24,9 +33,9 @@ from typing import Final
 
 from sentrio.sentinel.monitor.context import MonitorContext
 from sentrio.sentinel.monitor.hello import Hello
-from sentrio.sentinel.monitor.info import InstanceInfo
+from sentrio.sentinel.monitor.info import InstanceInfo, parse_instance_info
 from sentrio.sentinel.monitor.monitoring import Monitoring
-from sentrio.sentinel.monitor.state import InstanceLink, Master, ReplicaInstance
+from sentrio.sentinel.monitor.state import S_DOWN, InstanceLink, Master, ReplicaInstance
 
 MAX_IDS: Final = 256  # the number of run IDs and replication IDs remembered per monitored master
 
@@ -49,8 +58,18 @@ class Identities:
         """
         master = instance.master if isinstance(instance, ReplicaInstance) else instance
         if master.cluster is None:
+            self._learn_from_replica(master, instance, info)
             is_foreign = self._check_foreign(master, instance, info)
-            remedy = f"If it does after all, run SENTINEL RESET {master.name}."
+            difference = _find_difference(master, instance, info)
+            if difference and not self._follows_member(master, info):
+                instance.has_foreign_keys = info.has_keys or info.is_loading
+            else:
+                instance.has_foreign_keys = False
+            # A server that is loading may yet show a known replication ID.
+            is_foreign |= (
+                instance.has_foreign_keys and instance is not master and not info.is_loading
+            )
+            remedy = self._describe_remedy(master, instance, difference)
         else:
             # A node that is loading its data reports no shard yet.
             is_foreign = info.sync is None or info.sync.shard not in ("", master.sync_shard)
@@ -65,6 +84,35 @@ class Identities:
                 )
             self._monitoring.ping(instance)
         return not is_foreign
+
+    def _describe_remedy(
+        self, master: Master, instance: Master | ReplicaInstance, difference: str
+    ) -> str:
+        if instance is master:
+            return f"If it does after all, run SENTINEL RESET {master.name}."
+        address = master.current_address
+        return (
+            f"{difference}It is not made a replica, which would delete its keys. To do that, send "
+            f"it REPLICAOF {self._context.state.announced_host(address)} {address.port}. To stop "
+            f"watching that address, run SENTINEL RESET {master.name}."
+        )
+
+    def _learn_from_replica(
+        self, master: Master, instance: Master | ReplicaInstance, info: InstanceInfo
+    ) -> None:
+        """Take the group's IDs from a replica, if this sentinel has never met the real master."""
+        if instance is master or not info.has_keys or not self._follows_member(master, info):
+            return
+        if not master.known_ids:
+            if master.has(S_DOWN):
+                _learn(master, instance, info)
+        elif info.refuses_resync and master.known_ids.keys().isdisjoint(info.ids):
+            is_confirmed = any(each.master_link_up for each in master.replicas.values())
+            if not is_confirmed and info.group not in master.known_groups:
+                forget_identity(master)
+                _learn(master, instance, info)
+                if master.info_refreshed:
+                    self.check(master, parse_instance_info(master.info))
 
     def trusts(self, master: Master, hello: Hello, link: InstanceLink | None) -> bool:
         """Return whether a hello comes from a sentinel of the same deployment as ``master``.
@@ -89,7 +137,7 @@ class Identities:
         ids = info.ids
         if not master.known_ids:
             if instance is master:
-                _learn(master, ids)
+                _learn(master, instance, info)
             return False
         partners: list[tuple[str, int]] = []
         if info.role == "master":
@@ -97,17 +145,25 @@ class Identities:
         elif info.master_link_up:
             partners = [(info.master_host or "", info.master_port or 0)]
         if not master.known_ids.keys().isdisjoint(ids):
-            _learn(master, ids)
+            _learn(master, instance, info)
             return False
         others = self._context.state.masters.values()
         if any(not other.known_ids.keys().isdisjoint(ids) for other in others):
             return True
         if any(self._is_member(master, host, port) for host, port in partners):
-            _learn(master, ids)
+            _learn(master, instance, info)
             return False
         # If the master has no known replicas, unknown replicas do not prove that the server belongs
         # to another deployment. They may be the master's first replicas.
         return bool(partners) and bool(master.replicas)
+
+    def _follows_member(self, master: Master, info: InstanceInfo) -> bool:
+        """Return whether a server has been told to replicate one of the group's addresses."""
+        return info.role == "slave" and any(
+            server.address.port == info.master_port
+            and self._context.is_host(server.address, info.master_host or "")
+            for server in (master, *master.replicas.values())
+        )
 
     def _is_member(self, master: Master, host: str, port: int) -> bool:
         return any(
@@ -118,8 +174,35 @@ class Identities:
         )
 
 
-def _learn(master: Master, ids: list[str]) -> None:
-    known = master.known_ids
+def _find_difference(master: Master, instance: Master | ReplicaInstance, info: InstanceInfo) -> str:
+    """Return a sentence on why a server has another identity than the group, or "" if none does."""
+    if not master.known_ids.keys().isdisjoint(info.ids) or info.group in master.known_groups:
+        return ""
+    if info.group and master.known_groups:
+        return "It has another repl_group_id. "
+    before = master.installations.get(str(instance.address))
+    if before is None:
+        return ""
+    for name, value in info.installation.items():
+        if value != before[name]:
+            return f"It has another {name} than the last server there. "
+    return "It has loaded another replication history. " if info.has_second_id else ""
+
+
+def forget_identity(master: Master) -> None:
+    """Forget by what the servers of a group are recognized."""
+    master.known_ids.clear()
+    master.known_groups.clear()
+    master.installations.clear()
+
+
+def _learn(master: Master, instance: Master | ReplicaInstance, info: InstanceInfo) -> None:
+    _remember(master.known_ids, info.ids)
+    _remember(master.known_groups, [info.group] if info.group else [])
+    master.installations[str(instance.address)] = info.installation
+
+
+def _remember(known: dict[str, None], ids: list[str]) -> None:
     for each in ids:
         known.pop(each, None)
         known[each] = None

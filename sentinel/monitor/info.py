@@ -4,11 +4,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
 
 from sentrio.node.client.address import Address
 from sentrio.node.client.info import count_keys, list_replicas, parse_info, parse_integer
 from sentrio.sentinel.monitor.state import RUN_ID_LENGTH
-from sentrio.sentinel.monitor.sync_status import SyncStatus, parse_sync_status
+from sentrio.sentinel.monitor.sync_status import LOADING, SyncStatus, parse_sync_status
+
+# The fields that stay the same when a server is merely restarted.
+INSTALLATION_FIELDS: Final = (
+    *("config_file", "executable", "tcp_port", "redis_mode"),
+    *("redis_version", "server_name"),
+)
 
 
 class InstanceInfo:
@@ -20,9 +27,13 @@ class InstanceInfo:
 
     __slots__ = (
         "failover_state",
+        "group",
         "has_keys",
+        "has_second_id",
         "ids",
+        "installation",
         "is_cluster_node",
+        "is_loading",
         "master_host",
         "master_lacks_history",
         "master_link_down_time",
@@ -30,6 +41,7 @@ class InstanceInfo:
         "master_port",
         "offset",
         "priority",
+        "refuses_resync",
         "replica_announced",
         "replicas",
         "role",
@@ -40,6 +52,11 @@ class InstanceInfo:
     def __init__(self) -> None:
         self.run_id = ""
         self.ids: list[str] = []  # the run ID, and the current and previous replication ID
+        self.has_second_id = False  # whether there is a previous replication ID
+        self.group = ""  # the group ID, which only Sentrio's nodes outside a cluster have
+        self.installation: dict[str, str] = {}  # the INSTALLATION_FIELDS
+        self.is_loading = False
+        self.refuses_resync = False  # the replica keeps data that its master lacks
         self.role = ""
         self.is_cluster_node = False
         self.replicas: list[Address] = []  # the replicas that a master lists in its INFO
@@ -69,6 +86,10 @@ def parse_instance_info(reply: bytes | str) -> InstanceInfo:
     for name in ("master_replid", "master_replid2"):
         if fields.get(name, "").strip("0"):
             info.ids.append(fields[name])
+    info.has_second_id = bool(fields.get("master_replid2", "").strip("0"))
+    info.group = fields.get("repl_group_id", "")
+    info.installation = {name: fields.get(name, "") for name in INSTALLATION_FIELDS}
+    info.is_loading = fields.get("loading") == "1" or fields.get("sync_state") == LOADING
     for role in ("master", "slave"):
         if fields.get("role", "").startswith(role):
             info.role = role
@@ -87,6 +108,7 @@ def _read_replica_fields(info: InstanceInfo, fields: Mapping[str, str]) -> None:
     info.master_host = fields.get("master_host")
     info.master_port = parse_integer(fields.get("master_port", ""))
     info.master_lacks_history = fields.get("master_lacks_history") == "1"
+    info.refuses_resync = fields.get("slave_refuses_resync") == "1"
     info.priority = parse_integer(fields.get("slave_priority", ""))
     info.offset = parse_integer(fields.get("slave_repl_offset", ""))
     if "master_link_status" in fields:

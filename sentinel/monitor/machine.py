@@ -60,7 +60,7 @@ from sentrio.sentinel.monitor.failure import DownDetector
 from sentrio.sentinel.monitor.handover import can_hand_over
 from sentrio.sentinel.monitor.hello import HelloPublisher
 from sentrio.sentinel.monitor.hello_receiver import HelloReceiver
-from sentrio.sentinel.monitor.identity import Identities
+from sentrio.sentinel.monitor.identity import Identities, forget_identity
 from sentrio.sentinel.monitor.links import HELLO_CHANNEL, InstanceLinks
 from sentrio.sentinel.monitor.master_switch import MasterSwitch
 from sentrio.sentinel.monitor.monitoring import Monitoring
@@ -495,7 +495,7 @@ class SentinelMachine:
                 for peer in list(master.peers.values()):
                     self.discovery.forget_peer(peer)
                 self.master_switch.forget(master)
-                master.known_ids.clear()
+                forget_identity(master)
                 self.context.emit_event("warning", "+reset-master", master)
                 count += 1
         for cluster in self.state.clusters.values():

@@ -105,6 +105,7 @@ class MasterSwitch:
         master.abort_reason = ""
         master.promoted = None
         master.run_id = ""
+        master.has_foreign_keys = False
         master.handover_state = ""
         master.info_refreshed = master.settled_at = 0
         master.info_pending = False

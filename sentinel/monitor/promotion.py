@@ -60,7 +60,12 @@ class Promotion:
         return not left and not is_unconfirmed
 
     def point(self, replica: Master | ReplicaInstance, master: InstanceAddress) -> None:
-        """Make a replica, or a master that has been replaced, follow the master at that address."""
+        """Make a replica, or a master that has been replaced, follow the master at that address.
+
+        A server with another deployment's keys is left alone (:mod:`.identity`).
+        """
+        if replica.has_foreign_keys:
+            return
         context = self._context
         target = [context.state.announced_host(master).encode(), b"%d" % master.port]
         if replica.sync is None:
@@ -79,6 +84,8 @@ class Promotion:
         context = self._context
         assert replica.master.cluster is None, "cluster nodes are never repointed"
         assert not replica.link.reaches_other_node, "a foreign server keeps its data"
+        if replica.has_foreign_keys:
+            return
         if replica.repaired_at and context.now - replica.repaired_at < MIN_REPAIR_INTERVAL_MS:
             return
         replica.repaired_at = context.now

@@ -107,6 +107,7 @@ class Roles:
         else:
             instance.master_link_down_time = info.master_link_down_time
             instance.master_lacks_history = info.master_lacks_history
+            instance.refuses_resync = info.refuses_resync
             instance.has_keys = info.has_keys
             if info.master_link_up:
                 instance.is_outdated = False

@@ -240,6 +240,8 @@ class Instance:
         # is None if the instance does not use synchronous replication, or has not answered yet.
         self.sync: SyncStatus | None = None
         self.sync_state_since = 0
+        # Whether the last INFO shows keys of another deployment, which SLAVEOF would delete.
+        self.has_foreign_keys = False
 
     def has(self, flags: int) -> bool:
         """Return whether any of the flags is set."""
@@ -278,6 +280,7 @@ class ReplicaInstance(Instance):
         self.master_link_up = False
         self.master_link_down_time = 0  # milliseconds; negative if the link has never been up
         self.master_lacks_history = False  # its master restarted and lacks the replica's data
+        self.refuses_resync = False  # it keeps data that its master lacks, for whatever reason
         # Whether this is a former master that has not yet synchronized with the new master.
         self.is_outdated = False
         self.has_keys = False
@@ -336,6 +339,9 @@ class Master(Instance):
         # The run IDs and replication IDs of the master and its replicas, from least to most
         # recently reported.
         self.known_ids: dict[str, None] = {}
+        self.known_groups: dict[str, None] = {}  # likewise, their group IDs
+        # By address, how the last server of the group that answered there was installed.
+        self.installations: dict[str, dict[str, str]] = {}
         self.reboot_since = 0  # when MASTER_REBOOT was last set
         # The epoch of the failover that produced the current master address. If two sentinels
         # disagree, the configuration with the greater epoch wins.

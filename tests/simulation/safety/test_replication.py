@@ -567,6 +567,9 @@ async def monitor(shard: OneShard, master: Node) -> Process:
         "down-after-milliseconds shop 1000",
     ]
     extend_config(sentinel, [f"sentinel {line}" for line in lines])
+    for node in shard.nodes:
+        extend_config(node, ["sync-replication no"])
+        await shard.order(node, "CONFIG", "SET", "sync-replication", "no")
     sentinel.start()
     await trio.sleep(3)
     return sentinel
@@ -638,5 +641,69 @@ def test_a_sentinel_leaves_a_foreign_master_at_a_replicas_address_alone() -> Non
         shard.simulation.heal()
         await trio.sleep(25)
         assert await shard.order(b, "GET", "foreign") == b"1"
+
+    play(scenario, sentinels=0)
+
+
+@pytest.mark.parametrize("sentinel_restarts", [False, True])
+@pytest.mark.parametrize("arrives", ["before the failover", "after it"])
+def test_a_sentinel_leaves_a_lone_foreign_master_its_keys(
+    arrives: str, sentinel_restarts: bool
+) -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        sentinel = await monitor(shard, a)
+        if arrives == "before the failover":
+            sentinel.freeze(True)
+        separate([a], [b, sentinel])
+        lose_data(a)
+        a.start()
+        await shard.order(a, "SET", "foreign", 1)
+        await trio.sleep(5)
+        await shard.stop(a)
+        a.start()
+        shard.simulation.heal()
+        shard.simulation.reset(a.host, b.host)
+        if sentinel_restarts:
+            sentinel.crash(power=False)
+            sentinel.start()
+        else:
+            sentinel.freeze(False)
+        await trio.sleep(60)
+        await shard.verify(b)
+        assert await attempt(a, ("GET", "foreign")) == [b"1"]
+        await shard.follow(a, b)
+        await shard.wait_for(a, "master_link_status", "up")
+
+    play(scenario, sentinels=0)
+
+
+@pytest.mark.parametrize("persistence", ["appendonly yes", "appendonly no"])
+def test_a_former_master_is_demoted_even_by_a_sentinel_that_has_never_seen_it(
+    persistence: str,
+) -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        sentinel = await monitor(shard, a)
+        a.crash(power=True)
+        await shard.verify(b)
+        await trio.sleep(5)
+        sentinel.crash(power=False)
+        await shard.order(b, "DEBUG", "CHANGE-REPL-ID")
+        a.start()
+        await shard.order(a, "SET", "stale", 1)
+        sentinel.start()
+        await shard.wait_for(a, "master_link_status", "up")
+
+    play(scenario, persistence, "enable-debug-command yes", sentinels=0)
+
+
+def test_a_master_that_has_lost_its_folder_is_demoted_despite_a_first_write() -> None:
+    async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        await monitor(shard, a)
+        lose_data(a)
+        a.start()
+        await shard.order(a, "SET", "early", 1)
+        shard.simulation.reset(a.host, b.host)
+        await shard.wait_for(a, "master_link_status", "up")
+        await shard.verify(b)
 
     play(scenario, sentinels=0)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from sentrio.sentinel.monitor.identity import forget_identity
 from sentrio.sentinel.monitor.links import HELLO_CHANNEL
 from sentrio.sentinel.monitor.selection import select_replica
 from sentrio.sentinel.monitor.state import O_DOWN, S_DOWN
@@ -84,3 +85,90 @@ def test_a_foreign_server_gets_no_hellos() -> None:
     stage.hellos.clear()
     stage.run(5000)
     assert {port for port, _ in stage.hellos} == {MASTER, 2000, 2001}
+
+
+KEYS = "db0:keys=5,expires=0\r\n"
+OURS = f"repl_group_id:{'a' * 40}\r\n"
+THEIRS = f"repl_group_id:{'b' * 40}\r\n"
+REDIS = "config_file:/etc/shop.conf\r\n"
+
+
+def watch(identity: str) -> Stage:
+    """Return a stage whose master and replica have long had these lines in their INFO."""
+    stage = Stage(1001)
+    for port in stage.infos:
+        stage.infos[port] += identity + KEYS
+    stage.run(11_000)
+    return stage
+
+
+def is_demoted(stage: Stage, port: int) -> bool:
+    return any(text.startswith(f"SLAVEOF {IP}") for text in stage.take_sent(port))
+
+
+@pytest.mark.parametrize(
+    ("identity", "returned", "difference"),
+    [
+        (OURS, THEIRS + KEYS, "repl_group_id"),
+        (OURS, REDIS + KEYS, "config_file"),
+        (REDIS, "config_file:/etc/billing.conf\r\n" + KEYS, "config_file"),
+        (REDIS, f"{REDIS}master_replid2:{'c' * 40}\r\n{KEYS}", "replication history"),
+        (OURS, OURS + REDIS + KEYS, ""),
+        (OURS, THEIRS, ""),
+        (REDIS, REDIS + KEYS, ""),
+    ],
+)
+def test_a_master_with_keys_and_another_identity_is_not_demoted(
+    identity: str, returned: str, difference: str
+) -> None:
+    stage = watch(identity)
+    restart(stage, 1001, master_info(7) + returned)
+    assert is_demoted(stage, 1001) == (not difference)
+    assert stage.replica(1001).has(S_DOWN) == bool(difference)
+    if difference:
+        assert difference in stage.logged[-1]
+        assert f"send it REPLICAOF {IP} {MASTER}" in stage.logged[-1]
+        stage.infos[1001] = replica_info(7, down=1) + returned
+        stage.run(11_000)
+        assert not stage.replica(1001).has(S_DOWN)
+
+
+@pytest.mark.parametrize("at_first", ["", "loading:1\r\n"], ids=["empty", "loading"])
+def test_a_foreign_master_is_recognized_once_it_has_keys(at_first: str) -> None:
+    stage = watch(OURS)
+    stage.infos[1001] = master_info(7) + THEIRS + at_first
+    stage.kill(1001)
+    stage.up.add(1001)
+    stage.run(30_000 if at_first else 1000)
+    stage.infos[1001] = master_info(7) + THEIRS + KEYS
+    stage.run(30_000)
+    assert not is_demoted(stage, 1001)
+
+
+def test_the_replica_of_a_foreign_master_that_is_down_is_not_repointed() -> None:
+    stage = watch(OURS)
+    restart(stage, 1001, replica_info(7, master=9000, down=5) + THEIRS + KEYS)
+    assert not is_demoted(stage, 1001)
+
+
+@pytest.mark.parametrize("is_new_sentinel", [False, True])
+def test_a_foreign_server_at_the_masters_address_is_replaced_but_not_demoted(
+    is_new_sentinel: bool,
+) -> None:
+    stage = watch(OURS)
+    if is_new_sentinel:
+        forget_identity(stage.master)
+    stage.infos[MASTER] = master_info(7) + THEIRS + KEYS
+    stage.infos[1001] = replica_info(1001, down=0) + "slave_refuses_resync:1\r\n" + OURS + KEYS
+    stage.kill(MASTER, 1001)
+    stage.up |= {MASTER, 1001}
+    stage.master.options.down_after = 5000
+    stage.run_until("+sdown")
+    stage.agree()
+    stage.run_until("+try-failover")
+    stage.agree(stage.master.failover_epoch)
+    stage.run_until("+failover-state-wait-promotion")
+    stage.infos[1001] = master_info(1001) + OURS + KEYS
+    stage.run(30_000)
+    assert stage.master.address.port == 1001
+    assert not is_demoted(stage, MASTER)
