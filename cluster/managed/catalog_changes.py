@@ -18,6 +18,7 @@ from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 from sentrio.node.replication.sync.protocol.timing import DECISION_TIMEOUT_MS
 
 if TYPE_CHECKING:
+    from sentrio.catalog.topology import ShardEntry
     from sentrio.cluster.managed.context import ManagedContext
     from sentrio.cluster.protocol.state import ClusterNode
     from sentrio.node.engine.blocking import Wait
@@ -157,6 +158,37 @@ class CatalogChanges(Component):
             self.check_master()
             if self._cluster.machine.shard.is_serving:
                 session.marks.next |= ACCESS_READ
+
+    def find_endangered_slots(self, slots: int, *, is_forced: bool) -> int:
+        # A master that has just died is not marked as failed yet. So a slot is taken by force only
+        # if it has keys here, as when `redis-cli --cluster fix` finishes a move.
+        cluster = self._cluster
+        endangered = 0
+        for name, shard in cluster.machine.catalog.view.topology.shards.items():
+            taken = slots & shard.slots
+            if not taken or name == cluster.state.myself.shard:
+                continue
+            if self._lacks_master(shard):
+                endangered |= taken
+            elif is_forced:
+                endangered |= taken & ~cluster.contents.used(taken)
+        return endangered
+
+    def _lacks_master(self, shard: ShardEntry) -> bool:
+        master = self._cluster.state.find(shard.master)
+        return master is None or master.failed or master.is_replica
+
+    def may_be_last_copy(self, node: ClusterNode) -> bool:
+        topology = self._cluster.machine.catalog.view.topology
+        entry = topology.nodes.get(node.name)
+        shard = None if entry is None else topology.shards.get(entry.shard)
+        if entry is None or shard is None or not shard.slots or not self._lacks_master(shard):
+            return False
+        return all(
+            name == node.name or name in topology.failed
+            for name, other in topology.nodes.items()
+            if other.shard == entry.shard
+        )
 
     def find_busy_slots(self) -> int:
         return self._cluster.state.find_assigned() & ~self._cluster.machine.shard.released

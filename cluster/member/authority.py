@@ -32,6 +32,16 @@ class Authority(Protocol):
     def confirm_keys(self, session: Session, slot: int) -> None:
         """Hold a reply about a slot's keys until it is as reliable as a read."""
 
+    def find_endangered_slots(self, slots: int, *, is_forced: bool) -> int:
+        """Return those of these slots that cannot be taken from their shard without losing keys.
+
+        ``is_forced`` is set for ADDSLOTS, with which tools cover the slots of a master that they
+        cannot reach.
+        """
+
+    def may_be_last_copy(self, node: ClusterNode) -> bool:
+        """Return whether forgetting a node would lose track of its shard's keys."""
+
     def find_busy_slots(self) -> int:
         """Return the slots that ADDSLOTS must refuse."""
 

@@ -9,7 +9,7 @@ from sentrio.cluster.member.authority import Authority
 from sentrio.cluster.member.component import ClusterMode
 from sentrio.cluster.plain.machine import PlainMachine
 from sentrio.cluster.protocol.driver import Settings
-from sentrio.cluster.protocol.state import ClusterNode, State
+from sentrio.cluster.protocol.state import ClusterNode, State, slot_bits
 from sentrio.node.composition import NodeComponents
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.slots import iterate_slots
@@ -39,6 +39,17 @@ class LocalChanges(Authority):
 
     def confirm_keys(self, session: Session, slot: int) -> None:
         pass
+
+    def find_endangered_slots(self, slots: int, *, is_forced: bool) -> int:
+        endangered = 0
+        for node in self._state.others():
+            is_up = [not (each.failed or each.suspect) for each in (node, *node.replicas)]
+            if node.slot_count and not is_up[0] and any(is_up):
+                endangered |= slots & slot_bits(node.slots)
+        return endangered
+
+    def may_be_last_copy(self, node: ClusterNode) -> bool:
+        return False  # a forgotten node keeps its keys, and can meet the others again
 
     def find_busy_slots(self) -> int:
         return self._state.find_assigned()

@@ -313,3 +313,15 @@ OTHER_SERVER: Final = b"REFUSED This login is meant for another server. Check th
 PASSWORD_NOT_VALID: Final = (
     b"REFUSED The default user has no password with this hash. Name one of ACL GETUSER default."
 )
+
+
+# Errors of the commands with which other tools repair a cluster.
+
+SLOT_MAY_HAVE_KEYS: Final = (
+    b"REFUSED Slot %d belongs to another shard, which may still have its keys. Move it with "
+    b"`sentrio cluster reshard`, or if that shard is lost, run `sentrio cluster fix`."
+)
+MAY_BE_LAST_COPY: Final = (
+    b"REFUSED Node %b may have the only copy of its shard's keys. Start it, or give the keys up "
+    b"with `sentrio cluster fix`."
+)

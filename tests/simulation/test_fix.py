@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from contextlib import closing, suppress
+from itertools import product
 from typing import Final
 from unittest.mock import patch
 
 import pytest
+import trio
 
 from sentrio.cluster.operator.admin.membership import add_node, del_node
 from sentrio.cluster.operator.cli.display import Display
@@ -16,6 +18,7 @@ from sentrio.cluster.operator.model.topology import Topology
 from sentrio.cluster.operator.resharding import fixing
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.node.client.address import Address
+from tests.simulation.safety.faults import attempt
 from tests.simulation.two_shards import (
     STILL_KEYS,
     TwoShards,
@@ -23,6 +26,7 @@ from tests.simulation.two_shards import (
     is_recorded,
     run_scenario,
 )
+from tests.workload.deployment import NotYet
 
 KEY_OF_SLOT_ZERO: Final = b"06S"
 
@@ -151,9 +155,11 @@ def test_a_dry_run_tells_the_operator_about_a_shard_without_a_master() -> None:
             with pytest.raises(Refused, match="is not lost"):
                 await del_node(pool, name, False, MoveOptions(), display)
             survivor.crash(power=False)
-            with patch.object(Display, "warn") as warn:
+            with pytest.raises(Refused, match="--accept-loss"):
                 await del_node(pool, name, False, MoveOptions(), display)
-            assert "may have the keys" in warn.call_args.args[0]
+            with patch.object(Display, "warn") as warn:
+                await del_node(pool, name, False, MoveOptions(), display, accepts_loss=True)
+            assert "will be lost" in warn.call_args.args[0]
 
     run_scenario(scenario)
 
@@ -200,5 +206,83 @@ def test_a_replaced_master_that_is_cut_off_does_not_get_a_slot_back() -> None:
         assert await cluster.call(promoted, "GET", KEY_OF_SLOT_ZERO) is None
         cluster.repair()
         await cluster.verify()
+
+    run_scenario(scenario)
+
+
+@pytest.mark.parametrize("master_state", ["down", "without its log"])
+@pytest.mark.parametrize("tool", ["del-node", "CLUSTER FORGET"])
+def test_a_stopped_replica_is_not_forgotten_while_no_master_serves_its_keys(
+    tool: str, master_state: str
+) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        master, replica = cluster.first
+        name = await cluster.identify(replica)
+        await trio.sleep(2)  # until both logs are on disk
+        for node in cluster.first:
+            node.crash(power=False)
+        if master_state == "without its log":
+            master.disk.names = {k: v for k, v in master.disk.names.items() if ".aof" not in k}
+            master.start()
+        await trio.sleep(10)
+        if tool == "del-node":
+            with open_pool(cluster) as pool, pytest.raises(Refused, match="--accept-loss"):
+                await del_node(pool, name, False, MoveOptions(), Display(yes=True))
+        else:
+            with pytest.raises(NotYet, match="may have the only copy"):
+                await cluster.call(cluster.second[0], "CLUSTER", "FORGET", name)
+        with open_pool(cluster) as pool:
+            await del_node(pool, name, False, MoveOptions(), Display(yes=True), accepts_loss=True)
+            assert name not in (await pool.survey()).absent
+
+    run_scenario(scenario)
+
+
+def test_a_replica_that_stops_with_its_master_before_the_operator_confirms_is_left() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        name = await cluster.identify(cluster.first[1])
+
+        def confirm(display: Display, question: str) -> None:
+            for node in cluster.first:
+                node.crash(power=False)
+
+        with open_pool(cluster) as pool, patch.object(Display, "confirm", confirm):
+            with pytest.raises(Refused, match="--accept-loss"):
+                await del_node(pool, name, False, MoveOptions(), Display())
+        cluster.repair()
+        await cluster.verify()
+
+    run_scenario(scenario)
+
+
+@pytest.mark.parametrize(
+    ("shard", "command"),
+    [*product(["between masters", "down"], ["ADDSLOTS", "SETSLOT"]), ("just gone", "ADDSLOTS")],
+)
+def test_another_tool_cannot_take_the_slots_of_a_shard_that_has_its_keys(
+    shard: str, command: str
+) -> None:
+    """These are the requests with which `redis-cli --cluster fix` covers a slot."""
+
+    async def scenario(cluster: TwoShards) -> None:
+        taker = cluster.second[0]
+        name = await cluster.identify(taker)
+        await cluster.order(cluster.first[0], "SET", KEY_OF_SLOT_ZERO, 1)
+        if shard == "between masters":
+            await cut_power_after_a_failover(cluster)
+        else:
+            for node in cluster.first:
+                node.crash(power=False)
+            await trio.sleep(10 if shard == "down" else 0)
+        if command == "ADDSLOTS":
+            requests = [("CLUSTER", "DELSLOTS", 0), ("CLUSTER", "ADDSLOTS", 0)]
+            await attempt(taker, ("MULTI",), *requests, ("EXEC",), seconds=5)
+        else:
+            await attempt(taker, ("CLUSTER", "SETSLOT", 0, "NODE", name), seconds=5)
+        await trio.sleep(3)
+        cluster.repair()
+        await cluster.verify()
+        master = await cluster.find_master(cluster.first)
+        assert await cluster.call(master, "GET", KEY_OF_SLOT_ZERO) == b"1"
 
     run_scenario(scenario)

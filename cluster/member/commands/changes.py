@@ -8,7 +8,7 @@ Redis 7.2.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from sentrio.cluster.member.authority import postpone
 from sentrio.cluster.member.commands.family import ClusterFamily, expand_ranges, parse_slot
@@ -24,6 +24,10 @@ from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET, MAX_PORT
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.system.network import parse_ip
+
+if TYPE_CHECKING:
+    from sentrio.cluster.member.component import ClusterMode
+    from sentrio.node.engine.engine import Engine
 
 GROUP: Final = Group("cluster")
 GROUP.container(
@@ -57,6 +61,8 @@ HELP: Final = (
     "    Return the keys and costs of this shard's slots.",
     "SHARDS",
     "    List the shards: their slots and their nodes.",
+    "ACCEPT-LOSS",
+    "    Let this connection take the slots of another shard, and forget its last nodes.",
     "ADDSLOTS <slot> [<slot> ...]",
     "    Assign unassigned slots to this node.",
     "ADDSLOTSRANGE <start slot> <end slot> [<start slot> <end slot> ...]",
@@ -118,6 +124,10 @@ HELP: Final = (
 
 class ClusterCommands(ClusterFamily):
     """The commands that change the cluster, or how a client's requests are routed."""
+
+    def __init__(self, engine: Engine, cluster: ClusterMode | None) -> None:
+        super().__init__(engine, cluster)
+        self._accepting_loss: set[int] = set()  # the sessions that have sent CLUSTER ACCEPT-LOSS
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -189,8 +199,36 @@ class ClusterCommands(ClusterFamily):
     def session_reset(self, session: Session) -> None:
         session.asking = False
         session.modes.read_only = False
+        self.session_closed(session)
+
+    def session_closed(self, session: Session) -> None:
+        self._accepting_loss.discard(session.id)
 
     # Assigning slots.
+
+    @GROUP.command(
+        "cluster|accept-loss",
+        2,
+        ADMIN,
+        since="8.8.0",
+        complexity="O(1)",
+        summary="Lets this connection give up a shard's keys. Used by `sentrio cluster fix`.",
+        doc_flags=("syscmd",),
+    )
+    def accept_loss(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return OK. ADDSLOTS, DELSLOTS, SETSLOT and FORGET then protect no other shard's keys.
+
+        A node cannot tell whether a shard is lost, or ends its transactions. The tool does both.
+        """
+        self._mode  # noqa: B018 raises
+        self._accepting_loss.add(ctx.id)
+        return OK
+
+    def _check_taking(self, ctx: Session, slots: int, *, is_forced: bool) -> None:
+        """Raise ReplyError if another shard may still have the keys of any of these slots."""
+        if ctx.id not in self._accepting_loss:
+            if found := self._mode.changes.find_endangered_slots(slots, is_forced=is_forced):
+                raise ReplyError(refusals.SLOT_MAY_HAVE_KEYS % ((found & -found).bit_length() - 1))
 
     @GROUP.command(
         "cluster|addslots",
@@ -260,6 +298,7 @@ class ClusterCommands(ClusterFamily):
             if bits >> slot & 1:
                 raise ReplyError(b"ERR Slot %d specified multiple times" % slot)
             bits |= 1 << slot
+        self._check_taking(ctx, bits, is_forced=add)
         reply = changes.add_slots(ctx, argv, bits) if add else changes.delete_slots(ctx, argv, bits)
         # As with SETSLOT, the reply usually does not wait for an fsync of `nodes.conf`. Repairing a
         # cluster takes one command per slot, so an fsync for each would be slow.
@@ -327,6 +366,8 @@ class ClusterCommands(ClusterFamily):
             state.importing.pop(slot, None)
         elif action == b"node" and len(argv) == 5:
             owner = self._check_new_owner(slot, argv[4])
+            if owner is state.myself and slot not in state.importing:
+                self._check_taking(ctx, 1 << slot, is_forced=False)
             if (reply := self._mode.changes.set_slot(ctx, request, slot, owner)) is not None:
                 return reply
         else:
@@ -470,6 +511,8 @@ class ClusterCommands(ClusterFamily):
             raise ReplyError(b"ERR Can't forget my master!")
         if not cluster.changes.prepare(ctx):
             return postpone(ctx, argv)
+        if ctx.id not in self._accepting_loss and cluster.changes.may_be_last_copy(node):
+            raise ReplyError(refusals.MAY_BE_LAST_COPY % argv[2])
         reply = cluster.changes.forget(ctx, argv, node)
         return self._changed() if reply is None else reply
 

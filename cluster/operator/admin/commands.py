@@ -449,16 +449,27 @@ def add_node(
 @click.argument("entry", type=ADDRESS)
 @click.argument("node")
 @click.option("--drain", is_flag=True, help="First move its slots to the other masters.")
+@click.option(
+    "--accept-loss",
+    is_flag=True,
+    help="Remove it even if it may have the only copy of a shard's keys, which are then lost.",
+)
 @migration_options
 @confirmation_options
 @common_options
-def del_node(entry: Address | None, node: str, drain: bool, **options: Any) -> None:
+def del_node(
+    entry: Address | None, node: str, drain: bool, accept_loss: bool, **options: Any
+) -> None:
     """Remove a node from the cluster. If it has no slots, it need not answer."""
     from sentrio.cluster.operator.admin import membership
 
     moves = take_move_options(options, REPORT)
     runner = start_run(options, entry)
-    runner(lambda: membership.del_node(runner.pool, node, drain, moves, runner.display))
+    runner(
+        lambda: membership.del_node(
+            runner.pool, node, drain, moves, runner.display, accepts_loss=accept_loss
+        )
+    )
 
 
 @cluster.command(

@@ -28,9 +28,11 @@ from sentrio.cluster.operator.model.diagnosis import (
 )
 from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.cluster.operator.model.lost_shards import (
+    check_loss_is_accepted,
     check_spare,
     check_still_spare,
-    find_masterless,
+    may_be_last_copy,
+    pipeline_accepting_loss,
 )
 from sentrio.cluster.operator.model.names import (
     find_master,
@@ -55,7 +57,7 @@ from sentrio.cluster.operator.resharding.planning import plan_drain
 from sentrio.cluster.operator.resharding.reshaping import show_moves
 from sentrio.cluster.placement.balancing import Move
 from sentrio.node.client.address import Address
-from sentrio.node.client.codec import Word
+from sentrio.node.client.codec import Word, finish_call
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.topology import NodeLine
 from sentrio.node.protocol.ports import BUS_PORT_OFFSET
@@ -511,12 +513,19 @@ async def _copy_functions(
 
 
 async def del_node(
-    pool: NodePool, name: str, drain: bool, options: MoveOptions, display: Display
+    pool: NodePool,
+    name: str,
+    drain: bool,
+    options: MoveOptions,
+    display: Display,
+    *,
+    accepts_loss: bool = False,
 ) -> dict[str, Any]:
     """Remove a node from the cluster, and assign its replicas to other masters.
 
     A node with slots is refused unless ``drain`` is set, which first moves the slots to the other
-    masters. Raises Declined, Failed, Refused, Unreachable.
+    masters. One that may have a shard's last copy is refused unless ``accepts_loss`` is set. Raises
+    Declined, Failed, Refused, Unreachable.
     """
     # Wait for nodes that are loading. A master that has just lost its last slots is in a full
     # resync, and so are its replicas.
@@ -541,8 +550,9 @@ async def del_node(
         raise Refused(f"{topology.name(node_id)} is the only node that can be reached")
     orphans = topology.replicas_of(node_id)
     check_spare(topology, node_id)
-    if node_id in find_masterless(topology):
-        display.warn(f"{topology.name(node_id)} may have the keys of slots that have no master")
+    check_loss_is_accepted(topology, node_id, is_accepted=accepts_loss)
+    if may_be_last_copy(topology, node_id):
+        display.warn(f"The keys that only {topology.name(node_id)} has will be lost")
     display.say(
         f"{topology.name(node_id)} will be removed from the cluster: {len(others)} nodes forget it"
     )
@@ -559,7 +569,8 @@ async def del_node(
         return document
     display.confirm("Remove it?")
     if not moves:
-        await check_still_spare(pool, node_id)
+        present = await check_still_spare(pool, node_id)
+        check_loss_is_accepted(present, node_id, is_accepted=accepts_loss)
     while moves:
         await execute_moves(pool, topology, moves, options, display)
         # Survey again, since the drained master and its replicas may now replicate another master.
@@ -584,7 +595,7 @@ async def del_node(
             ),
             "The replicas did not get other masters",
         )
-    await _forget(pool, node_id, others)
+    await _forget(pool, node_id, others, accepts_loss=accepts_loss)
     if member is not None:
         try:
             await pool.call_when_loaded(member.address, "CLUSTER", "RESET", "SOFT")
@@ -612,12 +623,14 @@ def _find_line(topology: Topology, node_id: str) -> NodeLine:
     return topology.absent[node_id] if member is None else member.me
 
 
-async def _forget(pool: NodePool, node_id: str, members: Sequence[Member]) -> None:
+async def _forget(
+    pool: NodePool, node_id: str, members: Sequence[Member], *, accepts_loss: bool
+) -> None:
     failed: list[str] = []
 
     async def forget(member: Member) -> None:
         try:
-            await _order_forget(pool, member, node_id)
+            await _order_forget(pool, member, node_id, accepts_loss=accepts_loss)
         except (ErrorReply, Unreachable, Failed) as error:
             if "Unknown node" not in str(error):
                 failed.append(f"{member.name}: {error}")
@@ -629,15 +642,22 @@ async def _forget(pool: NodePool, node_id: str, members: Sequence[Member]) -> No
         raise Failed("Some nodes did not forget the removed node: " + "; ".join(failed))
 
 
-async def _order_forget(pool: NodePool, member: Member, node_id: str) -> None:
+async def _order_forget(
+    pool: NodePool, member: Member, node_id: str, *, accepts_loss: bool
+) -> None:
     """Repeat CLUSTER FORGET after TRYAGAIN. Raises ErrorReply, Unreachable and Failed."""
     backoff = Backoff(FORGET_TIMEOUT_SECONDS)
+    words: list[Word] = ["CLUSTER", "FORGET", node_id]
     while True:
         try:
-            await pool.call_when_loaded(member.address, "CLUSTER", "FORGET", node_id)
+            if accepts_loss:
+                (reply,) = await pipeline_accepting_loss(pool, member.address, [words])
+                finish_call(member.address, words, reply)
+            else:
+                await pool.call_when_loaded(member.address, *words)
             return
         except ErrorReply as error:
-            if error.code != "TRYAGAIN":
+            if error.code not in ("TRYAGAIN", "LOADING"):
                 raise
             backoff.reason = error.text
         await backoff.wait()

@@ -7,12 +7,14 @@ have promoted one. Commands that give slots away or empty a node must check for 
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.cluster.operator.model.guarantees import ACTING_STATES
 from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.model.topology import Topology
+from sentrio.node.client.address import Address
+from sentrio.node.client.codec import Reply, Request
 
 
 def find_masterless(topology: Topology) -> list[str]:
@@ -77,7 +79,49 @@ def check_spare(topology: Topology, node_id: str) -> None:
     check_no_copy_survives(topology, {node_id, *(replica.id for replica in replicas)})
 
 
-async def check_still_spare(pool: NodePool, node_id: str) -> None:
+def may_be_last_copy(topology: Topology, node_id: str) -> bool:
+    """Return whether a node may have keys that no serving master or in-sync replica has."""
+    member = topology.members.get(node_id)
+    line = topology.absent.get(node_id) if member is None else member.me
+    if line is None or (member is not None and not _may_have_keys(topology, node_id)):
+        return False
+    siblings = topology.replicas_of(line.master) if line.master else []
+    if any(each.id != node_id and each.sync.is_member for each in siblings):
+        return False
+    if node_id in find_masterless(topology):
+        return True
+    # A master that has restarted with less data still claims its slots.
+    for master in topology.masters():
+        if master.me.slots and master.sync.state in ("starting", "deposed"):
+            if master.id == line.master or str(line.address) in master.sync.waiting_for:
+                return True
+        elif master.id == line.master and member is not None and member.refuses_resync:
+            return True
+    return False
+
+
+def check_loss_is_accepted(topology: Topology, node_id: str, *, is_accepted: bool) -> None:
+    """Raise Refused if removing a node may lose its shard's keys, unless ``is_accepted``."""
+    if not is_accepted and may_be_last_copy(topology, node_id):
+        raise Refused(
+            f"{topology.name(node_id)} may have the only copy of its shard's keys, since no master "
+            "serves them. Start all nodes of that shard, and see `sentrio status`. To remove the "
+            "node and lose those keys, use `sentrio cluster del-node` with --accept-loss."
+        )
+
+
+async def pipeline_accepting_loss(
+    pool: NodePool, address: Address, requests: Sequence[Request]
+) -> list[Reply]:
+    """Send requests that a node would refuse in order to protect another shard's keys.
+
+    The caller has done the checks of this module. Raises Unreachable.
+    """
+    # Redis and Valkey have no such protection, and reject the first request.
+    return (await pool.pipeline(address, [["CLUSTER", "ACCEPT-LOSS"], *requests]))[1:]
+
+
+async def check_still_spare(pool: NodePool, node_id: str) -> Topology:
     """Survey the cluster again before a node is emptied, since its master may have failed.
 
     Raises Failed if the node has been promoted, and Refused as :func:`check_spare` does.
@@ -86,3 +130,4 @@ async def check_still_spare(pool: NodePool, node_id: str) -> None:
     if any(line.id == node_id and line.slots for line in present.lines()):
         raise Failed(f"{present.name(node_id)} has got slots meanwhile. Run this command again.")
     check_spare(present, node_id)
+    return present

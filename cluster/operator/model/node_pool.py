@@ -299,6 +299,7 @@ class NodePool:
             failed_commands=int(fields.get("slave_failed_commands", 0)),
             is_link_down=fields.get("master_link_status") == "down",
             offset=int(fields.get("master_repl_offset", 0)),
+            refuses_resync=fields.get("slave_refuses_resync") == "1",
             sync=read_sync_report(fields),
             catalog=fields.get("cluster_catalog_id", ""),
         )

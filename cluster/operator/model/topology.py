@@ -33,6 +33,7 @@ class Member:
     sync: SyncReport = field(default_factory=SyncReport)
     catalog: str = ""  # the ID of a managed cluster's catalog
     offset: int = 0  # the replication offset
+    refuses_resync: bool = False  # this replica has data that its restarted master lacks
 
     @property
     def id(self) -> str:

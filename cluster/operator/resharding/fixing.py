@@ -22,6 +22,7 @@ from sentrio.cluster.operator.model.lost_shards import (
     check_no_copy_survives,
     check_still_lost,
     find_masterless,
+    pipeline_accepting_loss,
 )
 from sentrio.cluster.operator.model.node_pool import (
     POLL_INTERVAL_SECONDS,
@@ -359,7 +360,7 @@ async def _take(pool: NodePool, address: Address, slots: set[int]) -> None:
         ]
         if not master.sync.takes_part:
             requests.append(["CLUSTER", "BUMPEPOCH"])
-        replies = await pool.pipeline(address, requests) if requests else []
+        replies = await pipeline_accepting_loss(pool, address, requests) if requests else []
         errors = [reply.text for reply in replies if isinstance(reply, ErrorReply)]
         if not errors:
             return
