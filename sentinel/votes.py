@@ -87,6 +87,8 @@ class VoteCommands(Component):
             request = replace(request, ballot=None, proposal=None)
         master = driver.state.masters.get(request.shard)
         response = acceptor.handle(request, driver.now(), None if master is None else master.run_id)
+        if not request.report.run:
+            acceptor.disconnect("")  # a node that only tests its access takes no part in the shard
         driver.machine.process_vote(request.shard, driver.now(), is_new_client=is_new_client)
         self._save_vote(ctx)
         masters = driver.state.masters.values()

@@ -225,7 +225,7 @@ SYNCHRONOUS: Final[list[Directive]] = [
         "sync-replication",
         False,
         "Reply to a write only when all in-sync replicas have it, and promote no other replica. "
-        "In a cluster, `sync-sentinels` decides this.",
+        "Sentinels turn this on unless `no` is explicit. In a cluster, `sync-sentinels` decides.",
         deny_loading=True,
         scope=Scope.NODE,
     ),

@@ -124,6 +124,8 @@ def describe_directives(config: Config, everything: bool = False) -> list[Line]:
 def _list_lines(config: Config, directive: Directive) -> list[tuple[bytes, bool]]:
     value = config.value(directive.name)
     lines = directive.lines(value)
+    if directive.name == "sync-replication" and directive.name in config.loaded:
+        return [(line, True) for line, _ in lines]  # sentinels respect only an explicit `no`
     if directive.name != "appendonly":
         return lines
     if directive.name in config.implicit and config.gives_up_durability():

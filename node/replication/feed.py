@@ -71,7 +71,7 @@ class Feed:
         self._pending: list[bytes] = []
         self._pending_start = 0
         self._syncing = 0  # how many items of `_pending` wait for the running sync to end
-        # Callbacks that wait for the disk, each with the value of the log's `durable` that it needs.
+        # Callbacks that wait for the disk, each with the value of `durable` that it needs.
         self._awaiting_disk: list[tuple[int, Callable[[], None]]] = []
         self._trim_threshold = 0  # the length at which the backlog is trimmed next
         # The start and end offsets of the last run of requests that change no data (PING, GETACK).

@@ -1,8 +1,8 @@
 """The identity of a *replication group*: a master outside a cluster, and its replicas.
 
 A restart changes a server's run ID and often its replication ID, so neither tells a former master
-from an unrelated server at the same address. The group ID does. Each server begins with its own, and a
-replica adopts its master's with the data. It is kept in a file of its own, so that it also survives
+from an unrelated server at the same address. The group ID does. A server begins with a new one,
+and a replica adopts its master's with the data. It has a file of its own, so that it also survives
 in a server without persistence. A server that neither replicates nor is monitored writes no file.
 """
 
@@ -37,12 +37,16 @@ class SavedGroup:
     - ``master``: the address of the master that it last copied, or "".
     - ``configured``: the address in `replicaof` at its last start, or "".
     - ``expects_replicas``: a crash now may leave a replica with more data than the files have.
+    - ``sync_name``, ``sync_sentinels``: the settings with which the sentinels have turned
+      synchronous replication on (:mod:`.sync.setup`).
     """
 
     id: str
     master: str = ""
     configured: str = ""
     expects_replicas: bool = False
+    sync_name: str = ""
+    sync_sentinels: tuple[str, ...] = ()
 
     def validate(self) -> None:
         """Raise ValueError if the ID is malformed."""

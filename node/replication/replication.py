@@ -40,6 +40,7 @@ from sentrio.node.replication.shutdown import Shutdown
 from sentrio.node.replication.supervision import Supervision
 from sentrio.node.replication.sync.component import SyncReplication
 from sentrio.node.replication.sync.replica_side import SyncReplicaSide
+from sentrio.node.replication.sync.setup import SyncSetup, restore_settings
 from sentrio.node.services.clients.description import describe
 
 if TYPE_CHECKING:
@@ -90,6 +91,8 @@ class Replication(Component):
         group = ReplicationGroup(server, feed, supervision)
         # Keeps a restarted master from serving its data while a replica has newer data.
         self.restart = restart = Restart(server, role, history, supervision, group, self)
+        restore_settings(server, group)
+        aof.configure()
         self.sync = sync = SyncReplication(server, role, history, feed, aof, pause, restart, self)
         # Serves this server's replicas, on a master and on a replica.
         self.master_side = master_side = MasterSide(
@@ -126,6 +129,7 @@ class Replication(Component):
             group,
             restart,
             sync,
+            SyncSetup(server, role, aof, group, restart, sync, self),
             LossBound(role, feed, aof, sync),
         )
         role.on_change.insert(0, master_side.role_changed)

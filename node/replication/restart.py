@@ -2,9 +2,10 @@
 
 After a restart without files, or from outdated files, a replica may have the only copy of
 acknowledged writes. The replica reports its position before it resyncs (:mod:`.claim`), and is then
-promoted, by an operator if there are neither sentinels nor a cluster. Until the promotion, this master refuses all commands that need data, because its replies
-would be wrong and its writes would be lost. It answers PING with an error that makes sentinels
-consider it down. After its demotion, it keeps refusing until it has the new master's data.
+promoted, by an operator if there are neither sentinels nor a cluster. Until the promotion, this
+master refuses all commands that need data, because its replies would be wrong and its writes would
+be lost. It answers PING with an error that makes sentinels consider it down. After its demotion, it
+keeps refusing until it has the new master's data.
 
 Replicas need a moment to reconnect. So a master also withholds its data for the first few seconds,
 if it has sentinels, or had replicas and may have lost writes. A master in a cluster has a separate

@@ -46,6 +46,8 @@ class InstanceInfo:
         "replicas",
         "role",
         "run_id",
+        "setup",
+        "setup_sentinels",
         "sync",
     )
 
@@ -70,6 +72,8 @@ class InstanceInfo:
         self.priority: int | None = None
         self.offset: int | None = None
         self.replica_announced: bool | None = None
+        self.setup = ""  # who has decided on synchronous replication; "" unless it is Sentrio
+        self.setup_sentinels: tuple[str, ...] = ()
         self.sync: SyncStatus | None = None
 
 
@@ -97,6 +101,8 @@ def parse_instance_info(reply: bytes | str) -> InstanceInfo:
     info.failover_state = fields.get("master_failover_state", "")
     info.replicas = list_replicas(fields)
     info.has_keys = bool(count_keys(fields))
+    info.setup = fields.get("sync_setup", "")
+    info.setup_sentinels = tuple(fields.get("sync_setup_sentinels", "").split(","))
     info.sync = parse_sync_status(fields)
     _read_replica_fields(info, fields)
     return info

@@ -34,6 +34,7 @@ here, so a part can send INFO without knowing who acts on the reply.
 - :mod:`.failover`: the steps of a failover
 - :mod:`.records`: masters and roles under synchronous replication
 - :mod:`.roles`: what INFO reports, and how wrong roles are corrected
+- :mod:`.sync_setup`: turns synchronous replication on
 - :mod:`.shard_follower`, :mod:`.seeds`, :mod:`.clusters`: monitored clusters
 - :mod:`.hello_receiver`: what the hellos of other sentinels change
 
@@ -86,6 +87,7 @@ from sentrio.sentinel.monitor.state import (
     Seed,
     SentinelState,
 )
+from sentrio.sentinel.monitor.sync_setup import SyncInstaller
 from sentrio.sentinel.monitor.timing import TICK_MS, Timings
 
 # With more masters than this, healthy masters are checked at most once per TICK_MS, even if a
@@ -161,6 +163,7 @@ class SentinelMachine:
             self.failover,
             self.records,
         )
+        self.installer = SyncInstaller(context, self.monitoring)
         self.shards = ShardFollower(context, self.discovery, self.master_switch, self.failover)
         self.finder = CatalogFinder(context, self.links, self.monitoring, self.shards)
         self.cluster_monitor = ClusterMonitor(
@@ -213,6 +216,8 @@ class SentinelMachine:
                     self.links.drop_unresponsive(instance)
                     self.failures.check_subjectively_down(instance)
             self._advance(master)
+            if master.cluster is None and not context.is_tilted(master):
+                self.installer.advance(master)
         context.steady = self._scanned == now and self._is_steady()
         if not context.steady:
             context.wake_soon()

@@ -240,6 +240,9 @@ class Instance:
         # is None if the instance does not use synchronous replication, or has not answered yet.
         self.sync: SyncStatus | None = None
         self.sync_state_since = 0
+        # Also from INFO: who has decided on synchronous replication, and `sync-sentinels`.
+        self.setup = ""
+        self.setup_sentinels: tuple[str, ...] = ()
         # Whether the last INFO shows keys of another deployment, which SLAVEOF would delete.
         self.has_foreign_keys = False
 

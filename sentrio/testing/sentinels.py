@@ -88,6 +88,8 @@ class Sentinels(ServerGroup[ServerProcess]):
         node.configure()  # sentinels persist role changes with CONFIG REWRITE
         if not self._is_fixture and self._takes_part(node):
             node.configure(*SYNC_LOG_LINES)
+        elif self._is_fixture and self.sync_replication is False and node.is_ours:
+            node.configure("sync-replication no")  # or the sentinels would turn it on
         return node
 
     def _takes_part(self, node: ServerProcess) -> bool:

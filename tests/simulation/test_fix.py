@@ -246,9 +246,9 @@ def test_a_replica_that_stops_with_its_master_before_the_operator_confirms_is_le
             for node in cluster.first:
                 node.crash(power=False)
 
-        with open_pool(cluster) as pool, patch.object(Display, "confirm", confirm):
-            with pytest.raises(Refused, match="--accept-loss"):
-                await del_node(pool, name, False, MoveOptions(), Display())
+        refusal = pytest.raises(Refused, match="--accept-loss")
+        with open_pool(cluster) as pool, patch.object(Display, "confirm", confirm), refusal:
+            await del_node(pool, name, False, MoveOptions(), Display())
         cluster.repair()
         await cluster.verify()
 

@@ -413,8 +413,11 @@ class Monitored(Deployment):
     def __init__(self, platform: Platform, draw: random.Random, persistence: str) -> None:
         super().__init__(platform, draw, persistence)
         self.replica_count = draw.choice([1, 2])
+        self.is_left_to_sentinels = False  # whether they may turn synchronous replication on
 
     async def form(self) -> None:
+        if not self.is_left_to_sentinels:
+            self.node_lines.append("sync-replication no")
         for _ in range(SENTINEL_COUNT):
             self.add_sentinel()
         master = self.create_node()

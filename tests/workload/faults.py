@@ -20,7 +20,15 @@ from sentrio.node.client.info import parse_info
 from sentrio.node.client.topology import parse_view
 from sentrio.node.protocol.slots import SLOTS, key_slot
 from tests.workload.clients import LIBRARY, Client
-from tests.workload.deployment import SETTINGS, TAGS, Cluster, Deployment, NotYet, Shard
+from tests.workload.deployment import (
+    SETTINGS,
+    TAGS,
+    Cluster,
+    Deployment,
+    NotYet,
+    Shard,
+    extend_config,
+)
 from tests.workload.ledger import Ledger, Outcome
 from tests.workload.platform import Broken, Process
 from tests.workload.resharding import move_slot
@@ -304,6 +312,13 @@ async def _reuse_address(round: Round) -> None:
     deployment, victim = round.deployment, round.victim
     round.failed.append(round.shard)
     foreign = deployment.create("foreign", "node", deployment.node_lines)
+    # At the master's address, the clients would take the foreign keys for their own.
+    has_keys = not isinstance(deployment, Cluster) and victim is not round.master
+    if has_keys:
+        extend_config(foreign, ["appendonly yes", "min-replicas-to-write 0"])
+        foreign.start()
+        await deployment.order(foreign, "SET", "foreign", 1)
+        await round.shut_down(foreign)
     round.crash(victim, power=False)
     victim.host, foreign.host = foreign.host, victim.host
     foreign.start()
@@ -312,6 +327,8 @@ async def _reuse_address(round: Round) -> None:
     await round.wait(4)
     if isinstance(deployment, Cluster) and await deployment.order(foreign, "DBSIZE"):
         raise Broken(f"a node of another cluster has received keys at {foreign.host}")
+    if has_keys and not await deployment.order(foreign, "EXISTS", "foreign"):
+        raise Broken(f"the sentinels have emptied a foreign server at {foreign.host}")
     foreign.crash(power=False)
     victim.host = foreign.host
     victim.start()

@@ -31,7 +31,7 @@ from tests.workload.deployment import (
 from tests.workload.faults import Fault, Round, add_operations, kill, remove_files
 from tests.workload.platform import CONFIG_FILE, Broken, Process
 from tests.workload.resharding import move_slot
-from tests.workload.sync_deployment import SyncDeployment
+from tests.workload.sync_deployment import SyncDeployment, SyncMonitored
 
 POLL_SECONDS: Final = 0.1
 MAX_FAILOVER_TIMEOUTS: Final = 3
@@ -539,6 +539,14 @@ async def _switch_on(round: Round) -> None:
     """Switch synchronous replication on, one node at a time. If it is on, switch it off first."""
     deployment = _get_deployment(round)
     nodes = _list_replicas_first(round)
+    is_automatic = isinstance(deployment, SyncMonitored) and deployment.is_left_to_sentinels
+    if is_automatic and not deployment.is_switched_on:
+        await deployment.insist(partial(deployment.find_serving_master, nodes, len(nodes) - 1))
+        settings = deployment.list_sync_settings()
+        tuning = {name: settings[name] for name in ("sync-replica-timeout", "min-sync-replicas")}
+        await _set_everywhere(round, nodes, tuning)
+        deployment.is_switched_on = True
+        return
     if deployment.is_switched_on:
         await _set_everywhere(round, nodes[::-1], {"sync-replication": "no"})
     for node in nodes:

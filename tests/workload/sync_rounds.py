@@ -61,6 +61,9 @@ def draw_sync_deployment(
     kind = SyncCluster if draw.random() < cluster_share else SyncMonitored
     deployment = kind(platform, draw, draw.choice(PERSISTENCE))
     deployment.is_switched_on = draw.random() < 0.85 or kind is SyncCluster
+    if isinstance(deployment, SyncMonitored) and not deployment.is_switched_on:
+        has_logs = deployment.persistence in ("everysec", "always")
+        deployment.is_left_to_sentinels = has_logs and seed % 3 > 0
     return deployment
 
 

@@ -172,6 +172,12 @@ def list_notes(
     reports = [read_sync_report(probes[node.address].info) for node in nodes if node.guarantee]
     if reports and all(report.is_cache for report in reports):
         notes.insert(0, "This is a cache: a shard may lose its data if all its nodes stop.")
+    for node in nodes:
+        obstacle = probes[node.address].info.get("sync_setup_obstacle")
+        if obstacle and node.is_reachable:
+            notes.append(
+                f"The sentinels cannot set up synchronous replication on {node.address}: {obstacle}"
+            )
     return notes + _explain_suspended_colocation(nodes, probes)
 
 

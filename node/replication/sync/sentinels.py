@@ -94,6 +94,10 @@ class SentinelConnections(Generic[R]):
         """Return False if the last request to a sentinel has failed."""
         return sentinel in self._mailboxes and not self._mailboxes[sentinel].error
 
+    def describe_failure(self, sentinel: str) -> str:
+        """Return why the last request to a sentinel has failed, or "" if none has."""
+        return self._mailboxes[sentinel].error if sentinel in self._mailboxes else ""
+
     def close(self) -> None:
         """Close all connections, because addresses or credentials have changed."""
         for mailbox in self._mailboxes.values():
