@@ -90,6 +90,9 @@ class Acknowledgements(Component):
         self._wanted_sync = -1  # the offset that replicas have yet to be asked to sync, or -1
         self._min_replicas = 0  # min-replicas-to-write
         self._max_lag_ms = 0  # min-replicas-max-lag, in milliseconds
+        # So many replicas count as good until that Unix time in milliseconds, while they reconnect.
+        self._returning = 0
+        self._returning_until = 0
         self.guarding = False  # whether the pre-command check `guard` is installed in the engine
         self._config.on_change(("min-replicas-to-write", "min-replicas-max-lag"), self.configure)
         aof.writer.on_sync.append(self._request_syncs)
@@ -128,7 +131,13 @@ class Acknowledgements(Component):
 
     def count_missing(self) -> int:
         """Return how many more good replicas ``min-replicas-to-write`` requires."""
-        return max(0, self._min_replicas - self.count_good())
+        returning = self._returning if self.engine.keyspace.now < self._returning_until else 0
+        return max(0, self._min_replicas - max(self.count_good(), returning))
+
+    def expect_reconnects(self, duration_ms: int) -> None:
+        """Let the good replicas count for a while longer, but no longer than silent ones do."""
+        self._returning = self.count_good()
+        self._returning_until = self.engine.keyspace.now + min(duration_ms, self._max_lag_ms)
 
     def guard(self, session: Session, command: Command, argv: list[bytes]) -> Reply:
         """Refuse writes while there are too few good replicas."""

@@ -10,19 +10,22 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.client.address import Address
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.replication.history import ID_LENGTH
+from sentrio.node.persistence.lineage import MAX_ANCESTORS, Position, format_lineage, parse_lineage
+from sentrio.node.replication.history import ID_LENGTH, History
 from sentrio.node.system.files import explain
 from sentrio.node.system.log import once_per_text
 from sentrio.node.system.replacement import read_file, replace_file
 
 if TYPE_CHECKING:
     from sentrio.node.replication.feed import Feed
+    from sentrio.node.replication.replica import Replica
     from sentrio.node.replication.supervision import Supervision
     from sentrio.node.server.server import Server, ShutdownRequest
 
@@ -37,6 +40,8 @@ class SavedGroup:
     - ``master``: the address of the master that it last copied, or "".
     - ``configured``: the address in `replicaof` at its last start, or "".
     - ``expects_replicas``: a crash now may leave a replica with more data than the files have.
+    - ``history``: the replication ID that this run has last given to a replica.
+    - ``ends``: the same for earlier runs, each with the offset that survived the restart.
     - ``sync_name``, ``sync_sentinels``: the settings with which the sentinels have turned
       synchronous replication on (:mod:`.sync.setup`).
     """
@@ -45,6 +50,8 @@ class SavedGroup:
     master: str = ""
     configured: str = ""
     expects_replicas: bool = False
+    history: str = ""
+    ends: str = ""  # in the format of a lineage
     sync_name: str = ""
     sync_sentinels: tuple[str, ...] = ()
 
@@ -57,11 +64,14 @@ class SavedGroup:
 class ReplicationGroup(Component):
     """Keeps this server's group ID, in memory and in the file ``replication-<port>.json``."""
 
-    def __init__(self, server: Server, feed: Feed, supervision: Supervision) -> None:
+    def __init__(
+        self, server: Server, history: History, feed: Feed, supervision: Supervision
+    ) -> None:
         super().__init__(server.engine)
         config = server.config
         self.is_cache = config.declares_cache()  # as of the start: CONFIG SET makes no cache
         self._server = server
+        self._history = history
         self._feed = feed
         self._supervision = supervision
         self._warn = once_per_text(server.log.warning)
@@ -103,7 +113,10 @@ class ReplicationGroup(Component):
         """Adopt a new state, and write it durably if a restart needs it. A failure is logged."""
         self.saved = saved
         self._is_member = True
-        is_needless = self.is_cache and self._written is None and not self._supervision.is_active
+        has_no_use = self.is_cache or (
+            self._server.config.gives_up_durability() and not saved.expects_replicas
+        )
+        is_needless = has_no_use and self._written is None and not self._supervision.is_active
         if self._is_clustered or is_needless or saved == self._written:
             return
         try:
@@ -118,15 +131,27 @@ class ReplicationGroup(Component):
 
     def join(self, id: str, master: str) -> None:
         """Note that the data are now a copy of this master's. A Redis master has no ``id``."""
-        self.store(replace(self.saved, id=id or self.saved.id, master=master))
+        self.store(replace(self.saved, id=id or self.saved.id, master=master, ends=""))
 
-    def expect_replica(self) -> None:
+    def expect(self, replica: Replica) -> None:
         """Note that a replica is about to get data."""
+        if not replica.is_follower:
+            return
         self._replica_seen_ns = self._server.clock.monotonic_ns()
-        self.store(replace(self.saved, expects_replicas=True))
+        self.store(replace(self.saved, expects_replicas=True, history=self._history.id.decode()))
+
+    def has_lost(self, position: Position) -> bool:
+        """Return whether a restart of this server has cut a history off before ``position``."""
+        return position.offset > dict(parse_lineage(self.saved.ends)).get(position.id, inf)
 
     def _begin(self) -> None:
         self._replica_seen_ns = self._server.clock.monotonic_ns()
+        # The files cannot tell later what they have lost now, once new writes have outgrown it.
+        saved, loaded = self.saved, self._history.loaded
+        end = 0 if loaded is None else loaded.offset
+        ends = parse_lineage(f"{saved.history}:{end},{saved.ends}")[:MAX_ANCESTORS]
+        text = format_lineage(Position(each.id, min(each.offset, end)) for each in ends)
+        self.saved = replace(saved, history="", ends=text)
 
     def _shut_down(self, request: ShutdownRequest) -> None:
         config = self._server.config

@@ -514,8 +514,6 @@ class MasterSide(Component):
 
     def _register(self, replica: Replica) -> None:
         """Register the client as a replica. Its commands get no replies from now on."""
-        if replica.is_follower:
-            self._group.expect_replica()
         session = replica.session
         session.client_class = CLASS_REPLICA
         self.engine.client_stats.recount(session)
@@ -545,6 +543,7 @@ class MasterSide(Component):
         history = self._history
         self.partial_syncs += 1
         self._register(replica)
+        self._group.expect(replica)
         answer = b"+CONTINUE %b\r\n" % history.id if replica.capa_psync2 else b"+CONTINUE\r\n"
         replica.session.out.append(answer)
         self._log.notice(
@@ -570,6 +569,7 @@ class MasterSide(Component):
                 "Replication backlog created, my new replication IDs are "
                 f"'{history.id.decode()}' and '{history.second.id.decode()}'"
             )
+        self._group.expect(replica)
         self._synchronizer.admit(replica)
 
     # Disconnecting replicas.

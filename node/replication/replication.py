@@ -88,7 +88,7 @@ class Replication(Component):
         self.history = history  # shared by all parts of replication
         supervision = Supervision(server, role, pubsub)
         self._feed = feed = Feed(self.engine, role, history, aof)
-        group = ReplicationGroup(server, feed, supervision)
+        group = ReplicationGroup(server, history, feed, supervision)
         # Keeps a restarted master from serving its data while a replica has newer data.
         self.restart = restart = Restart(server, role, history, supervision, group, self)
         restore_settings(server, group)
@@ -129,7 +129,7 @@ class Replication(Component):
             group,
             restart,
             sync,
-            SyncSetup(server, role, aof, group, restart, sync, self),
+            SyncSetup(server, role, aof, group, restart, sync, master_side.acknowledgements, self),
             LossBound(role, feed, aof, sync),
         )
         role.on_change.insert(0, master_side.role_changed)

@@ -173,13 +173,11 @@ class Restart(Component):
 
     def _has_diverged(self, claim: Claim) -> bool:
         """Return whether this master has gone on without changes that the replica has."""
-        if not self._is_from_earlier_run(claim):
-            return False
-        if claim.exceeds(self._history.loaded) or self._is_of_other_group(claim):
-            return True
-        # The history may have branched before the replica's position, and have outgrown it before
-        # the last restart. Under sentinels or in a cluster, that is what a failover leaves behind.
-        return not self._supervision.is_active and claim.position.id in dict(self._history.lineage)
+        return self._is_from_earlier_run(claim) and (
+            claim.exceeds(self._history.loaded)
+            or self._is_of_other_group(claim)
+            or self._group.has_lost(claim.position)
+        )
 
     def _lacks(self, claim: Claim, now_ns: int) -> bool:
         """Return whether the replica should replace this master."""

@@ -35,7 +35,7 @@ from sentrio.sentinel.monitor.context import MonitorContext
 from sentrio.sentinel.monitor.hello import Hello
 from sentrio.sentinel.monitor.info import InstanceInfo, parse_instance_info
 from sentrio.sentinel.monitor.monitoring import Monitoring
-from sentrio.sentinel.monitor.state import S_DOWN, InstanceLink, Master, ReplicaInstance
+from sentrio.sentinel.monitor.state import S_DOWN, Instance, InstanceLink, Master, ReplicaInstance
 
 MAX_IDS: Final = 256  # the number of run IDs and replication IDs remembered per monitored master
 
@@ -150,6 +150,11 @@ class Identities:
         others = self._context.state.masters.values()
         if any(not other.known_ids.keys().isdisjoint(ids) for other in others):
             return True
+        if self._has_restarted_whole(master, partners) or (
+            instance is master and info.group in master.known_groups
+        ):
+            _learn(master, instance, info)
+            return False
         if any(self._is_member(master, host, port) for host, port in partners):
             _learn(master, instance, info)
             return False
@@ -157,13 +162,27 @@ class Identities:
         # to another deployment. They may be the master's first replicas.
         return bool(partners) and bool(master.replicas)
 
-    def _follows_member(self, master: Master, info: InstanceInfo) -> bool:
-        """Return whether a server has been told to replicate one of the group's addresses."""
-        return info.role == "slave" and any(
-            server.address.port == info.master_port
-            and self._context.is_host(server.address, info.master_host or "")
+    def _has_restarted_whole(self, master: Master, partners: list[tuple[str, int]]) -> bool:
+        """Return whether a server replicates with another monitored address, and none is known.
+
+        After all servers have restarted, the first one may have counted as foreign, for a replica
+        that this sentinel has never met. Following it must not make the others foreign too.
+        """
+        servers = (master, *master.replicas.values())
+        if any(each.run_id in master.known_ids and _is_answering(each) for each in servers):
+            return False
+        return any(self._is_monitored(master, host, port) for host, port in partners)
+
+    def _is_monitored(self, master: Master, host: str, port: int) -> bool:
+        return any(
+            server.address.port == port and self._context.is_host(server.address, host)
             for server in (master, *master.replicas.values())
         )
+
+    def _follows_member(self, master: Master, info: InstanceInfo) -> bool:
+        """Return whether a server has been told to replicate one of the group's addresses."""
+        host, port = info.master_host or "", info.master_port or 0
+        return info.role == "slave" and self._is_monitored(master, host, port)
 
     def _is_member(self, master: Master, host: str, port: int) -> bool:
         return any(
@@ -172,6 +191,10 @@ class Identities:
             and not server.link.reaches_other_node
             for server in (master, *master.replicas.values())
         )
+
+
+def _is_answering(server: Instance) -> bool:
+    return server.link.commands_open and server.is_identified
 
 
 def _find_difference(master: Master, instance: Master | ReplicaInstance, info: InstanceInfo) -> str:

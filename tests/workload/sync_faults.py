@@ -624,10 +624,7 @@ CONFLICTS: Final[dict[str, set[str]]] = {
     "switch on": {*_NEW_MASTERS, *_OF_SENTINELS, "add replica", "configure", "move whole"},
     # The node that these destroy is to stay a replica, or a master.
     "remove replica": {"fail over", "change sentinels", "disconnect", "stop sentinels"},
-    "lose last member": {"fail over", "move whole", "stop sentinels"}
-    # A sentinel with an empty disk may never have seen the replicas. It then treats the promoted
-    # replica as a foreign server, until an operator sends SENTINEL RESET.
-    | {"lose sentinel disk"},
+    "lose last member": {"fail over", "move whole", "stop sentinels"},
 }
 
 

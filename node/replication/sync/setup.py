@@ -42,6 +42,7 @@ from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
+    from sentrio.node.replication.acknowledgements import Acknowledgements
     from sentrio.node.replication.control import ReplicationControl
     from sentrio.node.replication.group import ReplicationGroup
     from sentrio.node.replication.restart import Restart
@@ -93,6 +94,7 @@ class SyncSetup(Component):
         group: ReplicationGroup,
         restart: Restart,
         sync: SyncReplication,
+        acknowledgements: Acknowledgements,
         control: ReplicationControl,
     ) -> None:
         super().__init__(server.engine)
@@ -103,6 +105,7 @@ class SyncSetup(Component):
         self._group = group
         self._restart = restart
         self._sync = sync
+        self._acknowledgements = acknowledgements
         self._control = control
         self._sentinels = SentinelConnections(server, "SYNC-VOTE", VoteResponse, self._receive)
         self._answers: dict[str, tuple[VoteResponse, int]] = {}  # with their times, by address
@@ -157,7 +160,10 @@ class SyncSetup(Component):
         is_ready = not obstacle and not self._trial_ends_at and self._has_answers(offer)
         if is_ready:
             obstacle = self._check_answers(offer)
-        if is_ready and not obstacle and offer.is_final:
+        if is_ready and not obstacle and not offer.is_final:
+            # Each step of the change makes the replicas repeat their handshake.
+            self._acknowledgements.expect_reconnects(REPLICA_TRIAL_MS)
+        elif is_ready and not obstacle:
             obstacle = self._adopt(offer)
         self._obstacle = "".join(filter(str.isprintable, obstacle))
         if obstacle:

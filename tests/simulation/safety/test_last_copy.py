@@ -154,7 +154,7 @@ def test_a_resync_does_not_put_a_replica_ahead_of_an_intact_master(resync: str) 
         await shard.verify(a, b)
 
     diskless = "no" if resync == "from a file" else "yes"
-    play(scenario, ALWAYS, f"repl-diskless-sync {diskless}", sentinels=0)
+    play(scenario, ALWAYS, f"repl-diskless-sync {diskless}", "repl-timeout 12", sentinels=0)
 
 
 @pytest.mark.parametrize("keeps_log", [False, True])

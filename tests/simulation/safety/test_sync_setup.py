@@ -33,12 +33,12 @@ async def read_info(shard: OneShard, node: Node) -> dict[str, str]:
     return parse_info(await shard.order(node, "INFO", "replication"))
 
 
-async def keep_writing(shard: OneShard, master: Node, seconds: float) -> None:
+async def keep_writing(shard: OneShard, master: Node, seconds: float, pause: float = 0.05) -> None:
     """Write for a while. A write may be delayed, but must not fail."""
     end = trio.current_time() + seconds
     while trio.current_time() < end:
         assert await shard.write(master, 3), "the master has refused a write"
-        await trio.sleep(0.02)
+        await trio.sleep(pause)
 
 
 async def lose_master(shard: OneShard, master: Node, replica: Node) -> None:
@@ -52,11 +52,12 @@ async def lose_master(shard: OneShard, master: Node, replica: Node) -> None:
 @pytest.mark.parametrize("line", ["appendfsync always", "min-replicas-to-write 1"])
 def test_a_master_that_was_set_up_by_hand_loses_no_write_in_a_failover(line: str) -> None:
     async def scenario(shard: OneShard, a: Node, b: Node) -> None:
+        await shard.order(a, "CONFIG", "SET", *line.split())
         start_sentinels(shard)
-        await keep_writing(shard, a, 15)
+        await keep_writing(shard, a, 8, pause=0.003)
         await lose_master(shard, a, b)
 
-    play(scenario, line, sentinels=0)
+    play(scenario, sentinels=0)
 
 
 @pytest.mark.parametrize("fault", ["network", "password"])

@@ -69,7 +69,7 @@ async def test_a_full_synchronization_and_the_stream(
         assert replica.counter == 6
         assert replica.replication.history.id == ID
         assert read_file("dump.rdb") == data
-        assert list_files() == ["dump.rdb", "log"]
+        assert list_files() == ["dump.rdb", "log", "replication-6379.json"]
 
 
 async def test_offset_is_acknowledged_every_second_and_on_getack(

@@ -172,3 +172,24 @@ def test_a_foreign_server_at_the_masters_address_is_replaced_but_not_demoted(
     stage.run(30_000)
     assert stage.master.address.port == 1001
     assert not is_demoted(stage, MASTER)
+
+
+def test_servers_that_have_all_restarted_are_recognized_once_they_replicate() -> None:
+    """The master's first replica is one that this sentinel has not met, as after SENTINEL RESET."""
+    stage = Stage(1001)
+    stage.kill(1001)
+    restart(stage, MASTER, master_info(7, 1002))
+    assert stage.master.has(S_DOWN)
+    restart(stage, 1001, replica_info(8))
+    stage.infos[MASTER] = master_info(7, 1002, 1001)
+    stage.run(11_000)
+    assert not stage.master.has(S_DOWN)
+    assert not stage.replica(1001).has(S_DOWN)
+    assert f"{IP}:1002" in stage.master.replicas
+
+
+def test_a_restarted_master_with_an_unknown_replica_is_recognized_by_its_group() -> None:
+    stage = watch(OURS)
+    stage.kill(1001)
+    restart(stage, MASTER, master_info(7, 1002) + OURS)
+    assert not stage.master.has(S_DOWN)
