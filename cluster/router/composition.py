@@ -22,6 +22,7 @@ from sentrio.node.key_transfer import component as key_transfer
 from sentrio.node.module_api.component import Modules
 from sentrio.node.persistence import aof, snapshots
 from sentrio.node.replication import acknowledgements, failover, master_side, replication
+from sentrio.node.replication.sync import setup
 from sentrio.node.scripting import functions, scripts
 from sentrio.node.scrub import component as scrub
 from sentrio.node.server.server import Server
@@ -67,6 +68,7 @@ REMOTE: Final[Sequence[Group]] = (
     acknowledgements.GROUP,
     failover.GROUP,
     master_side.GROUP,
+    setup.GROUP,
     replication.GROUP,
     key_transfer.GROUP,
 )

@@ -29,6 +29,7 @@ Redis's sentinels trust every address and every hello.
 # Compiled by mypyc.
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from sentrio.sentinel.monitor.context import MonitorContext
@@ -150,19 +151,24 @@ class Identities:
         others = self._context.state.masters.values()
         if any(not other.known_ids.keys().isdisjoint(ids) for other in others):
             return True
-        if self._has_restarted_whole(master, partners) or (
-            instance is master and info.group in master.known_groups
+        # Redis also lists a replica that is about to refuse its data, which proves nothing.
+        linked: Sequence[tuple[str, int]] = (
+            info.online_replicas if info.role == "master" else partners
+        )
+        if (
+            any(self._is_member(master, host, port) for host, port in linked)
+            or self._has_restarted_whole(master, linked)
+            or (instance is master and info.group in master.known_groups)
         ):
             _learn(master, instance, info)
             return False
         if any(self._is_member(master, host, port) for host, port in partners):
-            _learn(master, instance, info)
             return False
         # If the master has no known replicas, unknown replicas do not prove that the server belongs
         # to another deployment. They may be the master's first replicas.
         return bool(partners) and bool(master.replicas)
 
-    def _has_restarted_whole(self, master: Master, partners: list[tuple[str, int]]) -> bool:
+    def _has_restarted_whole(self, master: Master, partners: Sequence[tuple[str, int]]) -> bool:
         """Return whether a server replicates with another monitored address, and none is known.
 
         After all servers have restarted, the first one may have counted as foreign, for a replica

@@ -40,6 +40,7 @@ class InstanceInfo:
         "master_link_up",
         "master_port",
         "offset",
+        "online_replicas",
         "priority",
         "refuses_resync",
         "replica_announced",
@@ -62,6 +63,7 @@ class InstanceInfo:
         self.role = ""
         self.is_cluster_node = False
         self.replicas: list[Address] = []  # the replicas that a master lists in its INFO
+        self.online_replicas: list[Address] = []  # those of them that have accepted its data
         self.master_link_down_time = 0  # milliseconds; negative if the link has never been up
         self.failover_state = ""  # the state of the FAILOVER command; "" before Redis 6.2
         self.has_keys = False  # whether any database has keys
@@ -100,6 +102,8 @@ def parse_instance_info(reply: bytes | str) -> InstanceInfo:
     info.is_cluster_node = fields.get("cluster_enabled") == "1"
     info.failover_state = fields.get("master_failover_state", "")
     info.replicas = list_replicas(fields)
+    online = {name: value for name, value in fields.items() if "state=online" in value}
+    info.online_replicas = list_replicas(online)
     info.has_keys = bool(count_keys(fields))
     info.setup = fields.get("sync_setup", "")
     info.setup_sentinels = tuple(fields.get("sync_setup_sentinels", "").split(","))

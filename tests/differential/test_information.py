@@ -23,6 +23,7 @@ OWN: Final = {
         "python_version",
     ),
     "lazyfree.pending-bytes",
+    *("repl_group_id", "sync_setup"),
     *("slave_failed_commands", "min_slaves_missing_slaves", "host_id"),
     *("slow_read_children", "slow_read_waiting", "slow_read_memory", "total_slow_reads"),
     *("slow_read_fork_failures", "slow_read_memory_failures"),

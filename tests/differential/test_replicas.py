@@ -217,7 +217,8 @@ def test_replica_info_and_role_match_redis(family: Family) -> None:
 
     def described(replica: Client) -> tuple[list[str], dict[str, str], Reply]:
         fields = info(replica, "replication")
-        fields.pop("slave_failed_commands", None)  # Redis has no such field
+        for extra in ("slave_failed_commands", "repl_group_id", "sync_setup"):
+            fields.pop(extra, None)  # Redis has no such field
         names = list(fields)
         for own in (
             "master_last_io_seconds_ago",

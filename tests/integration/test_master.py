@@ -534,7 +534,8 @@ def test_info_and_role(start_node: StartServer, start_oracle: StartServer) -> No
     oracle = start_oracle(*AT_ONCE)
     replicas = [follow(start_oracle, server) for server in (node, oracle)]
     with Client(node) as ours, Client(oracle) as theirs:
-        assert list(info(ours, "replication")) == list(info(theirs, "replication"))
+        names = [*info(theirs, "replication"), "repl_group_id", "sync_setup"]
+        assert list(info(ours, "replication")) == names
         ours("SET", "a", "1")
         for client, replica in zip((ours, theirs), replicas, strict=True):
             await_online(client)

@@ -286,3 +286,20 @@ def test_another_tool_cannot_take_the_slots_of_a_shard_that_has_its_keys(
         assert await cluster.call(master, "GET", KEY_OF_SLOT_ZERO) == b"1"
 
     run_scenario(scenario)
+
+
+def test_the_acceptance_of_a_loss_holds_for_one_connection() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        taker = cluster.second[0]
+        taking = [("CLUSTER", "DELSLOTS", 0), ("CLUSTER", "ADDSLOTS", 0)]
+        for node in cluster.first:
+            node.crash(power=False)
+        await trio.sleep(10)
+        await cluster.call(taker, "CLUSTER", "ACCEPT-LOSS")
+        with pytest.raises(NotYet, match="sentrio cluster fix"):
+            await cluster.ask(taker, *taking)
+        await cluster.ask(taker, ("CLUSTER", "ACCEPT-LOSS"), *taking)
+        with open_pool(cluster) as pool:
+            assert (await pool.survey()).owner(0) == await cluster.identify(taker)
+
+    run_scenario(scenario)

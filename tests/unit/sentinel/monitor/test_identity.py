@@ -193,3 +193,10 @@ def test_a_restarted_master_with_an_unknown_replica_is_recognized_by_its_group()
     stage.kill(1001)
     restart(stage, MASTER, master_info(7, 1002) + OURS)
     assert not stage.master.has(S_DOWN)
+
+
+def test_a_replica_that_has_only_asked_for_its_data_does_not_vouch_for_a_redis_master() -> None:
+    stage = watch(REDIS)
+    listed = master_info(7, 1001).replace("state=online", "state=wait_bgsave")
+    restart(stage, MASTER, f"{listed}config_file:/etc/billing.conf\r\n{KEYS}")
+    assert stage.master.has_foreign_keys
