@@ -89,6 +89,10 @@ async def test_snapshot_saved_by_flushall_allows_no_partial_resync(
         machine.start()
         await until(lambda: machine.ready)
         assert not machine.link.data.resumable
+        if role == "master":
+            # Without a position, the master cannot show that it has lost nothing.
+            await until(lambda: replica.link.safeguard.is_refusing)
+            replica.follow(master)
         await until(lambda: replica.link.connected)
         await until(lambda: replica.history.offset == master.history.offset)
         assert machine.command("DBSIZE") == other.command("DBSIZE") == 0
