@@ -184,6 +184,10 @@ def test_the_record_of_sentinels_survives_a_power_cut(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
+    with LocalServer() as server:  # this writes the group ID, which also syncs the folder
+        server.connect()("SUBSCRIBE", HELLO_CHANNEL)
+        server.advance(1)
+    next(tmp_path.glob("monitored-*")).unlink()
     files = FaultyFiles()
     with LocalServer(files=files) as server:
         server.connect()("SUBSCRIBE", HELLO_CHANNEL)
