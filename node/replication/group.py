@@ -21,6 +21,7 @@ from sentrio.node.persistence.lineage import MAX_ANCESTORS, Position, format_lin
 from sentrio.node.replication.history import ID_LENGTH, History
 from sentrio.node.system.files import explain
 from sentrio.node.system.log import once_per_text
+from sentrio.node.system.privacy import FILE_MODE
 from sentrio.node.system.replacement import read_file, replace_file
 
 if TYPE_CHECKING:
@@ -120,7 +121,9 @@ class ReplicationGroup(Component):
         if self._is_clustered or is_needless or saved == self._written:
             return
         try:
-            replace_file(self._path, encode(saved) + b"\n", 0o600, self._server.files, self._warn)
+            replace_file(
+                self._path, encode(saved) + b"\n", FILE_MODE, self._server.files, self._warn
+            )
         except OSError as error:
             self._warn(
                 f"Can't write {self._path}, by which this server is recognized after a restart: "

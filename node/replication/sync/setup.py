@@ -38,6 +38,7 @@ from sentrio.node.replication.sync.offer import (
 from sentrio.node.replication.sync.protocol.messages import Report, VoteRequest, VoteResponse
 from sentrio.node.replication.sync.protocol.timing import DECISION_TIMEOUT_MS, RESPONSE_TIMEOUT_MS
 from sentrio.node.replication.sync.sentinels import SentinelConnections
+from sentrio.node.system.escaping import escape_text
 from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
@@ -165,7 +166,7 @@ class SyncSetup(Component):
             self._acknowledgements.expect_reconnects(REPLICA_TRIAL_MS)
         elif is_ready and not obstacle:
             obstacle = self._adopt(offer)
-        self._obstacle = "".join(filter(str.isprintable, obstacle))
+        self._obstacle = escape_text(obstacle)
         if obstacle:
             return Status(self._obstacle.encode())
         return Status(READY if is_ready else PENDING)
