@@ -8,7 +8,7 @@ With ``appendfsync always``, changes leave in the groups in which they are synce
 replication, a group leaves when its sync begins, so that all members sync it at the same time.
 Otherwise it leaves when that sync has ended. An asynchronous replica is thus not ahead of a master
 that has restarted, which would look like a loss of writes (:mod:`.restart`). For the same reason, a
-resync waits for the disk too, and the offset that messages have advanced is synced once a second.
+resync waits for the disk too.
 
 A replica that lags after a resync is sent the backlog in chunks, and gets the next chunk whenever
 its output buffer is empty. So the data that several lagging replicas need are in memory only once.
@@ -146,7 +146,7 @@ class Feed:
         aof = self._aof
         return aof.writer.syncs_each_write and not aof.writer.is_synchronous and aof.is_complete()
 
-    def sync_position(self) -> None:
+    def _sync_position(self) -> None:
         """Have the log sync the current offset, if replicas must not get ahead of the disk."""
         if self._follows_disk and any(each.is_follower for each in self.replicas.values()):
             self._aof.writer.annotate()
@@ -154,7 +154,7 @@ class Feed:
 
     def call_when_synced(self, callback: Callable[[], None]) -> None:
         """Call back once a replica may have the stream up to the current offset."""
-        self.sync_position()
+        self._sync_position()
         self._awaiting_disk.append((self._aof.writer.logged, callback))
         self.review_disk()
 
@@ -296,7 +296,7 @@ class Feed:
             while end < backlog.end:
                 self._pending.append(backlog.read(end, size))
                 end += len(self._pending[-1])
-            self.sync_position()
+            self._sync_position()
             self.end_batch()
 
     def remove(self, replica: Replica) -> None:

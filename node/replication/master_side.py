@@ -644,7 +644,6 @@ class MasterSide(Component):
         if feed.replicas and not self._role.is_replica and not self._pause.is_frozen:
             if self._seconds % config.integer("repl-ping-replica-period") == 0:
                 feed.append_control(PING)
-            feed.sync_position()
         limit = config.integer("repl-timeout") * 1000
         now = self.engine.keyspace.now
         for replica in self._list_fed():
