@@ -168,7 +168,8 @@ def _check_auth(address: Address, reply: Reply) -> None:
 def _explain_refusal(address: Address, reply: ErrorReply) -> Unreachable:
     # Before version 6, Redis answers "ERR invalid password", which Kvrocks capitalizes.
     kind = WrongPassword if "invalid" in reply.text.lower() else Unreachable
-    return kind(f"{address}: authentication failed: {reply.text}")
+    # A server that lacks AUTH repeats its arguments.
+    return kind(f"{address}: authentication failed: {reply.text.partition(', with args')[0]}")
 
 
 def check_version(address: Address, reply: Reply) -> None:

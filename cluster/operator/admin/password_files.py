@@ -12,13 +12,14 @@ from pathlib import Path
 from typing import Final
 
 from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.local.directives import read_directives
 from sentrio.cluster.operator.model.local.plan import SECRET_NAME, find_directive
 from sentrio.cluster.operator.model.local.saved_options import (
     merge_options,
     read_options,
     write_options,
 )
-from sentrio.node.protocol.words import split_words
+from sentrio.node.config import ConfigFileError
 from sentrio.node.system.replacement import replace_file
 
 NEW_VARIABLE: Final = "SENTRIO_NEW_PASSWORD"
@@ -125,10 +126,11 @@ def find_files(folders: Sequence[Path]) -> list[CredentialFiles]:
                     CredentialFiles(folder, True, plan["cluster_secret"], plan["password"])
                 )
             elif (folder / SECRET_NAME).exists():
-                word = (split_words((folder / SECRET_NAME).read_bytes().strip()) or [])[1]
-                secret = word.decode(errors="surrogateescape")
+                secret = read_directives(["--include", str(folder.absolute() / SECRET_NAME)]).text(
+                    "cluster-secret"
+                )
                 password = find_directive(read_options(folder).get("directives", ()), "requirepass")
                 found.append(CredentialFiles(folder, False, secret, password))
-        except (OSError, ValueError, LookupError, TypeError) as error:
+        except (OSError, ConfigFileError, ValueError, LookupError, TypeError) as error:
             raise Refused(f"The files in {folder} cannot be read: {error}. Restore them.") from None
     return found

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import ClassVar, Final, TypeVar
 
 from rich.text import Text
+from rich.traceback import Traceback
 from textual.app import App, ComposeResult
 from textual.binding import Binding, BindingType
 from textual.events import Resize
@@ -102,6 +103,10 @@ class Top(App[int]):
         self._events: list[LogEvent] = []
         self._width = 80
         self._drawn: dict[str, Text] = {}
+
+    def _fatal_error(self) -> None:
+        # Textual's own report shows the local variables, and some of those have the secret.
+        self.panic(Traceback())
 
     def compose(self) -> ComposeResult:
         yield Static(id="title")

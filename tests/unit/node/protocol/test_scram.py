@@ -147,3 +147,10 @@ def test_a_login_names_the_server_that_it_means():
     for credentials, address in ((login, BoundAddress(*ADDRESS, "B")), (direct, ADDRESS)):
         with pytest.raises(OtherServer):
             serve(credentials, address)
+
+
+def test_a_refusal_does_not_repeat_the_password():
+    steps = plan_login(ADDRESS, Credentials("", "sesame"))
+    advance(steps)
+    with pytest.raises(Unreachable, match=r"unknown command 'AUTH'$"):
+        advance(steps, ErrorReply("ERR unknown command 'AUTH', with args beginning with: 'sesame'"))

@@ -310,3 +310,15 @@ def test_names_are_shown_as_text(monkeypatch: pytest.MonkeyPatch) -> None:
         assert "GET \\x1b]0;title\\x07" in "".join(read(app))
 
     run(test, size=(160, 40))
+
+
+def test_a_crash_report_shows_no_local_variable(capfd):
+    class Crashing(Top):
+        def on_mount(self):
+            secret = "THE-SECRET".lower()
+            raise ZeroDivisionError(len(secret))
+
+    Crashing(trio.sleep).run(headless=True)
+    report = capfd.readouterr().err
+    assert "ZeroDivisionError" in report
+    assert "the-secret" not in report
