@@ -97,7 +97,10 @@ def compose(
         information = Information(server, "sentinel", offered=SECTIONS)
         scrub = Scrub(server)
         driver = SentinelDriver(server, pubsub, scrub)
-        connections.challenges.list_ids = lambda: [driver.state.my_id, driver.state.acceptor.voter]
+        connections.challenges.id_sources += [
+            lambda: driver.state.my_id,
+            lambda: driver.state.acceptor.voter,
+        ]
         telemetry.sources.append(lambda: collect_master_samples(driver.machine))
         commands = SentinelCommands(driver)
         votes = VoteCommands(driver, server.versions)

@@ -172,7 +172,7 @@ def test_a_master_that_wants_a_password(start_oracle: StartServer, start_node: S
             client("CLIENT", "KILL", "TYPE", "replica")
         wait_until(lambda: "NOPERM" in node.log, "the refusal")
         replica("CONFIG", "SET", "masteruser", "copier", "masterauth", "wrong")
-        wait_until(lambda: "Unable to AUTH to MASTER: -WRONGPASS" in node.log, "the refusal")
+        wait_until(lambda: "authentication failed: WRONGPASS" in node.log, "the refusal")
         replica("CONFIG", "SET", "masterauth", "word")
         wait_for_link(replica)
 

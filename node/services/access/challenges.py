@@ -21,15 +21,13 @@ if TYPE_CHECKING:
 class Challenges:
     """The exchanges that clients have begun. ``kind`` is NODE, SENTINEL or ROUTER.
 
-    ``secrets`` are those that the server accepts. ``list_ids`` returns the IDs that it has.
+    ``secrets`` are those that the server accepts. Each of ``id_sources`` returns an ID of it.
     """
 
     def __init__(self, engine: Engine, kind: str) -> None:
         self.secrets: list[bytes] = []
-        self.list_ids: Callable[[], list[str]] = lambda: (
-            [engine.cluster.node_id] if engine.cluster else []
-        )
-        self._config = engine.config
+        self.id_sources: list[Callable[[], str]] = []
+        self._engine = engine
         self._kind = kind
         self._open: dict[int, ScramServer] = {}  # by session ID
 
@@ -57,6 +55,8 @@ class Challenges:
 
     def _list_names(self) -> list[bytes]:
         """Return the names by which a client may mean this server. The empty one means any."""
-        ports = map(self._config.integer, ("port", "tls-port"))
-        names = ("", self._kind, *self.list_ids(), *map(name_port, ports))
+        ports = map(self._engine.config.integer, ("port", "tls-port"))
+        cluster = self._engine.cluster
+        ids = [cluster.node_id] if cluster else [find() for find in self.id_sources]
+        names = ("", self._kind, *ids, *map(name_port, ports))
         return [name.encode() for name in names]
