@@ -180,3 +180,5 @@ def rewrite_file(config: Config, files: Files, everything: bool = False) -> None
     replace_file(
         config.file, rewrite_text(config, content, everything), files=files, warn=config.warn
     )
+    for notify in config.on_rewrite:
+        notify()

@@ -132,6 +132,7 @@ class Config:
         self._log_warning: Callable[[str], None] | None = None
         self.statement_checks: list[Callable[[Statement], None]] = []
         self.loaded: set[str] = set()
+        self.on_rewrite: list[Callable[[], None]] = []  # called once the file has all values
         self.implicit: set[str] = set()
         self._directory = directory or str(Path.cwd())
         self._directives: dict[str, Directive] = {}

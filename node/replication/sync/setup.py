@@ -5,7 +5,7 @@ answered it as it would answer a vote, over a connection with the node's own cre
 
 A sentinel may still fail a moment later, and the first record needs all of them. So a node goes
 back by itself unless it is recorded in time, which for a master is before it has refused a request.
-Only then does it store the settings: in its config file if it has one, and beside its group ID.
+Only then does it store the settings: beside its group ID. The config file is the operator's.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET, SECRET
-from sentrio.node.config.rewriting import rewrite_file
 from sentrio.node.config.settings import SetError
 from sentrio.node.consensus.codec import decode
 from sentrio.node.engine.command import Group
@@ -39,7 +38,6 @@ from sentrio.node.replication.sync.protocol.messages import Report, VoteRequest,
 from sentrio.node.replication.sync.protocol.timing import DECISION_TIMEOUT_MS, RESPONSE_TIMEOUT_MS
 from sentrio.node.replication.sync.sentinels import SentinelConnections
 from sentrio.node.system.escaping import escape_text
-from sentrio.node.system.files import explain
 
 if TYPE_CHECKING:
     from sentrio.node.persistence.aof import AppendOnlyFile
@@ -60,6 +58,9 @@ MIN_RETRY_DELAY_MS: Final = 15_000
 MAX_RETRY_DELAY_MS: Final = 3_600_000
 ANSWER_VALIDITY_MS: Final = 2 * RESPONSE_TIMEOUT_MS
 OFFER_VALIDITY_MS: Final = 30_000
+
+# A node that restarts without these cannot reach its sentinels, and then refuses all requests.
+LOGIN_DIRECTIVES: Final = ("sync-sentinel-user", "sync-sentinel-pass", "cluster-secret")
 
 NO_REPORT: Final = Report("", "", 0, False, 0, 0)
 NOT_RECORDED: Final = "the sentinels did not record it in time. They will try again."
@@ -114,6 +115,8 @@ class SyncSetup(Component):
         self._obstacle = ""  # why that offer was not accepted
         self._trial_ends_at = 0  # nonzero while the change is neither recorded nor undone
         self._retry_at = 0
+        self._note_lasting_login()
+        self._config.on_rewrite.append(self._note_lasting_login)
         self._retry_delay = MIN_RETRY_DELAY_MS
         self._config.on_change(CONNECTION_DIRECTIVES, self._disconnect)
         self._config.on_set("sync-replication", self._leave_to_operator)
@@ -185,6 +188,9 @@ class SyncSetup(Component):
                 return f"its sync-sentinels are not {' '.join(offer.sentinels)}."
         if self._sync.is_enabled:
             return ""
+        for name, value in self._lasting_login.items():
+            if config.text(name) != value:
+                return f"a restart would lose its {name}. Send CONFIG REWRITE, or start it so."
         if self._aof.state != ON or self._aof.writer.error:
             return "it has no working append-only file."
         if config.integer("min-sync-replicas"):
@@ -277,11 +283,9 @@ class SyncSetup(Component):
         config, group = self._config, self._group
         name, sentinels = config.text("sync-master-name"), config.values("sync-sentinels")
         group.store(replace(group.saved, sync_name=name, sync_sentinels=sentinels))
-        try:
-            if config.file:
-                rewrite_file(config, self._server.files)
-        except OSError as error:
-            self._server.log.warning(f"CONFIG REWRITE failed: {config.file}: {explain(error)}")
+
+    def _note_lasting_login(self) -> None:
+        self._lasting_login = {name: self._config.text(name) for name in LOGIN_DIRECTIVES}
 
     def _leave_to_operator(self) -> None:
         self._trial_ends_at = 0

@@ -68,6 +68,7 @@ def test_nothing_changes_while_a_node_cannot_use_a_sentinel(node: str, fault: st
         sentinels = start_sentinels(shard, lines=["requirepass secret"])
         for each in (other,) if fault == "password" else (a, b):
             await shard.order(each, "CONFIG", "SET", "sync-sentinel-pass", "secret")
+            await shard.order(each, "CONFIG", "REWRITE")
         if fault == "network":
             blocked = HeldTraffic([victim], [sentinels[1]], b"SYNC-VOTE")
         await keep_writing(shard, a, 30)
@@ -78,6 +79,7 @@ def test_nothing_changes_while_a_node_cannot_use_a_sentinel(node: str, fault: st
         if fault == "network":
             blocked.release()
         await shard.order(victim, "CONFIG", "SET", "sync-sentinel-pass", "secret")
+        await shard.order(victim, "CONFIG", "REWRITE")
         await shard.wait_for(a, "sync_replicas", 1)
         assert "sync_setup_obstacle" not in await read_info(shard, victim)
 
@@ -144,16 +146,13 @@ def test_a_master_that_has_missed_its_first_record_is_set_up_later() -> None:
     play(scenario, sentinels=0)
 
 
-def test_the_settings_survive_a_power_cut_without_a_config_file() -> None:
+def test_the_settings_survive_a_power_cut_and_leave_the_config_file_alone() -> None:
     async def scenario(shard: OneShard, a: Node, b: Node) -> None:
         configs = {node: bytes(node.disk.names[CONFIG_FILE].content) for node in (a, b)}
         start_sentinels(shard)
         await shard.wait_for(a, "sync_replicas", 1)
-        assert b"sync-replication yes" in a.disk.names[CONFIG_FILE].content
+        assert configs == {node: node.disk.names[CONFIG_FILE].content for node in (a, b)}
         cut_power(a, b, *shard.sentinels)
-        for node, content in configs.items():
-            del node.disk.names[CONFIG_FILE]
-            extend_config(node, content.decode().splitlines())
         for server in (a, b, *shard.sentinels):
             server.start()
         await trio.sleep(3)
