@@ -108,7 +108,7 @@ class ReplicaInfo:
     compares: bool = False  # whether to request SCRUB frames, which carry checksums of the data
     log: LogSummary | None = None
     wants_group: bool = False  # whether to ask for the master's group ID
-    wants_info: bool = False  # whether to ask a master that ignores ``claim`` for its INFO
+    wants_info: bool = False  # whether to ask for the INFO of a master that judges no ``claim``
 
 
 @dataclass(frozen=True, slots=True)
@@ -270,7 +270,8 @@ class ReplicaHandshake:
             self.psync_sent = True
             self._outstanding.append(_INTRODUCTION)
             return encode_request([b"REPLCONF", OPTION, self._info.introduction])
-        if request == _CLAIM and not self.is_approved and self._info.wants_info:
+        is_unjudged = not self.is_approved and (request == _CLAIM or self._info.claim is None)
+        if is_unjudged and self._info.wants_info:
             # The lines of INFO are not counted, so the reply to PING marks their end.
             self._outstanding.append(_INFO)
             return encode_request([b"INFO"]) + encode_request([b"PING"])

@@ -336,7 +336,7 @@ class MasterLink:
             compares=True,
             log=self.data.summarize_log() if config.boolean("appendonly") else None,
             wants_group=cluster is None,
-            wants_info=self.safeguard.needs_operator,
+            wants_info=self.safeguard.wants_info,
         )
         return ReplicaHandshake(info, position.id, position.offset, self._failover.in_progress)
 

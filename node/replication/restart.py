@@ -121,6 +121,8 @@ class Restart(Component):
             raise ReplyError(WITHHELD.text)
         if self._history.includes(claim.position) or self._is_expendable(claim):
             return
+        if self._role.is_replica and not self._supervision.is_active:
+            self._check_chained(claim)
         now_ns = self._server.clock.monotonic_ns()
         if not self._lacks(claim, now_ns):
             is_foreign = claim.is_recent and not self._history.has_had(claim.position.id)
@@ -151,6 +153,15 @@ class Restart(Component):
         self._claims[replica] = now_ns
         self._update()
         raise ReplyError(BEHIND)
+
+    def _check_chained(self, claim: Claim) -> None:
+        """Refuse a replica's replica whose data this server has lost, along with its own master."""
+        if self._history.has_had(claim.position.id):
+            return
+        if not self._control.is_connected:
+            raise ReplyError(WITHHELD.text)
+        if not self.engine.keyspace.count or self._is_of_other_group(claim):
+            raise ReplyError(DIVERGED if self.engine.keyspace.count else FOREIGN)
 
     def _has_begun_empty(self, now_ns: int) -> bool:
         """Return whether all keys were written just now, before a replica could object."""

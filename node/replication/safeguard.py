@@ -43,6 +43,9 @@ class Safeguard:
         self.is_refusing = False  # whether the last handshake showed that the master lacks data
         # Whether that master has also acknowledged writes since, which a promotion would lose.
         self._has_diverged = False
+        # The configuration names another master than at the last start. That counts as REPLICAOF,
+        # unless the master is empty: it may be the same one, under another name or address.
+        self._has_new_master = False
         self._supervision = supervision
         self._group = group
         self._engine = server.engine
@@ -59,7 +62,7 @@ class Safeguard:
         """Record the position of the data to protect, after loading or when the link comes up."""
         self.id = position.id
         self.offset = position.offset
-        self.is_refusing = False
+        self.is_refusing = self._has_new_master = False
         self._is_automatic = True
 
     def release(self) -> None:
@@ -70,11 +73,11 @@ class Safeguard:
     def allow_resync(self) -> None:
         """Accept the next resync, even if it loses data."""
         self._is_automatic = False
-        self.is_refusing = False
+        self.is_refusing = self._has_new_master = False
 
     def _begin(self) -> None:
         if self._group.has_new_master and self.needs_operator:
-            self.allow_resync()  # as if the operator had sent REPLICAOF
+            self._has_new_master = True
 
     def note_disconnection(self) -> None:
         """Record the time at which the link to the master broke."""
@@ -84,6 +87,11 @@ class Safeguard:
     def needs_operator(self) -> bool:
         """Whether neither sentinels nor a cluster would promote this replica."""
         return not self._supervision.is_active
+
+    @property
+    def wants_info(self) -> bool:
+        """Whether the master's INFO decides, unless the master judges this replica's claim."""
+        return self.needs_operator and bool(self.id) and self._is_automatic
 
     @property
     def awaits_promotion(self) -> bool:
@@ -103,7 +111,7 @@ class Safeguard:
 
     def make_claim(self) -> Claim | None:
         """Return the position to report to the master, or None if any resync is accepted."""
-        if not self.id or not self._is_automatic:
+        if not self.id or not self._is_automatic or self._has_new_master:
             return None
         group = self._group
         return Claim(
@@ -169,6 +177,8 @@ class Safeguard:
             return True
         if self.needs_operator and (self._group.is_cache or self._is_empty):
             return False
+        if self._has_new_master:
+            return bool(info) and not count_keys(info)
         if offer.offset >= max(self.offset, 1):
             return False
         if info and not count_keys(info):

@@ -187,9 +187,49 @@ def test_an_empty_replica_has_nothing_to_keep_from_an_empty_master() -> None:
     play(scenario, sentinels=0)
 
 
+@pytest.mark.parametrize("is_master_intact", [False, True])
+def test_a_replica_s_replica_keeps_what_both_above_it_have_lost(is_master_intact):
+    async def scenario(shard, a, b):
+        last = shard.add_node("c")
+        await shard.follow(last, b)
+        await shard.wait_for(last, "master_link_status", "up")
+        lost = [b] if is_master_intact else [a, b]
+        for node in lost:
+            lose_data(node)
+        extend_config(b, [f"replicaof {a.host} {shard.simulation.port}"])
+        restart(shard, *lost)
+        await shard.wait_for(b, "master_link_status", "up")
+        if is_master_intact:
+            await shard.wait_for(b, "connected_slaves", 1)
+        else:
+            await shard.wait_for(last, "slave_refuses_resync", 1)
+            await shard.order(a, "SET", "later", 1)
+            await expect_refusal(shard, last)
+
+    play(scenario, sentinels=0)
+
+
+def test_an_edit_of_replicaof_does_not_let_an_empty_master_delete_the_data():
+    """The master may be the same one, which has come back at another address."""
+
+    async def scenario(shard, a, b):
+        other = shard.add_node("c")
+        await shard.stop(b)
+        extend_config(b, [f"replicaof {other.host} {shard.simulation.port}"])
+        restart(shard, b)
+        await shard.wait_for(b, "slave_refuses_resync", 1)
+        await shard.order(other, "SET", "later", 1)
+        await expect_refusal(shard, b)
+        await shard.follow(b, other)
+        await expect_recovery(shard, other, b)
+
+    play(scenario, sentinels=0)
+
+
 def test_an_edit_of_replicaof_counts_as_the_operators_choice() -> None:
     async def scenario(shard: OneShard, a: Node, b: Node) -> None:
         other = shard.add_node("c")
+        await shard.order(other, "SET", "theirs", 1)
         await shard.stop(b)
         extend_config(b, [f"replicaof {other.host} {shard.simulation.port}"])
         restart(shard, b)
