@@ -89,6 +89,8 @@ def describe(state: SentinelState, instance: Instance, now: int, client: bytes) 
             ("slave-repl-offset", instance.offset),
             ("replica-announced", int(instance.announced)),
         ]
+        if link.reaches_other_node and link.commands_open and instance.master.cluster is None:
+            fields.append(("foreign-server", 1))
     elif isinstance(instance, Peer):
         fields += [
             ("last-hello-message", now - instance.last_hello_received),

@@ -30,7 +30,8 @@ class LockoutWarning(Component):
                 "WARNING: Protected mode is on and no password is set, so this sentinel refuses "
                 f"all connections from other machines, although it works with {host}. Sentinels "
                 "there cannot get its vote, and a failover may lack its quorum. Give all sentinels "
-                "the same `requirepass`, or on a trusted network, set `protected-mode no`."
+                "the same `requirepass`, after giving it to the nodes as `sync-sentinel-pass`. "
+                "Or on a trusted network, set `protected-mode no`."
             )
 
     def _find_remote(self) -> str:

@@ -58,6 +58,18 @@ class Identities:
         down.
         """
         master = instance.master if isinstance(instance, ReplicaInstance) else instance
+        was_unknown = not master.known_ids
+        is_member = self._judge(master, instance, info)
+        if was_unknown and master.known_ids:
+            # The servers that have answered earlier could not be compared with anything.
+            for replica in master.replicas.values():
+                if replica is not instance and replica.info and _is_answering(replica):
+                    self._judge(master, replica, parse_instance_info(replica.info))
+        return is_member
+
+    def _judge(
+        self, master: Master, instance: Master | ReplicaInstance, info: InstanceInfo
+    ) -> bool:
         if master.cluster is None:
             self._learn_from_replica(master, instance, info)
             is_foreign = self._check_foreign(master, instance, info)

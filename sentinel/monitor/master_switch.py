@@ -8,6 +8,7 @@ from typing import Literal
 
 from sentrio.sentinel.monitor.context import MonitorContext
 from sentrio.sentinel.monitor.discovery import InstanceDiscovery
+from sentrio.sentinel.monitor.identity import forget_identity
 from sentrio.sentinel.monitor.in_sync import has_in_sync_set
 from sentrio.sentinel.monitor.links import InstanceLinks
 from sentrio.sentinel.monitor.promotion import Promotion
@@ -57,6 +58,10 @@ class MasterSwitch:
         replicas = [each for each in replicas if not each.is_same(address)]
         if not old.is_same(address):
             replicas.append(old)
+        groups = [each.group for each in master.replicas.values() if each.address.is_same(address)]
+        if master.group and any(each not in ("", master.group) for each in groups):
+            # The sentinel has met a foreign server at the old address, and learned its identity.
+            forget_identity(master)
         kept: list[ReplicaInstance] = []
         if master.cluster is None and has_in_sync_set(master):
             self._promotion.persist_roles_soon(master)

@@ -84,8 +84,8 @@ class Promotion:
         context = self._context
         assert replica.master.cluster is None, "cluster nodes are never repointed"
         assert not replica.link.reaches_other_node, "a foreign server keeps its data"
-        if replica.has_foreign_keys:
-            return
+        if replica.has_foreign_keys or (replica.has_keys and not replica.master.known_ids):
+            return  # a sentinel that has just started cannot tell yet whose keys those are
         if replica.repaired_at and context.now - replica.repaired_at < MIN_REPAIR_INTERVAL_MS:
             return
         replica.repaired_at = context.now

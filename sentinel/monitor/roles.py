@@ -99,6 +99,7 @@ class Roles:
             )
         self._note_run_id(instance, info.run_id)
         self._records.note_status(instance, info.sync)
+        instance.group = info.group
         instance.setup, instance.setup_sentinels = info.setup, info.setup_sentinels
         if isinstance(instance, Master):
             instance.handover_state = info.failover_state

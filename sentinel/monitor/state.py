@@ -222,6 +222,7 @@ class Instance:
         self.link = link
         link.users.append(self)
         self.run_id = ""  # 40 characters; "" until INFO has reported it
+        self.group = ""  # the group ID in its last INFO; "" for Redis
         self.node_id = ""  # the cluster node ID, 40 characters; "" outside clusters
         self.flags = 0
         self.s_down_since = 0  # when SDOWN last began; kept when it ends

@@ -78,6 +78,11 @@ def test_status_says_why_replication_stays_asynchronous() -> None:
         assert "cannot reach or log in to the sentinel" in run("status", master.endpoint)
         for node in (master, replica):
             node.call("CONFIG", "SET", "sync-sentinel-pass", "hidden")
+        wait_until(lambda: "would lose" in master.info()["sync_setup_obstacle"], "a reason", LIMIT)
+        for node in (replica, master):
+            node.kill()
+            node.directives += ["--sync-sentinel-pass", "hidden"]
+            node.start()
         wait_until(lambda: master.info().get("sync_replicas") == "1", "the in-sync set", LIMIT)
 
 
@@ -112,3 +117,19 @@ def test_redis_cli_leaves_the_slots_of_a_plain_shard_whose_replica_runs() -> Non
             wait_until(lambda node=node: node.view().lines[lost].is_failing, "a failure", LIMIT)  # type: ignore[misc]
         cover_slots(cluster)
         assert all(node.view().lines[lost].slots for node in cluster.nodes[:2])
+
+
+def test_status_names_a_foreign_server_and_does_not_count_it():
+    with ExitStack() as stack:
+        master, replica = start_pair(stack, node_command(), "--sync-replication", "no")
+        statement = f"monitor shop {master.ip} {master.port} 1"
+        sentinel = stack.enter_context(SentinelProcess(sentinel_command(), [statement]))
+        wait_until(lambda: sentinel.call("SENTINEL", "REPLICAS", "shop"), "the replica", LIMIT)
+        replica.stop()
+        foreign = stack.enter_context(ServerProcess(node_command()))
+        foreign.call("SET", "theirs", 1)
+        foreign.call("CONFIG", "SET", "port", replica.port)
+        wait_until(lambda: "does not belong" in sentinel.log, "the refusal", LIMIT)
+        shown = run("status", sentinel.endpoint)
+        assert f"send it REPLICAOF {master.ip} {master.port}" in shown
+        assert "2 masters" not in shown

@@ -97,7 +97,13 @@ def read_peers(reply: Sequence[Reply]) -> list[Address]:
 
 def read_down_replicas(reply: Sequence[Reply]) -> list[Address]:
     """Return the nodes that are down in a reply to SENTINEL REPLICAS, such as a replaced master."""
-    return [_address(fields) for fields in map(parse_pairs, reply) if _is_down(fields)]
+    rows = map(parse_pairs, reply)
+    return [_address(each) for each in rows if _is_down(each) and "foreign-server" not in each]
+
+
+def read_foreign_servers(reply: Sequence[Reply]) -> list[Address]:
+    """Return the addresses in such a reply at which a server of another deployment answers."""
+    return [_address(each) for each in map(parse_pairs, reply) if "foreign-server" in each]
 
 
 def _is_down(fields: Mapping[str, Any]) -> bool:

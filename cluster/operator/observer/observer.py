@@ -448,6 +448,7 @@ class DeploymentObserver:
             notes=(
                 *list_notes(nodes, self._nodes.probes, problems),
                 *(each.text for each in self._users if not each.is_fault),
+                *self._sentinels.list_foreign_notes(),
                 *list_version_notes(infos),
             ),
             version_conflict=find_version_conflict(infos),

@@ -23,6 +23,7 @@ from sentrio.cluster.operator.observer.monitoring import (
     count_candidates,
     read_down_replicas,
     read_event,
+    read_foreign_servers,
     read_masters,
     read_milestone,
     read_peers,
@@ -88,6 +89,19 @@ class SentinelTracker:
             for master in (() if probe.fault else probe.masters)
             for replica in probe.down_replicas.get(master.name, ())
         }
+
+    def list_foreign_notes(self) -> list[str]:
+        """Return a note for each server that a sentinel refuses to make a replica."""
+        notes = (
+            f"The server at {address} does not belong to {master.name}, so the sentinels leave it "
+            f"alone. To delete its keys and make it a replica, send it REPLICAOF "
+            f"{master.address.host} {master.address.port}. To forget the address, send each "
+            f"sentinel SENTINEL RESET {master.name}."
+            for probe in self.probes.values()
+            for master in (() if probe.fault else probe.masters)
+            for address in probe.foreign.get(master.name, ())
+        )
+        return sorted(set(notes))
 
     async def call(self, address: Address, *words: Word) -> Reply:
         """Send a request to a sentinel. Raises ErrorReply, Unreachable."""
@@ -226,7 +240,8 @@ class SentinelProbe(ServerProbe):
 
     ``without_candidate`` names the masters that have no replica that this sentinel could promote.
     ``without_quorum`` names the masters for which it reaches too few sentinels.
-    ``down_replicas`` has the other nodes that it cannot reach, by their master's name.
+    ``down_replicas`` has the other nodes that it cannot reach, by their master's name, and
+    ``foreign`` the addresses of former ones at which another deployment's server answers.
     """
 
     def __init__(
@@ -243,6 +258,7 @@ class SentinelProbe(ServerProbe):
         self.without_candidate: set[str] = set()
         self.without_quorum: set[str] = set()
         self.down_replicas: dict[str, list[Address]] = {}
+        self.foreign: dict[str, list[Address]] = {}
         self.name = name
         self._has_details = False  # true once the sentinel was asked about each of its masters
 
@@ -267,6 +283,7 @@ class SentinelProbe(ServerProbe):
         }
         self.without_candidate = {name for name in replicas if not count_candidates(replicas[name])}
         self.down_replicas = {name: read_down_replicas(replicas[name]) for name in replicas}
+        self.foreign = {name: read_foreign_servers(replicas[name]) for name in replicas}
         # A sentinel publishes no event when it reconnects to a node.
         is_waiting = any(self.down_replicas.values())
         self.interval = ALERT_INTERVAL_SECONDS if is_waiting else PROBE_INTERVAL_SECONDS
@@ -291,7 +308,7 @@ class SentinelProbe(ServerProbe):
         return super().is_undecided(now) or not (self.fault or self._has_details)
 
     def _summarize(self) -> tuple[object, ...]:
-        faults = self.without_candidate, self.without_quorum, self.down_replicas
+        faults = self.without_candidate, self.without_quorum, self.down_replicas, self.foreign
         return self.masters, self.peers, self._has_details, faults
 
 

@@ -151,6 +151,22 @@ def test_the_replica_of_a_foreign_master_that_is_down_is_not_repointed() -> None
     assert not is_demoted(stage, 1001)
 
 
+def test_a_sentinel_that_has_met_only_a_foreign_master_does_not_demote_it_after_a_failover():
+    stage = watch(OURS)
+    forget_identity(stage.master)
+    stage.infos[MASTER] = master_info(7) + THEIRS + KEYS
+    stage.infos[1001] = replica_info(1001, down=0) + OURS + KEYS
+    stage.kill(MASTER, 1001)
+    stage.up |= {MASTER, 1001}
+    stage.run(11_000)
+    stage.infos[1001] = master_info(1001) + OURS + KEYS
+    hello = f"{IP},2000,{run_id(2000)},5,mymaster,{IP},1001,5"
+    stage.machine.process_hello(hello.encode(), stage.now)
+    stage.run(30_000)
+    assert stage.master.address.port == 1001
+    assert not is_demoted(stage, MASTER)
+
+
 @pytest.mark.parametrize("is_new_sentinel", [False, True])
 def test_a_foreign_server_at_the_masters_address_is_replaced_but_not_demoted(
     is_new_sentinel: bool,
@@ -200,3 +216,16 @@ def test_a_replica_that_has_only_asked_for_its_data_does_not_vouch_for_a_redis_m
     listed = master_info(7, 1001).replace("state=online", "state=wait_bgsave")
     restart(stage, MASTER, f"{listed}config_file:/etc/billing.conf\r\n{KEYS}")
     assert stage.master.has_foreign_keys
+
+
+@pytest.mark.parametrize("identity", [OURS, THEIRS])
+def test_a_new_sentinel_demotes_no_server_before_it_knows_the_group(identity):
+    """With an in-sync set, a correction does not wait for further replies."""
+    stage = watch(OURS)
+    replica, machine = stage.replica(1001), stage.machine
+    forget_identity(stage.master)
+    machine.roles.process_info_reply(replica, (master_info(7) + identity + KEYS).encode())
+    machine.promotion.correct(replica)
+    assert not is_demoted(stage, 1001)
+    machine.roles.process_info_reply(stage.master, stage.infos[MASTER].encode())
+    assert replica.is_identified == (identity == OURS)
