@@ -70,7 +70,7 @@ def test_the_password_and_the_secret_change_under_load(tmp_path: Path, protected
             worker.stop()
             worker = start_worker(use_redis_py(cluster.router, NEW), 2)
             assert "connection from 127.0.0.1" in cluster.run(*RETIRE)
-            assert " from 127.0.0.1" in cluster.run(*RETIRE, "--secret")
+            assert " 1 connection from 127.0.0.1\n" in cluster.run(*RETIRE, "--secret")
             kill_master(cluster, worker)
             assert list_accepted(cluster, *values) == {(NEW, cluster.secret)}
             for client in (idle, operator):

@@ -12,8 +12,10 @@ import trio
 
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.model.node_pool import NodePool
+from sentrio.cluster.operator.model.renewal import FOLLOWER
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply, Unreachable
+from sentrio.node.engine.proxies import is_internal_name
 
 FIELD: Final = re.compile(r"(\S+?)=(\S*)")
 MAX_SHOWN_GROUPS: Final = 20
@@ -45,6 +47,8 @@ async def show_old_logins(
         else:
             for line in text.decode(errors="replace").splitlines():
                 fields = dict(FIELD.findall(line))
+                if fields["lib-name"] == FOLLOWER or is_internal_name(fields["name"].encode()):
+                    continue
                 found[fields["addr"], fields["laddr"]] = {
                     "address": fields["addr"],
                     "server": fields["laddr"],
@@ -56,15 +60,17 @@ async def show_old_logins(
         for server in servers:
             nursery.start_soon(ask, server)
     clients = [found[key] for key in sorted(found)]
-    _print(clients, noun, display)
     for fault in sorted(faults):
-        display.warn(f"The clients of one server cannot be listed. {fault}")
+        display.warn(
+            f"One server's clients cannot be listed. It closes old logins once it is back. {fault}"
+        )
+    _print(clients, noun, display)
     return clients
 
 
 def _print(clients: list[dict[str, str]], noun: str, display: Display) -> None:
     if not clients:
-        display.say(f"No client is logged in with an old {noun}")
+        display.say(f"No server has listed a client that is logged in with an old {noun}")
         return
     display.warn(f"These clients have logged in with an old {noun}, and will be disconnected:")
     groups = Counter(

@@ -72,10 +72,17 @@ async def change_password(
 
 async def _list_servers(pool: NodePool) -> list[Address]:
     """Return the nodes, routers and sentinels. Raises Refused, Unreachable."""
-    nodes = [member.address for member in (await pool.survey()).in_order()]
+    topology = await pool.survey()
+    nodes = [member.address for member in topology.in_order()]
+    absent = [line.address for line in topology.absent.values() if line.is_usable]
     routers = [router.address for router in await fetch_routers(pool, nodes) or []]
     settings = parse_pairs(await pool.call(pool.entry, "CONFIG", "GET", "sync-sentinels"))
-    return [*nodes, *routers, *map(parse_address, settings.get("sync-sentinels", "").split())]
+    return [
+        *nodes,
+        *absent,
+        *routers,
+        *map(parse_address, settings.get("sync-sentinels", "").split()),
+    ]
 
 
 async def _add(
@@ -133,7 +140,9 @@ async def _retire(
     if is_changing:
         display.confirm("Retire the old password?")
     await _change_users(pool, "CLUSTER", "RETIRE-PASSWORDS", hashes[-1])
-    display.good("Only the last password is valid, and no client is logged in with another.")
+    display.good(
+        "Only the last password is valid. All servers that answer have closed the other logins."
+    )
     return is_changing
 
 

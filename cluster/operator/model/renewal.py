@@ -18,6 +18,8 @@ from sentrio.node.client.login import Credentials
 from sentrio.node.config.credentials import SECRET, read_changes
 
 FOLLOW_VARIABLE: Final = "SENTRIO_CREDENTIALS_FILE"
+FOLLOWER: Final = "sentrio-follows-secret"
+"""The library name of such a program's connections, which need nobody's attention in a rotation."""
 
 
 def renew_secret(value: str) -> str:
@@ -47,6 +49,14 @@ class RenewingConnection(AsyncConnection):
     """A connection that logs in with the current credentials whenever it opens."""
 
     async def _open(self) -> trio.abc.Stream:
-        if not self.is_open:
-            self.credentials = renew_credentials(self.credentials)
-        return await super()._open()
+        if self.is_open:
+            return await super()._open()
+        self.credentials = renew_credentials(self.credentials)
+        stream = await super()._open()
+        if (
+            self.credentials.secret
+            and not self.credentials.password
+            and FOLLOW_VARIABLE in os.environ
+        ):
+            await self.pipeline([("CLIENT", "SETINFO", "LIB-NAME", FOLLOWER)])
+        return stream
