@@ -519,7 +519,9 @@ def test_the_console_has_the_certificate_of_the_deployment(
 ) -> None:
     programs, node_port, port = Programs(), free_port(), free_port()
     assert programs.run("certificates", TLS=str(tmp_path)).returncode == 0
+    (tmp_path / "secret").write_text("the-secret")
     start_node(
+        *("--cluster-secret", "the-secret"),
         *("--tls-port", str(node_port), "--tls-ca-cert-file", str(tmp_path / "ca.crt")),
         *(
             "--tls-cert-file",

@@ -827,4 +827,4 @@ def test_a_failed_login_names_the_variable(node: ServerProcess, tmp_path: Path, 
         with Migration(tmp_path, locked, node.endpoint) as migration:
             assert "Set SENTRIO_SOURCE_AUTH" in migration.finish(code=3)["error"]
         with Migration(tmp_path, node.endpoint, server.nodes[0].endpoint) as migration:
-            assert "Set SENTRIO_AUTH" in migration.finish(code=3)["error"]
+            assert "or SENTRIO_AUTH" in migration.finish(code=3)["error"]

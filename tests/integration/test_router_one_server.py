@@ -326,7 +326,7 @@ def test_denials_at_all_masters_are_one_entry(cluster: Cluster, client: Client) 
 def test_an_error_code_keeps_its_bytes(client: Client) -> None:
     assert get_error(client("EVAL", b"return redis.error_reply('\xffBAD x')", 0)) == b"\xffBAD x"
     text: Any = client("INFO", "errorstats")
-    assert b"errorstat_\xffBAD:count=1" in text
+    assert rb"errorstat_\xffBAD:count=1" in text  # INFO escapes what is no text
     assert client("CONFIG", "RESETSTAT") == OK
 
 
