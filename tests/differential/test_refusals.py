@@ -67,7 +67,10 @@ def list_texts() -> Iterator[tuple[Path, bytes]]:
                 for node in ast.walk(ast.parse(path.read_text())):
                     if isinstance(node, ast.Constant) and isinstance(node.value, bytes | str):
                         text = node.value
-                        yield path, text if isinstance(text, bytes) else text.encode()
+                        yield (
+                            path,
+                            text if isinstance(text, bytes) else text.encode(errors="replace"),
+                        )
 
 
 @pytest.fixture(scope="module")
