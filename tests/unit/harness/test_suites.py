@@ -16,7 +16,8 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def tests(pytestconfig: pytest.Config) -> list[pytest.Item]:
-    if pytestconfig.args_source is not pytest.Config.ArgsSource.TESTPATHS:
+    is_whole = pytestconfig.args_source is pytest.Config.ArgsSource.TESTPATHS
+    if not is_whole or pytestconfig.getoption("ignore"):
         pytest.skip("needs a run without paths")
     return pytestconfig.stash[COLLECTED]
 
