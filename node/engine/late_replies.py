@@ -61,13 +61,19 @@ class LateBatch:
 class LateReplies:
     """The late replies of one connection (``Session.late``), which take ``size`` bytes."""
 
-    __slots__ = ("session", "batches", "size", "_unsent")
+    __slots__ = ("session", "batches", "size", "_unsent", "_is_inverted")
 
     def __init__(self, session: Session) -> None:
         self.session = session
         self.batches: deque[LateBatch] = deque()  # the oldest first
         self.size = 0
         self._unsent = 0  # how many DELAYED messages precede the next output
+        self._is_inverted = False  # a batch was released behind later output that still has marks
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether marked output needs a batch to keep its order, even if it is committed."""
+        return len(self.batches) > 0 or self._is_inverted
 
     def take_marked(self) -> LateBatch:
         """Move the output that awaits a commit to a new batch. What stays keeps its marks.
@@ -77,6 +83,7 @@ class LateReplies:
         session = self.session
         out, marks = session.out, session.marks
         batch = LateBatch(self)
+        self._is_inverted = False
         for access, start, end in marks.take():
             if access == ACCESS_COMMITTED:
                 marks.add(access, start, end)
@@ -100,6 +107,7 @@ class LateReplies:
         while batches and batches[0].is_ready:
             batch = batches.popleft()
             self.size -= batch.size
+            self._is_inverted = self._is_inverted or session.marks.combined & ~ACCESS_COMMITTED != 0
             session.out += batch.items
             session.has_large_parts = session.has_large_parts or batch.size > MAX_JOINED_BYTES
         if session.wake is not None:

@@ -232,7 +232,7 @@ class ReplyQueue(Confirmer):
         if is_durable:
             self.request_sync()
         is_covered = commit.covers_reply(marks.combined, offset, now)
-        is_behind = late is not None and len(late.batches) > 0
+        is_behind = late is not None and late.is_behind
         if is_covered and not is_behind and (not is_durable or self.is_durable(offset)):
             marks.clear()
             return
@@ -258,7 +258,7 @@ class ReplyQueue(Confirmer):
 
     def _hold_behind_script(self, session: Session) -> None:
         engine = self._engine
-        is_late = session.late is not None and len(session.late.batches) > 0
+        is_late = session.late is not None and session.late.is_behind
         if is_late:
             self._behind_script.append(HeldReplies(session, 0, 0, True))
         if session.marks.combined:

@@ -58,3 +58,22 @@ def test_an_invalidation_does_not_overtake_the_late_reply_that_it_concerns() -> 
         assert received.startswith(b"$5\r\nfirst\r\n")
 
     play_routed(scenario)
+
+
+def test_a_message_that_is_not_confirmed_yet_does_not_pass_a_late_one():
+    """Otherwise an invalidation passes the report of its read, and the cache stays stale."""
+
+    async def scenario(scene, client):
+        await client.call("GET", "b")
+        sessions = scene.master.engine.sessions.values()
+        link = next(each for each in sessions if each.late is not None)
+        first, second = b">1\r\n+first\r\n", b">1\r\n+second\r\n"
+        link.send(first)
+        waiting = link.late.take_marked()
+        link.send(second)
+        waiting.release()
+        scene.master.replication.sync.replies.confirm(link)
+        assert [each for each in link.out if each] == [first, second]
+        link.out.clear()
+
+    play_routed(scenario)
