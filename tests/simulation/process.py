@@ -93,9 +93,9 @@ class TracedLog(Log):
         super().__init__(clock)
         self._note = note
 
-    def write(self, level: int, message: str) -> None:
+    def write(self, level: int, message: str, trace: str = "") -> None:
         if level >= NOTICE:
-            self._note(("# " if level >= WARNING else "") + message)
+            self._note(("# " if level >= WARNING else "") + message + (trace and f"\n{trace}"))
 
 
 class Process:
