@@ -71,6 +71,11 @@ class ManagedCluster(ClusterMode):
         return False
 
     def has_unconfirmed_writes(self) -> bool:
+        # The reply of a script that has just ended is not held yet.
+        engine = self.sync.engine
+        marks = (session.marks.combined for session in engine.sessions.values())
+        if engine.suspension.is_ending or any(each & ACCESS_WRITE for each in marks):
+            return True
         return any(replies.access & ACCESS_WRITE for replies in self.sync.replies.held)
 
     def pause_writes(self, until: int) -> None:

@@ -60,6 +60,7 @@ class Suspension:
         "refusal",
         "is_refusing",
         "is_refusing_sentinels",
+        "is_ending",
         "sentinel_grace_ns",
         "on_suspend",
         "_deferred",
@@ -83,6 +84,7 @@ class Suspension:
         # If set, sentinels' requests are refused instead of postponed. Otherwise a sentinel's PING
         # could wait behind its postponed INFO for so long that the sentinel would start a failover.
         self.is_refusing_sentinels = False
+        self.is_ending = False  # the deferred functions are running, and the reply is not queued
         # How long after a handler's start a sentinel's PING is still answered, even if
         # `is_refusing` is set.
         self.sentinel_grace_ns = 0
@@ -239,8 +241,12 @@ class Suspension:
         # acknowledge writes that it is about to discard.
         wait.unblockable = True
         deferred, self._deferred = self._deferred, {}
-        for function, arguments in deferred:
-            function(*arguments)
+        self.is_ending = True
+        try:
+            for function, arguments in deferred:
+                function(*arguments)
+        finally:
+            self.is_ending = False
         # Run the postponed requests before any further request of the handler's client.
         engine.blocking.resume_postponed()
         self._reply(wait, outcome)
