@@ -124,7 +124,7 @@ class Table:
 class Result:
     """One benchmark's options and tables, and the ``commit`` that it has measured on a ``date``.
 
-    If it has failed, ``error`` says why. ``remark`` says how its setup differs from the defaults.
+    If it has failed, ``error`` says why.
     """
 
     name: str
@@ -135,7 +135,6 @@ class Result:
     error: str | None = None
     commit: str = ""
     date: str = ""
-    remark: str = ""
 
     def __getitem__(self, title: str) -> Table:
         return {table.title: table for table in self.tables}[title]

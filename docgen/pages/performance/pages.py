@@ -131,14 +131,13 @@ def _write_section(section: Section, results: Sequence[Result]) -> Iterator[Bloc
     else:
         yield from section.describe(*results)
     anchor = section.title.lower().replace(" ", "-")
-    remarks = " ".join(dict.fromkeys(each.remark for each in results))
-    yield f"*Setup: {section.deployment}. {remarks} [Method and all figures]({APPENDIX}#{anchor}).*"
+    yield f"*Setup: {section.deployment}. [Method and all figures]({APPENDIX}#{anchor}).*"
 
 
 def _list_measurements(result: Result) -> Iterator[Block]:
     yield from result.description.split("\n\n")
     yield f"""
-        Measured on {result.date}, at commit `{result.commit}`. {result.remark} To repeat it, in
+        Measured on {result.date}, at commit `{result.commit}`. To repeat it, in
         about {result.seconds} s:"""
     yield f"```text\n{result.command}\n```"
     if result.name in shop.BENCHMARKS_OF_POINTS:
