@@ -47,6 +47,7 @@ EXCEPTIONS: Final = (
     b"The request for a module is malformed",
     b"The transaction's request is malformed",
     b"REPLCONF ",
+    b"SYNCSETUP ",
     b"This connection is ",
     b"Invalid stream ID. Use the reply to OPEN",
     b"This node has sync-sentinels, and",
