@@ -120,7 +120,8 @@ class Identities:
             if master.has(S_DOWN):
                 _learn(master, instance, info)
         elif info.refuses_resync and master.known_ids.keys().isdisjoint(info.ids):
-            is_confirmed = any(each.master_link_up for each in master.replicas.values())
+            others = [each for each in master.replicas.values() if each is not instance]
+            is_confirmed = any(each.master_link_up for each in others)
             if not is_confirmed and info.group not in master.known_groups:
                 forget_identity(master)
                 _learn(master, instance, info)
@@ -167,6 +168,11 @@ class Identities:
         linked: Sequence[tuple[str, int]] = (
             info.online_replicas if info.role == "master" else partners
         )
+        groups = master.known_groups
+        if info.role == "slave" and info.group and groups and info.group not in groups:
+            # A replica adopts its master's group ID. So its link is to an earlier server at that
+            # address, and it has not noticed yet that the link is dead.
+            linked = []
         if (
             any(self._is_member(master, host, port) for host, port in linked)
             or self._has_restarted_whole(master, linked)
