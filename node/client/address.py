@@ -55,7 +55,7 @@ class NodeAddress(BoundAddress):
 
 
 def get_server_name(address: Address) -> str:
-    """Return the ID or kind of the server that is meant at an address, or "" if any is."""
+    """Return the ID or kind of the server expected at an address, or "" if it is unknown."""
     return address.server if isinstance(address, BoundAddress) else ""
 
 

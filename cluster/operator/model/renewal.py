@@ -19,7 +19,7 @@ from sentrio.node.config.credentials import SECRET, read_changes
 
 FOLLOW_VARIABLE: Final = "SENTRIO_CREDENTIALS_FILE"
 FOLLOWER: Final = "sentrio-follows-secret"
-"""The library name of such a program's connections, which need nobody's attention in a rotation."""
+"""The library name that marks a client which picks up a rotated secret by itself."""
 
 
 def renew_secret(value: str) -> str:
