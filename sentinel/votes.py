@@ -1,7 +1,7 @@
 """The sentinel's part in synchronous replication: it stores in-sync sets and catalogs.
 
 Nodes send it their requests, whether or not it monitors them. Its votes are saved in the config
-file with its other state. `docs/internals/sync-replication.md` specifies the protocol.
+file with its other state. `node/replication/sync/` specifies the protocol.
 """
 
 from __future__ import annotations

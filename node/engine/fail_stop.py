@@ -3,6 +3,37 @@
 The rule: **a server survives an exception only if all its changes are logged.** Code that logs, or
 that makes a change which cannot be left half done, calls :meth:`FailStop.stop` when it fails. Code
 that swallows an exception first calls ``Engine.check_logged``.
+
+A server that stops exits as for a fatal assertion, so no reply of that batch leaves, and no
+shutdown is recorded.
+
+The exception is raised in                       The server
+-----------------------------------------------  ---------------------------------------------------
+A command's handler                              Logs the present value of each key that the command
+                                                 may write, as RESTORE or DEL, and replies `NOREPLY`
+                                                 (`node/engine/failed_commands.py`). A module's
+                                                 command logs its values itself
+
+The same, if a value cannot be saved and         Exits
+loaded, or if the keys do not show all changes,
+as with FLUSHALL, SWAPDB, MOVE and COPY
+
+The rest of a request, such as an observer or    Logs the command, and closes the connection. A
+the encoding of the reply                        router's request is recorded as executed
+
+Periodic work                                    Goes on, unless a change is unlogged, a transaction
+                                                 is open, or memory has run out
+
+Logging, serving blocked clients, a commit or a  Exits
+rollback
+
+A barrier, such as the write of the append-only  Exits
+file, or any task
+
+A replica's execution of its stream              Exits. If a handler fails for another reason than
+                                                 memory, `propagation-error-behavior` applies
+
+A dying master names the request to its router.
 """
 
 # Compiled by mypyc.

@@ -2,8 +2,8 @@
 
 A connection of a router is a *stream*, and a request is identified by the index of its reply in the
 stream. The reply to a write is its *completion record* (RIFL, SOSP 2015).
-`docs/internals/exactly-once.md` has the protocol. This module keeps its invariant: **a change and
-its record are in one transaction of the command log.**
+`cluster/router/upstream/recovery.py` has the protocol. This module keeps its invariant: **a change
+and its record are in one transaction of the command log.**
 
 To that end, a request's changes are buffered while it runs, and then logged together with its
 record. Consecutive requests for keys share one transaction and one log entry. While changes are

@@ -3,8 +3,36 @@
 Commands change the data in place. While ``Keyspace.undo_log`` is set, the keyspace first records
 the old state (:mod:`.kept_keys`), and holds back the effects that cannot be taken back: keyspace
 events, WATCH failures and the waking of blocked clients. The cost of recording and of a rollback
-is proportional to what the commands touch, not to the size of the keys. docs/internals/undo.md
-describes what is recorded for each type.
+is proportional to what the commands touch, not to the size of the keys.
+
+The log's owner must lock the keys, and undo the changes before a snapshot begins.
+
+Before a key's first change, the log keeps its value and deadline. Deleted values and flushed tables
+are held, not copied. This is automatic for keys that a command declares as written. To change any
+other value in place, a handler calls `Database.keep`.
+
+A collection's mutating methods report to a journal (`node/structures/journal.py`), so no command
+has its own rollback code.
+
+Value                              What is recorded
+---------------------------------  -----------------------------------------------------------------
+String                             Its length, and each overwritten kilobyte
+
+Small hash or set                  A copy, to preserve the order
+
+Other collection, filter or        The elements, blocks or cells that change
+sketch
+
+JSON document                      The old text or, for a large document in use, the inverse of each
+                                   edit
+
+Time series                        A copy that shares all chunks but the last
+
+Other module type                  A copy, unless the type reverts its edits
+
+A rollback does not restore scan order, spare capacity or statistics.
+
+Search indexes and client tracking learn of a change at once, and again at a rollback.
 """
 
 # Compiled by mypyc with -O2.

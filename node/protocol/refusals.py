@@ -12,7 +12,7 @@ knows the three error codes below, so every library raises the error and does no
 If a request has changed nothing and can succeed later or on another node, it instead gets one of
 Redis's own error codes, such as CLUSTERDOWN, on which libraries do retry.
 
-Messages with ``%`` are templates. `docs/reference/errors.md` describes the codes for users.
+Messages with ``%`` are templates. `docs/how-to/troubleshoot.md` describes the codes for users.
 """
 
 # Compiled by mypyc.

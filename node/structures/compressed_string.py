@@ -7,8 +7,10 @@ compressed separately, so that reading a part of it costs the same however long 
     | plain length | size | frame | size | frame | ...
 
 The length takes four bytes, and each size two, in little-endian order. A frame lacks zstd's magic
-number. The format never leaves the process. docs/internals/data.md has the measurements behind the
-limits.
+number. The format never leaves the process.
+
+A shorter string than the lower limit shrinks by less than a fifth, for nearly the same time. A
+string of twice the upper limit could take more than a millisecond to compress.
 """
 
 # Compiled by mypyc with -O2.

@@ -1,6 +1,6 @@
 """The process's allocator, and all Python code that relies on the memory layout of objects.
 
-The C side is native/heap.pyi, and docs/internals/tricks.md lists the gains and the checks. Without
+The C side is native/heap.pyi, and node/native/__init__.py lists the gains and the checks. Without
 the C extensions, or on an untested Python, Python's own allocator is used, no object can be moved,
 and all sizes that this module reports are 0.
 """

@@ -2,7 +2,7 @@
 
 Redis's TLS directives are named after OpenSSL's options. Python's `ssl` exposes most of these
 options. The others are set by direct calls into the OpenSSL library that Python has loaded
-(docs/internals/tricks.md).
+(node/native/__init__.py).
 """
 
 from __future__ import annotations

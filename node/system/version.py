@@ -13,7 +13,7 @@ Client libraries choose features by this number. docs/reference/differences.md l
 """
 
 MAX_PYTHON_VERSION: Final = (3, 15)
-"""The newest tested Python. docs/internals/tricks.md says what to test before raising it."""
+"""The newest tested Python. node/native/__init__.py says what to test before raising it."""
 
 IS_TESTED_PYTHON: Final = sys.version_info[:2] <= MAX_PYTHON_VERSION and not sys.abiflags
 """Whether code may rely on the memory layout of Python's objects.

@@ -1,4 +1,4 @@
-"""What INFO reports about synchronous replication (`docs/reference/sync-replication.md`)."""
+"""What INFO reports about synchronous replication (`node/replication/sync/info.py`)."""
 
 # Compiled by mypyc.
 from __future__ import annotations

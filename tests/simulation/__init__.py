@@ -23,4 +23,69 @@ synchronous replication.
 
 ``python -m tests.simulation`` runs many seeds (:mod:`.__main__`). :mod:`.growth` counts the control
 traffic of large clusters, and :mod:`.replays` has the worked examples of the kernel's guide.
+
+Power cuts and failed fsyncs
+============================
+
+Most seeds with synchronous replication use the default `appendfsync always`, and may then lose
+nothing. In `everything-sync`, `failovers`, `kills` and `shop`, half of the seeds have slow disks:
+each node's fsync takes from 4 ms up to its own limit, at most 50 ms.
+
+`power-cuts` runs a cluster or a master with sentinels, and `standalone` one node, mostly on slow
+disks. Each seed has two rounds:
+
+Round      Fault                                          What must hold
+---------  ---------------------------------------------  ------------------------------------------
+Power      Any set of nodes, routers and sentinels loses  Every write survives that a reply, a read,
+cuts       power: between two disk operations, in a       an event, an invalidation or a
+           rewrite, a slot move or a transaction across   transaction's message has revealed.
+           shards, or after a blocked pop. One member     Pipelines keep their order, and no write
+           may return with an empty disk                  runs twice
+
+Failed     One fsync fails, or all do for up to 2.5       The same. No node with synchronous
+fsyncs     seconds. Processes may restart, and then the   replication ends, and the shard is whole
+           power is cut                                   again within eight seconds
+
+Around each fault, extra clients write, read and watch one key without a pause, so that the cut
+meets a write that is not durable yet. As on Linux, a failed fsync marks the dirty sectors as clean:
+they stay readable, but a power cut leaves a hole unless they were written anew.
+
+Every fifth seed of `power-cuts` uses `everysec` instead. A shard may then lose its last writes, but
+must report that, and tear no transaction.
+
+Progress
+========
+
+A fault that ends by itself also frees the requests that were stuck. So the world `progress`, like
+TigerBeetle's liveness mode, causes one fault in the middle of a commit and leaves it in place. Once
+the servers have had time to notice, it sends commands, transactions, scripts, SCAN, DBSIZE and INFO
+to routers and masters. Each must succeed within two seconds, or within `router-timeout` if the
+fault is slowness. These are the only exceptions, and an error may take at most 15 seconds longer
+than `router-timeout`:
+
+Fault                                     Exception                            Remedy
+----------------------------------------  -----------------------------------  ---------------------
+A lost shard                              Errors for its keys, and for those   `sentrio cluster fix`
+                                          that its transactions may have       and `del-node`
+                                          locked
+
+CLIENT PAUSE WRITE, at a master or a      Writes on paused shards wait         CLIENT UNPAUSE
+router
+
+Full disks, in one shard or all           Errors for writes on those shards    Free space
+
+A dead replica, with `min-sync-replicas   Errors for writes on that shard      A restart
+1`
+
+A dead replica otherwise, or a cache's    None                                 A restart
+dead master
+
+A starved node or router, or a slow link  None, even for a large MSET          Normal speed
+
+A router that keeps stalling for over a   Errors for its own clients           Normal speed
+second
+
+After the remedy, every request must succeed, no transaction may be left, and the checks of safety
+must pass. Computing takes no virtual time, so these checks say nothing about the processor time of
+large requests.
 """

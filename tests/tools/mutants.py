@@ -1,7 +1,12 @@
 """Tests a seeded sample of cosmic-ray's mutants of the kernel, on a copy of the checkout.
 
 Prints each mutant with the first test that fails. A survivor may be harmless, so it is no error.
-docs/internals/mutation-testing.md explains the method, and has the results.
+
+cosmic-ray lists the mutants of the kernel, and the seed draws 100 of those outside type
+annotations. Any change to the kernel can change the sample.
+
+Each mutant gets the related unit tests, and if it survives them, the related simulation tests. Long
+tests are left out.
 """
 
 from __future__ import annotations

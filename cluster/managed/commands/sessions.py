@@ -1,6 +1,6 @@
 """The commands with which all clients of a router share one connection to this node.
 
-`docs/internals/router-sessions.md` describes the protocol.
+`cluster/router/sessions/` describes the protocol.
 """
 
 # Compiled by mypyc with -O2.

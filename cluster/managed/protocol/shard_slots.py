@@ -10,7 +10,7 @@ The sentinels' catalog decides which shard owns a slot. The invariant here is th
 4. A master deletes a slot's keys only if it has itself handed the slot over, or once the new owner
    has confirmed that its log has the slot (:mod:`.retention`).
 
-`docs/internals/catalog.md` has the reasons, and :mod:`.slot_invariants` the assertions.
+The package's docstring has the reasons, and :mod:`.slot_invariants` the assertions.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 With Hypercorn 0.18's public `serve`, an exception in one connection ends the whole server, and an
 open connection can delay the server's shutdown. This module therefore runs each connection with
 Hypercorn's internal classes. With any other version of Hypercorn, it uses `serve`
-(docs/internals/tricks.md).
+(node/native/__init__.py).
 """
 
 from __future__ import annotations

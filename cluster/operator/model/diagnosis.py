@@ -1,4 +1,89 @@
-"""Finds the problems that `sentrio cluster check` reports."""
+"""Finds the problems that `sentrio cluster check` reports.
+
+`sentrio cluster check` compares what all nodes report, shows which guarantee holds for each shard,
+and ends with the verdict of `sentrio status`. With `--json`, the result is in `ok`, `findings`,
+`nodes` and `shards`. Each finding has a `kind`, a `severity` and a `text`.
+
+These errors give the exit code 1, as do the verdicts Down and No failover:
+
+Kind                               Meaning
+---------------------------------  -----------------------------------------------------------------
+`uncovered`, `claimed-twice`,      Slots lack one reachable, agreed owner
+`disagreement`
+
+`open`                             Slots are migrating or importing
+
+`strays`                           Keys are on the wrong node. Redis 8.4 and later hides these from
+                                   `check` and `fix`
+
+`diverged`                         A replica failed to apply its master's commands
+
+`sync-unavailable`,                A shard refuses requests, or waits for an in-sync member
+`sync-waiting`
+
+`missing-slots`                    A master lacks the keys of some of its slots, and waits for the
+                                   other shards
+
+`no-good-copy`, `lost-voters`      A shard has stopped because of damaged files
+
+`router-down`                      A router is down. This is only a warning while another is up
+
+Warnings affect the exit code only with `--strict`:
+
+Kind                        Meaning
+--------------------------  ------------------------------------------------------------------------
+`unreachable`, `link-down`  A node does not respond, or a replica is disconnected or still syncing
+
+`roles`                     Some nodes do not know a node, or list it in another role than it does
+                            itself
+
+`epochs`, `state`           Config epochs conflict, or `cluster_state` is not `ok`
+
+`sole-member`,              A master has no in-sync replica, or gets no response from some sentinels
+`sync-voters`
+
+`no-log`,                   A failover would stop writes, because a node has no append-only file and
+`no-spare-replica`          is no cache, or because too few replicas would be left
+
+`sync-loss`                 A recovery may have lost writes. CONFIG RESETSTAT on the master clears
+                            this
+
+`asynchronous`              A server outside a managed cluster follows one of its masters
+
+`sentinel`                  The sentinel named by `--sentinel` disagrees with the nodes, or reports
+                            one as down
+
+A shard's `guarantee` says where its acknowledged writes are: on all in-sync `replicas`, only on the
+master's `disk`, or only in the `memory` of a cache. Otherwise it is `no-writes`, or `asynchronous`
+if a failover may lose them.
+
+The command also warns of setups that will cause trouble later, mostly by using CONFIG GET.
+`--ignore KIND` accepts such a risk:
+
+Kind                   Risk
+---------------------  -----------------------------------------------------------------------------
+`placement`            A shard or a majority depends on one host or zone, or masters pile up on one
+                       host. Hosts are told apart by address, so give containers on one machine the
+                       same `availability-zone`
+
+`no-failover`          A master of a plain cluster has no replica that may replace it
+
+`coverage`             In a managed cluster, `cluster-require-full-coverage yes` lets one dead shard
+                       stop the others
+
+`persistence`          A node has no append-only file
+
+`password`             A port is unprotected, passwords differ, a change of password is unfinished,
+                       or configured users need attention
+
+`settings`, `modules`  Directives or module releases differ between servers
+
+`timeouts`             Timeouts do not fit together
+
+`certificate`          A certificate expires within 14 days
+
+`scrub`                The scrub has found damage within the last week
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Determines which guarantee holds for a shard's acknowledged writes, and what weakens it.
 
-The only input is the nodes' INFO replication, whose fields `docs/reference/sync-replication.md`
+The only input is the nodes' INFO replication, whose fields `node/replication/sync/info.py`
 explains. Redis and Valkey nodes have none of these fields, and replicate asynchronously.
 """
 

@@ -15,4 +15,13 @@ stalled must not hold up SUBSCRIBE. Leases satisfy both requirements:
    has ended.
 
 A node asks for leases only while it skips messages, so an idle cluster sends nothing.
+
+A lease lasts half a second, so a stalled node delays SUBSCRIBE once, by that long.
+
+A node without subscribers grants leases of up to two seconds, because each publishing master would
+otherwise wake every node two or three times a second. Until those leases have ended, a SUBSCRIBE at
+that node can wait for a stalled publisher for up to two seconds.
+
+Beyond 400 updates per second or 512 kB of names, a node asks for all messages instead. Other nodes'
+counts of its subscribers then lag by up to 100 ms, and leave out the excess names.
 """

@@ -1,4 +1,4 @@
-"""Turns a request into steps for the shards (`docs/reference/cross-slot.md`), without any I/O.
+"""Turns a request into steps for the shards (`docs/reference/router.md`), without any I/O.
 
 A request with keys in several slots becomes a *plan*
 (:mod:`sentrio.cluster.transactions.protocol.steps`), which :mod:`..execution` runs.

@@ -1,4 +1,4 @@
-"""Client-side caching for the router's clients (`docs/internals/router-sessions.md`).
+"""Client-side caching for the router's clients (`cluster/router/sessions/`).
 
 The router's engine executes CLIENT TRACKING and keeps the table of readers, as on a node. The nodes
 report which keys a client has read, and when such a key or one with a tracked prefix changes.

@@ -1,4 +1,4 @@
-"""WATCH over shared connections (`docs/internals/router-sessions.md`).
+"""WATCH over shared connections (`cluster/router/sessions/`).
 
 A client's watched keys have a name, under which the nodes keep them until the router releases it.
 EXEC does not end a watch at a node, so a refused transaction can be retried like any other.

@@ -8,8 +8,8 @@ After the node has refused a request, the connection is *stopped*: it sends noth
 requests in flight are answered. Then the dispatcher gets the refused and the queued requests
 together, in their order.
 
-A master records the replies to writes (`docs/internals/exactly-once.md`). The connection is then a
-*stream*, in which both sides count the replies.
+A master records the replies to writes (`cluster/router/upstream/recovery.py`). The connection is
+then a *stream*, in which both sides count the replies.
 """
 
 # Compiled by mypyc with -O2.

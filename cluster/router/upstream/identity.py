@@ -1,4 +1,4 @@
-"""As whom a node executes a request (`docs/internals/router-sessions.md`)."""
+"""As whom a node executes a request (`cluster/router/sessions/`)."""
 
 # Compiled by mypyc with -O2.
 from __future__ import annotations

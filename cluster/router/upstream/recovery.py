@@ -1,4 +1,4 @@
-"""Finds out what became of the requests on a broken connection (`docs/internals/exactly-once.md`).
+"""Finds out what became of the requests on a broken connection.
 
 The shard that the connection led to has recorded the replies to its writes. The router asks that
 shard's master, which may be a new one, and holds the requests' slots until it has the answer. A
@@ -8,6 +8,57 @@ executed, and is sent again. If the shard has discarded the records, or has no m
 
 One request must not end a whole shard. So it is not resent if its dying master has named it, or if
 it was in flight at the deaths of two (:mod:`.deaths`).
+
+The reply to a write, its *completion record*, is replicated atomically with the write. If a master
+dies before it answers an INCR, its successor has both the increment and the reply, or neither. The
+router asks which, and so never repeats a write. The idea is from RIFL (SOSP 2015), but requests
+carry no IDs.
+
+The protocol
+============
+
+1. **Open.** The router starts each connection with `CLUSTER COMPLETIONS OPEN`, and the master logs
+   a new *stream*. Both sides count the stream's replies, so an index identifies a request. A change
+   of the node's role ends the stream.
+2. **Record.** The master logs changes and replies as one transaction,
+   `MULTI … ECHO sentrio-completions:<records> EXEC`, which Redis can execute too
+   (`node/engine/recording.py`). The reply to a write that changed nothing is logged only if a
+   change follows.
+3. **Acknowledge.** After 512 replies, 256 kB or an idle second, the router lets the shard free the
+   records. Until then, they count towards `maxmemory-clients`.
+4. **Recover.** When a connection breaks or a reply is UNCONFIRMED, the router holds the affected
+   slots and asks the shard's current master (`cluster/router/upstream/recovery.py`). That master
+   closes the stream, and returns its records once its log is committed. Requests without a record
+   are resent in order.
+
+A read cannot be repeated after a write that its client pipelined behind it, so the router has such
+a read's reply logged too.
+
+Requests that end a master
+==========================
+
+A master that exits after an exception first pushes the index of the request to its router
+(`node/server/fatal_requests.py`). That is the running request. If the batch was already being
+logged, it is the batch's only write or, after a MemoryError, its largest. The router recovers as
+usual, and replies with an error where it would resend that request. A COMMIT is resent anyway,
+because its transaction is decided.
+
+A master that is killed names nothing. So the router also keeps the run IDs of the servers at which
+a request was in flight, and gives up once two of them have been replaced
+(`cluster/router/upstream/deaths.py`). Ordinary failovers must cause no error, so it spares requests
+that were merely waiting:
+
+- A death does not count for a request that the router still held, or whose reply was only late.
+- A request of up to 256 kB gets one more attempt if its second master was still heard 100 ms after
+  the request was first sent to it.
+
+Forgetting
+==========
+
+**The table knows what it has forgotten,** so an evicted record is never mistaken for a request that
+did not run. It keeps the index below which each stream's records may be gone, and the highest
+serial number of any dropped stream. It starts a new epoch whenever its history might have a gap. No
+clock is involved (`cluster/transactions/protocol/completions.py`).
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""A node as a participant in transactions over several slots (`docs/internals/transactions.md`)."""
+"""A node as a participant in transactions over several slots (`cluster/transactions/`)."""

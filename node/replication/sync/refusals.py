@@ -1,6 +1,6 @@
 """The errors of a node that cannot confirm a request.
 
-Client libraries look only at an error's first word. `docs/reference/sync-replication.md` describes
+Client libraries look only at an error's first word. `docs/reference/guarantees.md` describes
 how they react to each.
 """
 

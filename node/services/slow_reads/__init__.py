@@ -1,4 +1,4 @@
-"""Slow reads, which run in forked children (`docs/reference/slow-reads.md`).
+"""Slow reads, which run in forked children (`docs/reference/memory.md`).
 
 Command handlers decide whether a read is slow (:mod:`sentrio.node.engine.offloading`).
 :mod:`.component` admits the reads and enforces the limits, :mod:`.child` manages the child process,
