@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 from pathlib import Path
 from typing import Any, Final
@@ -71,8 +72,8 @@ def main(quick: bool, path: Path | None) -> None:
 def publish(context: click.Context) -> list[Result]:
     """Run the benchmarks of docs/performance.md (an hour).
 
-    The results go to docs/performance.json, from which `python -m docgen.pages` writes the page. To
-    repeat one of them: `./run bench --json docs/performance.json NAME`.
+    The results go to docs/performance.json, from which the page is then written. To repeat one of
+    them: `./run bench --json docs/performance.json NAME`.
     """
     root = context.find_root()
     planned: list[Result] = []
@@ -111,6 +112,11 @@ def run_all(
         if path:
             run.save(path)
     print_summary(results)
+    if path and path.resolve() == PUBLISHED_RUN:
+        # This fails, and names the benchmark, if one that the README needs has no result yet.
+        subprocess.run(
+            [sys.executable, "-m", "docgen.pages"], cwd=PUBLISHED_RUN.parents[1], check=False
+        )
     sys.exit(any(result.error for result in results))
 
 

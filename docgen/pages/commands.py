@@ -1,12 +1,13 @@
-"""The page of commands, from their declarations and the source text of the tests."""
+"""The page of commands, from their declarations."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from pathlib import Path
+import itertools
+import re
+import textwrap
+from collections.abc import Iterable
 from typing import Final
 
-from docgen.pages.evidence import find_evidence, find_servers
 from docgen.pages.markdown import format_table
 from sentrio.cluster.composition import install_cluster
 from sentrio.node.composition import DATA_TYPES, compose
@@ -16,44 +17,34 @@ from sentrio.node.engine.syntax import parse, render
 from sentrio.node.system.clock import SystemClock
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
-from tests.differential.families import NEWER_FAMILIES
 
-ROOT: Final = Path(__file__).resolve().parents[2]
 NAME: Final = "reference/commands.md"
 
 _INTRODUCTION: Final = """\
 # Commands
 
-<!-- Written by `python -m docgen.pages` from the declarations and the tests. -->
+<!-- Written by `python -m docgen.pages` from the declarations of the commands. -->
 
-These are all the commands that `sentrio node` accepts. They follow the semantics of Redis 7.4,
-apart from a few [differences](differences.md). For flags, key positions and ACL categories, ask the
-server: `COMMAND INFO name` or `COMMAND DOCS name`.
+A node accepts the commands below. They work as in
+[Redis 8.8](https://redis.io/docs/latest/commands/), apart from a few [differences](differences.md).
+Subcommands are in parentheses, and a command with subcommands also has `HELP`. The commands that
+only Sentrio's own servers and tools send are left out.
 
-*Since* is the Redis version that introduced the command. Deprecated commands still work. The last
-column is explained under [How commands are tested](#how-commands-are-tested).
+For a command's syntax, description and complexity, send `COMMAND DOCS name` to any server.
+`COMMAND INFO name` returns its flags, key positions and ACL categories.
 
 """
 
-_TESTS: Final = """\
-## How commands are tested
+_EXTRAS: Final = """\
+## Commands that Redis lacks
 
-The *Tested* column is derived from the source code of the tests:
+These come from Valkey, or exist only in Sentrio.
 
-| Label | How the command is called |
-| --- | --- |
-| random | With random valid and invalid arguments, on both Sentrio and a real server. Replies in \
-both protocols, effects, events and data must match (`tests/differential/families`) |
-| compared | In scripted sessions on both Sentrio and a real server. The replies must match \
-(`tests/differential`) |
-| unit | Inside the test process (`tests/unit`) |
-| processes | On running servers, with real clients and Redis servers (`tests/integration`) |
-| simulated | On servers in virtual time, with faults drawn from a seed (`tests/simulation`) |
-| chaos | On servers that are being killed, paused and disconnected (`tests/chaos`) |
-
-*Against* names the real servers used in the first two kinds of test. The output of COMMAND is
-compared with Redis 7.0 for every command that version has.
 """
+# The summaries of most such commands say so.
+_ONLY: Final = re.compile(r" Only (?:Sentrio|Valkey) has this command.*")
+_FIRST_VALKEY_VERSION: Final = "9."
+_OTHER_EXTRAS: Final = ("commandlog|get", "commandlog|len", "commandlog|reset", "scrub")
 
 _TITLES: Final = {
     **{group: title for each in DATA_TYPES for group, title in each.titles.items()},
@@ -86,38 +77,35 @@ def installed_commands() -> list[Command]:
     return [command for command in commands if command.spec.function is not None]
 
 
-def _row(command: Command, evidence: Sequence[str], servers: Sequence[str]) -> Sequence[str]:
+def _list_names(names: Iterable[str]) -> str:
+    """Return a paragraph with these commands, each followed by its subcommands."""
+    entries = []
+    parts = sorted(name.upper().partition("|")[::2] for name in names)
+    for name, group in itertools.groupby(parts, key=lambda part: part[0]):
+        subcommands = ", ".join(each for _, each in group if each not in ("", "HELP"))
+        entries.append(f"`{name}` ({subcommands})" if subcommands else f"`{name}`")
+    return textwrap.fill(", ".join(entries), 120, break_on_hyphens=False)
+
+
+def _describe(command: Command) -> tuple[str, str]:
     spec = command.spec
     syntax = render(parse(spec.syntax, len(spec.keys)))
     name = f"{spec.name.replace('|', ' ').upper()} {syntax}".strip()
-    summary = spec.summary
-    if spec.deprecated_since:
-        summary += f" *Deprecated since {spec.deprecated_since}"
-        summary += f", use {spec.replaced_by}.*" if spec.replaced_by else ".*"
-    if spec.complexity:
-        summary += f"<br>Complexity: {spec.complexity}"
-    tested = ", ".join(evidence) + (f"<br>Against {', '.join(servers)}" if servers else "")
-    return f"`{name}`", summary, spec.since, tested
+    return f"`{name}`", _ONLY.sub("", spec.summary)
 
 
 def write() -> str:
-    """Return the whole page, with how each command is tested."""
-    commands = installed_commands()
-    names = [command.spec.name for command in commands]
-    evidence = find_evidence(ROOT / "tests", names)
-    servers = find_servers(ROOT / "tests", names, NEWER_FAMILIES)
+    """Return the whole page."""
+    commands = [each for each in installed_commands() if "syscmd" not in each.spec.doc_flags]
     parts = [_INTRODUCTION]
     for group, title in _TITLES.items():
-        members = [command for command in commands if command.spec.group == group]
-        if members:
-            rows = [
-                _row(member, evidence[_name(member)], servers[_name(member)])
-                for member in sorted(members, key=_name)
-            ]
-            table = format_table(("Command", "Description", "Since", "Tested"), rows)
-            parts.append(f"## {title}\n\n{table}\n")
-    return "".join(parts) + _TESTS
-
-
-def _name(command: Command) -> str:
-    return command.spec.name
+        if names := [each.spec.name for each in commands if each.spec.group == group]:
+            parts.append(f"## {title}\n\n{_list_names(names)}\n\n")
+    extras = sorted(
+        _describe(each)
+        for each in commands
+        if _ONLY.search(each.spec.summary)
+        or each.spec.since.startswith(_FIRST_VALKEY_VERSION)
+        or each.spec.name in _OTHER_EXTRAS
+    )
+    return "".join([*parts, _EXTRAS, format_table(("Command", "Description"), extras)])

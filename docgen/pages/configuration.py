@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import textwrap
 from typing import Final
 
 from docgen.pages.markdown import format_table
@@ -40,16 +41,8 @@ ones.
 - On the command line, an argument that starts with `--` begins a new directive, unless the previous
   one still needs a value: `--port 6380 --save "" --bind 127.0.0.1 ::1`.
 
-An invalid line stops startup with an error that gives the file, the line and the reason. Words
+An invalid line stops the start with an error that gives the file, the line and the reason. Words
 that may be passwords are left out.
-
-```
-*** FATAL CONFIG FILE ERROR (Sentrio VERSION) ***
-Reading the configuration file, at line 2
->>> 'maxmemory lots'
-In /etc/sentrio.conf
-argument must be a memory value
-```
 
 ## Changing settings at runtime
 
@@ -58,9 +51,9 @@ and changes none if any is rejected. `CONFIG REWRITE` saves them to the file: it
 line order, replaces lines whose values have changed, and appends values that differ from the
 default.
 
-The *Runtime* column below shows whether CONFIG SET can change a directive. *Protected* directives
-can be changed only if `enable-protected-configs` allows it. CONFIG GET returns *hidden* ones only
-when you ask for them by their full name.
+In the tables below, the *Scope* column marks a directive as *fixed* if CONFIG SET cannot change it,
+and as *protected* if that also needs `enable-protected-configs`. CONFIG GET returns a *hidden*
+directive only when you ask for it by its full name.
 
 ## Scopes
 
@@ -99,17 +92,18 @@ def _row(directive: Directive) -> tuple[str, ...]:
     names = "<br>".join(f"`{name}`" for name in (directive.name, *directive.aliases))
     bounds = directive.bounds()
     kind = directive.kind + (f": {bounds}" if bounds else "")
-    mutable = "yes" if directive.mutable else "no"
-    marks = [mutable]
+    marks = [directive.scope.value]
     if directive.protected:
-        marks = ["protected"]
+        marks.append("protected")
+    elif not directive.mutable:
+        marks.append("fixed")
     if directive.hidden:
         marks.append("hidden")
-    return names, kind, _default(directive), ", ".join(marks), directive.scope.value, directive.help
+    return names, kind, _default(directive), ", ".join(marks), directive.help
 
 
 def _table(title: str, section: list[Directive]) -> str:
-    head = ("Name", "Type", "Default", "Runtime", "Scope", "Meaning")
+    head = ("Name", "Type", "Default", "Scope", "Meaning")
     return f"### {title}\n\n{format_table(head, map(_row, section))}\n"
 
 
@@ -119,7 +113,8 @@ def write() -> str:
     parts += [_table(title, section) for title, section in directives.SECTIONS]
     parts.append(_table("Bundled modules", _BUNDLED))
     parts.append(_IGNORED)
-    parts += [_table(title, section) for title, section in ignored.SECTIONS]
+    names = sorted(f"`{each.name}`" for _, section in ignored.SECTIONS for each in section)
+    parts.append(textwrap.fill(", ".join(names), 120, break_on_hyphens=False))
     return "".join(parts).rstrip("\n") + "\n"
 
 

@@ -28,14 +28,15 @@ watch.
 A server is ready once it has loaded its data, and the [search indexes](search.md#restarts) that it
 started with can answer. In addition, a replica must be connected to its
 master and fully synced, a cluster node must see the cluster as up, and a sentinel must be
-monitoring at least one master. A master with [synchronous replication](sync-replication.md) is not
+monitoring at least one master. A master with synchronous replication is not
 ready while its `sync_state` is `starting`, `deposed` or `stalled`. A restart would not help in
 those states, so `/healthz` still returns 200. A router must
-[reach its cluster](router.md#readiness).
+[reach its cluster](router.md#readiness-and-restarts).
 
-After its start, a server is first ready when the next one can stop safely. A synchronous replica
-must have joined the in-sync set, and reach most sentinels. A cluster's sentinel must have been
-reached by every live node, and by enough sentinels that a majority remains without one of them.
+A server that has just started does not report itself ready until it is safe to stop another one,
+so a rolling restart can rely on `/readyz`. For that, a synchronous replica must be in sync, and
+must reach most sentinels. A cluster's sentinel must have been reached by every live node, and by
+enough other sentinels that a majority remains if one of them stops.
 
 A scrape runs in half-millisecond slices, with clients served in between. The port accepts up to 32
 connections, and each request must arrive within ten seconds.

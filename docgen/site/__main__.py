@@ -103,7 +103,7 @@ def main() -> int:
     try:
         write_input(mermaid)
     except FileNotFoundError as error:
-        sys.exit(f"{error.filename} does not exist. Correct its line in the section's README.md.")
+        sys.exit(f"{error.filename} does not exist. Correct its line in docs/README.md.")
     zensical = [sys.executable, "-m", "zensical"]
     if address:
         return serve([*zensical, "serve", "-f", str(CONFIG), "--dev-addr", address], mermaid)

@@ -16,7 +16,7 @@ from bench.registry import MODULES, PUBLISHED
 from bench.results import Result, Run
 from bench.runner import run_benchmark
 from bench.slow_network import NOT_PERMITTED
-from docgen.pages.performance.pages import APPENDIX, PAGE, write_files
+from docgen.pages.performance.pages import PAGE, write_files
 from sentrio.testing import scale_timeout
 from tests.conftest import require_newest, require_valkey
 
@@ -105,8 +105,8 @@ def test_results_are_rendered_as_a_page_with_charts(tmp_path: Path, name: str) -
     run_quickly(tmp_path / "run.json", name)
     run = Run.load(tmp_path / "run.json")
     files = write_files(run)
-    page, appendix = files.pop(PAGE), files.pop(APPENDIX)
-    assert run.results["sync-replication"]["On and off"].rows[0].format_cells()[1] in appendix
+    page = files.pop(PAGE)
+    assert run.results["sync-replication"].command in page
     section_count = page.count("\n## ")
     assert len(files) >= section_count > 0
     for chart, text in files.items():

@@ -39,10 +39,9 @@ TOOL_PAGES: Final = [
 # Pages that share a sandbox, in this order. Each other page has its own.
 TOGETHER: Final = (
     (
-        *("README.md", "docs/README.md", "docs/reference/up.md", "sentrio --help"),
+        *("README.md", "docs/README.md", "docs/reference/tools.md", "sentrio --help"),
         *("sentrio chaos --help", "docs/reference/chaos.md"),
     ),
-    ("docs/reference/cli.md", "sentrio cli --help"),
     ("sentrio node --help", "sentrio sentinel --help"),
     tuple(page for page in TOOL_PAGES if not re.search("password|users", page)),
     tuple(page for page in TOOL_PAGES if "password" in page),
@@ -50,10 +49,7 @@ TOGETHER: Final = (
 
 # What the text above the first command of a section assumes (sandbox.sh has the functions).
 STAGES: Final = {
-    "The operator's tool: `sentrio cluster`": """
-        for place in 10.0.0.{1,2,3}:700{0,1}; do
-            PROGRAM="sentrio node" start_redis ${place%:*} ${place#*:} --cluster-enabled yes
-        done""",
+    "sentrio cli": "sentrio up --wait",
     "Faults": "end_servers",
     # The tutorial restarts and resizes one cluster, which the function would replace each time.
     "Open the shop": "unset -f sentrio",
@@ -126,8 +122,11 @@ STAGES: Final = {
         echo 'port 6379' | tee /etc/sentrio.conf >/etc/sentrio/6379.conf
         echo 'sentinel monitor shop 127.0.0.1 8888 1' >/etc/sentinel.conf
         start_redis 127.0.0.1 8888""",
+    "Change the password": "sentrio up --wait --shards 1 --console no --password the-first-one",
+    "Find big keys": """
+        start_cluster 1 127.0.0.1:7001
+        export SENTRIO_URL=redis://127.0.0.1:7001""",
     "Router": "start_managed_cluster 10.0.0.{1,2,3}:7000",
-    "Atomic across slots": "sentrio up --wait",
     "sentrio router": """
         start_cluster 3 10.0.0.{1,2,3}:7000
         echo 'cluster 10.0.0.1:7000' >/etc/router.conf""",
@@ -143,14 +142,11 @@ STAGES: Final = {
         printf '%s\\n' 'protected-mode no' 'sentinel monitor shop 10.0.0.1 6379 1' >sentinel.conf
         redis-sentinel sentinel.conf --daemonize yes
         wait_for redis-cli -h 10.0.0.1 -p 26379 PING""",
-    "Start it": "start_cluster 3 10.0.0.{1,2,3}:7000",
     "sentrio status": "start_cluster 1 127.0.0.1:7001",
     "sentrio down": """
         sentrio up --wait
         command sentrio up --wait --port auto --dir srv/test""",
     "Why is it slow?": "start_cluster 1 127.0.0.1:7001",
-    "The live view: `sentrio top`": "start_cluster 3 10.0.0.{1,2,3,4,5,6}:7000",
-    "The control socket": "kill_node 7002",
     "sentrio cluster create": """
         for port in 700{1,2,3,4,5,6,7,8,9}; do
             PROGRAM="sentrio node" start_redis 127.0.0.1 $port --cluster-enabled yes \\

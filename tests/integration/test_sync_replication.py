@@ -1,4 +1,4 @@
-"""What clients see of synchronous replication (`docs/reference/sync-replication.md`).
+"""What clients see of synchronous replication (`docs/reference/guarantees.md`).
 
 Most tests suspend the replica, so that nothing can be confirmed for as long as they need.
 """

@@ -1,6 +1,6 @@
 """A deployment that replicates asynchronously is switched over to synchronous replication.
 
-The steps are those of `docs/how-to/sync-replication.md`.
+The steps are those of `docs/how-to/by-hand.md`.
 """
 
 from __future__ import annotations

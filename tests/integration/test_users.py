@@ -1,4 +1,4 @@
-"""Programs that log in as users with exactly the rights of docs/reference/program-rights.md."""
+"""Programs that log in as users with exactly the rights of docs/reference/users.md."""
 
 from __future__ import annotations
 

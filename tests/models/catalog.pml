@@ -1,5 +1,5 @@
 /*
- * An atomic move of one slot from shard A to shard B (docs/internals/catalog.md).
+ * An atomic move of one slot from shard A to shard B (cluster/managed/protocol/).
  *
  * The catalog is one register with an epoch, which paxos.pml shows to be a compare-and-set. Each
  * shard has a log and two masters in turn. The second may be promoted at any time, after which the

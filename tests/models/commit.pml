@@ -1,5 +1,5 @@
 /*
- * A transaction across shards (docs/internals/transactions.md), which is committed as soon as
+ * A transaction across shards (cluster/transactions/), which is committed as soon as
  * every shard has prepared.
  *
  * A message stays in its variable for any time, and is lost if it is never taken. The router may

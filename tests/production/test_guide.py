@@ -277,14 +277,14 @@ def move_in(site: Site, writer: Writer) -> None:
 def add_a_password(site: Site, _: Writer) -> None:
     site.first_password = site.read_plan()["password"]
     with closing(site.connect()) as old:
-        site.follow("Change the password")
+        site.run("sentrio cluster password add --yes\n. sentrio-deployment/admin.env")
         assert old.ping()  # its first connection
     with closing(site.connect()) as new:
         assert new.ping()
 
 
 def retire_the_password(site: Site, writer: Writer) -> None:
-    site.follow("Retire the old password")
+    site.run("sentrio cluster password retire --yes")
     for port in (6379, 7000, 26379):
         client = site.connect("10.0.0.2", port)
         with closing(client), pytest.raises(redis.AuthenticationError):

@@ -1,6 +1,6 @@
 """Checks the workload for reference cycles: ``SENTRIO_PURE=1 python -m tests.simulation.cycles``.
 
-Two rules of `docs/internals/runtime.md` are checked:
+Two rules of `node/system/collector.py` are checked:
 
 - None of our objects becomes garbage as part of a cycle. A server may have frozen the object, and
   would then never free it. The few exemptions are in ``EXEMPT``.

@@ -1,8 +1,7 @@
 """``python -m tests.simulation.growth [--shards 3 12 ...]``: control traffic by cluster size.
 
 Whole nodes and sentinels run in virtual time, with the settings of `sentrio up`, and the network
-counts what they write. The command prints Markdown tables, which `docs/internals/catalog.md`
-quotes.
+counts what they write. The command prints Markdown tables.
 
 Each node has a view of all others, so a run's time and memory grow with the square of the size. Of
 a cluster above ``--max-whole`` shards, only a sample runs. Its nodes see all shards with their

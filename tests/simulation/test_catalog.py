@@ -1,6 +1,6 @@
 """The sentinels' catalog decides on a cluster's nodes, their health and their slots.
 
-`docs/internals/catalog.md` describes the protocol. All scenarios run whole servers in virtual time.
+`sentrio/catalog/` describes the protocol. All scenarios run whole servers in virtual time.
 """
 
 from __future__ import annotations

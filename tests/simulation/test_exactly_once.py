@@ -1,7 +1,7 @@
 """A router's requests are executed once, at whichever step their master fails.
 
-`docs/internals/exactly-once.md` describes the protocol. All scenarios run whole servers in virtual
-time.
+`cluster/router/upstream/recovery.py` describes the protocol. All scenarios run whole servers in
+virtual time.
 """
 
 from __future__ import annotations

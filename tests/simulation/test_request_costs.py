@@ -41,7 +41,7 @@ SIMULATED: Final = ("sentrio.node.system.clock", "sentrio.node.system.stall_watc
 
 
 def test_a_request_causes_only_the_documented_messages(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The numbers are those of docs/internals/messages.md, for one shard."""
+    """The numbers are those of cluster/router/__init__.py, for one shard."""
     sent: Counter[tuple[str, str]] = Counter()
     carry = Network.carry
 

@@ -1,6 +1,6 @@
 """`redis-cli --cluster reshard` changes the catalog once per slot, which must stay cheap and safe.
 
-The costs are counted in requests to the sentinel. `docs/internals/catalog.md` has the design.
+The costs are counted in requests to the sentinel. `cluster/managed/protocol` has the design.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Slots move under synchronous replication, while either side fails at each step.
 
-`docs/internals/sync-replication.md` describes the protocol. All scenarios run whole servers in
+`node/replication/sync/` describes the protocol. All scenarios run whole servers in
 virtual time.
 """
 

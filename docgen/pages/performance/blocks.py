@@ -7,9 +7,10 @@ import textwrap
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
-from bench.results import Measurement, Table, format_quantity, format_ratio
+from bench.results import Measurement, Table
 from docgen.pages.markdown import format_table
 from docgen.pages.performance.charts import draw_bars
+from docgen.pages.performance.rounding import format_factor, format_figure
 
 IMAGES: Final = "images/performance"
 LINE_WIDTH: Final = 120
@@ -41,18 +42,18 @@ def tabulate(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 def ours(row: Measurement) -> str:
     """Return our figure with its unit."""
-    return format_quantity(row.ours, row.unit)
+    return format_figure(row.ours, row.unit)
 
 
 def theirs(row: Measurement) -> str:
     """Return the other figure with its unit."""
     assert row.theirs is not None, row
-    return format_quantity(row.theirs, row.unit)
+    return format_figure(row.theirs, row.unit)
 
 
 def ratio(row: Measurement) -> str:
     """Return our figure as a multiple of the other."""
-    return format_ratio(row.ratio)
+    return format_factor(row.ratio)
 
 
 def format_blocks(blocks: Iterable[Block]) -> str:

@@ -11,7 +11,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from html import escape
 from typing import Final, NamedTuple
 
-from bench.results import Measurement, format_quantity, format_ratio
+from bench.results import Measurement
+from docgen.pages.performance.rounding import format_factor, format_figure
 
 WIDTH: Final = 760
 MARGIN: Final = 16
@@ -68,7 +69,7 @@ def draw_bars(title: str, rows: Sequence[Measurement], legend: Sequence[str]) ->
         for kind, value in (("ours", row.ours), ("theirs", row.theirs or 0)):
             length = max(value * scale, 1) if value < math.inf else 0
             shapes.append(_draw_box(left, y, length, BAR_HEIGHT, kind))
-            text, style = format_quantity(value, row.unit), "value" if kind == "ours" else "note"
+            text, style = format_figure(value, row.unit), "value" if kind == "ours" else "note"
             shapes.append(_draw_text(left + length + 6, y + 11.5, text, style))
             y += BAR_HEIGHT + 1
         y += 10
@@ -91,7 +92,7 @@ def draw_ratios(title: str, groups: Mapping[str, Sequence[Measurement]], legend:
         for row, column in zip(ranked, columns, strict=True):
             heights[column] += 1
             x, top = parity + column * DOT_SPACING, y + 2 - heights[column] * DOT_SPACING
-            hint = f"<title>{escape(row.name)}: {format_ratio(row.ratio)}</title>"
+            hint = f"<title>{escape(row.name)}: {format_factor(row.ratio)}</title>"
             shapes.append(f'<circle cx="{x:.1f}" cy="{top}" r="3" class="ours">{hint}</circle>')
         shapes += [_draw_line(left, y, WIDTH - 50, y), _draw_text(left - 30, y - 4, name, "end")]
     axis = []
@@ -127,7 +128,7 @@ def draw_curves(title: str, panels: Mapping[str, Sequence[Curve]]) -> str:
         left = MARGIN / 2 + AXIS_WIDTH + at * (AXIS_WIDTH + width)
         shapes.append(_draw_text(left + width / 2, top - 10, heading, "middle"))
         for latency in (10.0**power for power in range(low, high + 1)):
-            y, text = find_y(latency), format_quantity(latency, "ms")
+            y, text = find_y(latency), format_figure(latency, "ms")
             shapes += [
                 _draw_line(left, y, left + width, y),
                 _draw_text(left - 6, y + 4, text, "note end"),

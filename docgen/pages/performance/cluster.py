@@ -8,6 +8,7 @@ from typing import Final
 
 from bench.results import Measurement, Result, Table, average_rows
 from docgen.pages.performance.blocks import MEAN, Block, ours, plot, ratio, theirs
+from docgen.pages.performance.rounding import format_figure
 
 # The operations in the charts. A label ends before the name's colon.
 COST_EXAMPLES: Final = (
@@ -37,24 +38,25 @@ def describe_cost(result: Result) -> Iterator[Block]:
     yield f"""
         Across {len(operations)} operations without hash tags, **three shards need
         {ratio(three[MEAN])} the processor time of Redis, and one shard {ratio(one[MEAN])}.** That
-        counts all processes, against one Redis with a replica, once the router has moved frequently
-        combined ("hot") keys to the same shard. On three shards, {expensive} operations need more
+        counts all processes, against one Redis with a replica, once the router has moved keys that
+        are often used together to the same shard. On three shards, {expensive} operations need more
         than 10×, and the worst needs {ratio(worst)} ({worst.name.removeprefix("worst: ")}). The
         worst on one shard needs {ratio(one.rows[1])}."""
     yield f"""
         A write passes through the router, a master and a synchronous replica. If it is atomic
         across shards, it also takes a commit and
-        [an fsync](reference/cross-slot.md#power-cuts). A small
+        [an fsync](reference/guarantees.md#power-cuts). A small
         change to a key of {result.options["elements"]:,} elements costs at most {ratio(growth)} as
         much as the same change to a key of 100."""
     yield "### How to pay less"
     yield """
         - Give keys that are used together a hash tag, such as `{mail}:waiting` and `{mail}:active`.
-        `INFO router` [suggests tags](reference/cross-slot.md#monitoring)."""
+        `INFO router` [suggests tags](reference/router.md#find-the-requests-that-span-shards). All
+        keys with one tag live on one shard, so never give the same tag to most of your data."""
     yield "- Use no more shards than [you need](how-to/sizing.md)."
     yield """
         - Connect a cluster client directly to the nodes, if it needs neither requests across slots
-        nor [exactly-once writes](reference/exactly-once.md)."""
+        nor [exactly-once writes](reference/guarantees.md#exactly-once-writes)."""
 
 
 def describe_round_trips(result: Result) -> Iterator[Block]:
@@ -86,7 +88,8 @@ def describe_queues(result: Result) -> Iterator[Block]:
     yield f"""
         With one producer, one worker and no hash tags, **queues run at {means[0]:.0%} of their rate
         on Redis with three shards, and at {means[1]:.0%} with one.** {worst.name} loses the most:
-        it completes {worst.ours:,.0f} jobs per second instead of {worst.theirs:,.0f}."""
+        it completes {format_figure(worst.ours)} jobs per second instead of
+        {format_figure(worst.theirs or 0)}."""
 
 
 def describe_hot_keys(result: Result) -> Iterator[Block]:

@@ -13,9 +13,8 @@ def describe_durable_traffic(result: Result) -> Iterator[Block]:
     yield """
         With the defaults, a write is on the disks of a master and its replica before its reply.
         Redis with `appendfsync always` waits for one disk, and stops all its clients meanwhile. In
-        Sentrio, [only the requests that need a sync wait for
-        it](internals/persistence.md#group-commits), so a slow disk costs it less. With a fast disk,
-        [processor time](#what-the-cluster-costs) decides instead."""
+        Sentrio, only the requests that need an fsync wait for it, so a slow disk costs it less.
+        With a fast disk, [CPU time](#what-the-cluster-costs) decides instead."""
     yield from tabulate_disks(result)
 
 
@@ -23,8 +22,10 @@ def tabulate_disks(result: Result) -> Iterator[Block]:
     """Show our figures on each disk, with their ratios to those of Redis."""
     names = [row.name.capitalize() for row in result.tables[0].rows]
     rows = ([table.title, *map(_format_cell, table.rows)] for table in result.tables)
-    yield tabulate(["A shop's traffic (÷ Redis with `always`)", *names], rows)
-    yield "Sentrio is ahead in the bold cells, and Redis in the others."
+    yield tabulate(["A shop's traffic", *names], rows)
+    yield """
+        Each parenthesis has Sentrio's figure divided by that of Redis. Sentrio is ahead in the bold
+        cells, and Redis in the others."""
 
 
 def _format_cell(row: Measurement) -> str:

@@ -1,4 +1,4 @@
-"""The generated tables in the README and in the page on sizing."""
+"""The generated tables in the README."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from bench.results import Result, Run
-from docgen.pages.performance import durable, growth
+from docgen.pages.performance import durable
 from docgen.pages.performance.blocks import Block, format_blocks, ours, tabulate, theirs
 
 _GENERATED: Final = re.compile(r"(<!-- Generated .*?-->\n).*?(<!-- End)", re.DOTALL)
@@ -24,17 +24,9 @@ def _summarize(run: Run) -> Iterator[Block]:
     )
 
 
-def _size(run: Run) -> Iterator[Block]:
-    yield f"""
-        [We measured](../performance.md#more-shards) both clusters on {run.machine["cores"]} cores
-        of {run.machine["processor"]}:"""
-    yield from growth.describe_sizing(_get_result(run, "shop-growth"))
-
-
 # By the path of the page, from `docs/`.
 EXCERPTS: Final[dict[str, Callable[[Run], Iterator[Block]]]] = {
     "../README.md": _summarize,
-    "how-to/sizing.md": _size,
 }
 
 

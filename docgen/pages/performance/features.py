@@ -6,9 +6,10 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from bench.results import Result, format_quantity, format_ratio
-from docgen.pages.performance.blocks import MEAN, Block, Chart, ours, plot, ratio, theirs
+from bench.results import Result
+from docgen.pages.performance.blocks import MEAN, Block, Chart, ours, plot, ratio, tabulate, theirs
 from docgen.pages.performance.charts import draw_ratios
+from docgen.pages.performance.rounding import format_factor, format_figure
 
 CPU_SETUPS: Final = ("Standalone", "Replicated", "Cluster mode")
 FAMILIAR_REQUESTS: Final = (
@@ -49,7 +50,8 @@ def _describe_cpu(result: Result) -> Iterator[Block]:
     yield f"""
         A standalone node is slower in {len(slower)} of these workloads, by up to
         {ratio(ranked[-1])} ({ranked[-1].name}). The recorded traffic of Celery needs {celery}, that
-        of RQ {rq}, and that of BullMQ {bullmq}. A SET that evicts a key needs
+        of RQ {rq}, and that of BullMQ {bullmq}. All these ratios compare CPU time with that
+        of Redis or Valkey. A SET that evicts a key needs
         {ratio(result["Full cache"].rows[0])}. Of the large atomic writes, which delay all other
         clients, {large.name} has the highest ratio, at {ratio(large)}. With a millisecond between
         requests, a node needs {ratio(sparse)}."""
@@ -68,9 +70,9 @@ def _describe_throughput(result: Result) -> Iterator[Block]:
     ]
     yield plot("throughput", "Requests per second (higher is better)", crowd, rows)
     yield f"""
-        Under redis-benchmark with 50 clients, one node serves {crowd["GET"].ours:,.0f} GETs per
-        second, which is {ratio(crowd["GET"])} the rate of the faster of Redis and Valkey. With
-        pipelines, it serves {pipelined.ours:,.0f} ({ratio(pipelined)}). A single client gets its
+        Under redis-benchmark with 50 clients, one node serves GETs at {ours(crowd["GET"])},
+        which is {ratio(crowd["GET"])} the rate of the faster of Redis and Valkey. With
+        pipelines, it serves {ours(pipelined)} ({ratio(pipelined)}). A single client gets its
         reply in {ours(single)}, compared with {theirs(single)}. On few cores, redis-benchmark
         itself limits these rates, so processor time is the better guide to capacity."""
 
@@ -81,15 +83,15 @@ def describe_failover(result: Result) -> Iterator[Block]:
     outage = result["One master of a cluster"]["median outage"]
     lost = [table["acknowledged writes lost"] for table in setups]
     wait, errors = routed.rows
-    timeout = format_quantity(result.options["timeout_ms"], "ms")
+    timeout = format_figure(result.options["timeout_ms"], "ms")
     rows = [replace(table["median outage"], name=table.title) for table in setups]
     title = "From kill -9 to the first acknowledged write, median (lower is better)"
     yield plot("failover", title, routed, rows)
     yield f"""
         After `kill -9` of a master in a cluster, **its shard accepts writes again in
         {ours(outage)}**; Redis Cluster takes {theirs(outage)}. These are medians of
-        {result.options["kills"]} kills, with a failure timeout of {timeout} for both. With
-        [synchronous replication](reference/sync-replication.md), Sentrio's sentinels act as soon as
+        {result.options["kills"]} kills, with a failure timeout of {timeout} for both. Sentrio's
+        sentinels act as soon as
         the dead process refuses connections, while Redis waits for the timeout. A master that only
         falls silent, as when its host loses power, costs Sentrio the timeout too, and
         [a partition](partitions.md) can cost more. Redis Cluster cannot fail over without a
@@ -139,12 +141,12 @@ def describe_slow_reads(result: Result) -> Iterator[Block]:
     title = "Longest wait of another client during a read (lower is better)"
     yield plot("slow-reads", title, waits, direct)
     yield f"""
-        Sentrio runs a [slow read](reference/slow-reads.md) in a forked child, and keeps serving
-        other clients. During `KEYS *` on {keys:,} keys, **another client waited up to
+        Sentrio runs a [slow read](reference/memory.md#slow-reads) in a forked child, and keeps
+        serving other clients. During `KEYS *` on {keys:,} keys, **another client waited up to
         {ours(wait)}**, compared with {theirs(wait)} on Redis. The longest wait during any read was
         {ours(max(waits.rows, key=lambda row: row.ours))}. The reads themselves take
-        {format_ratio(ratios[0])} to {format_ratio(ratios[-1])} as long as on Redis. The collections
-        here have {keys // 2:,} elements."""
+        {format_factor(ratios[0])} to {format_factor(ratios[-1])} as long as on Redis. The
+        collections here have {keys // 2:,} elements."""
 
 
 def describe_memory(result: Result) -> Iterator[Block]:
@@ -159,6 +161,11 @@ def describe_memory(result: Result) -> Iterator[Block]:
         node takes {ours(empty)}, and an empty Redis server {theirs(empty)}. **Without data, the
         processes of `sentrio up` take {ours(cluster)} together.** Each replica holds another copy
         of the data."""
+    keys = result["Bytes per key on a cluster node"]
+    yield tabulate(
+        ["A shop's small keys on a cluster node", keys.ours, keys.theirs],
+        ([row.name, ours(row), theirs(row)] for row in keys.rows),
+    )
 
 
 def describe_fragmentation(result: Result) -> Iterator[Block]:
@@ -212,7 +219,7 @@ def describe_reshard(result: Result) -> Iterator[Block]:
     yield plot("reshard", title, replace(redis, theirs="Valkey or Redis"), rows)
     yield f"""
         Slots move atomically, while clients keep using their keys. Sentrio moves
-        {result.options["keys"]:,} small keys at {rate.ours:,.0f} keys per second, Valkey at
-        {rate.theirs:,.0f}, and Redis at {redis[rate.name].theirs:,.0f}. Meanwhile, a client's
+        {result.options["keys"]:,} small keys at a rate of {ours(rate)}, Valkey at
+        {theirs(rate)}, and Redis at {theirs(redis[rate.name])}. Meanwhile, a client's
         slowest request takes {ours(wait)} on Sentrio, {theirs(wait)} on Valkey, and
         {theirs(redis[wait.name])} on Redis."""

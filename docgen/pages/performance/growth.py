@@ -1,4 +1,4 @@
-"""What a request costs on more shards, and the estimate for the cluster of the page on sizing."""
+"""What a request costs on more shards, and the cores that a large cluster would need."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from bench.results import Result
 from bench.shop.growth import BASE_SHARDS, BUSY_CORES, LOWER_RATE, MORE_SHARDS, WHOLE_GROWTH
 from bench.shop.points import COST, OFFERED
 from docgen.pages.performance.blocks import Block, ours, ratio, tabulate, theirs
+from docgen.pages.performance.rounding import format_factor, format_figure
 
 # These constants describe the example cluster in docs/how-to/sizing.md.
 SIZED_RATE: Final = 100_000
@@ -26,38 +27,23 @@ ROLES: Final = {
 
 
 def describe_growth(growth: Result) -> Iterator[Block]:
-    """Divide the growth of a request's cost into what the shards and the shared cores cause."""
-    whole, shards = growth[WHOLE_GROWTH][COST], growth.options["shards"]
-    yield f"""
-        With each cluster at half of its highest rate, **a request costs {ratio(whole)} as much on
-        {shards} shards as on {BASE_SHARDS}.** Of that, a factor of
-        {_find_sharing_factor(growth):.2f} arises because the added shards bring no cores: each gets
-        fewer requests and so smaller batches, and more processes compete for the caches. A factor
-        of {growth[MORE_SHARDS][COST].ratio:.2f} remains, as a request's keys are spread over more
-        shards. The router's share of that is understated, because it has larger batches in the
-        larger cluster than in the control."""
-    factors = (LOWER_RATE, BUSY_CORES, MORE_SHARDS, WHOLE_GROWTH)
-    yield tabulate(
-        ["Processor time per request", *factors],
-        (
-            [label, *(ratio(growth[factor][name]) for factor in factors)]
-            for label, name in ROLES.items()
-        ),
-    )
-
-
-def describe_sizing(growth: Result) -> Iterator[Block]:
-    """Show the measured costs, and the cores that they imply for the example."""
+    """Show how a request's cost grows with the shards, and what that implies for the example."""
     whole, shards = growth[WHOLE_GROWTH], growth.options["shards"]
     rate = whole[OFFERED]
+    yield f"""
+        With each cluster at half of its highest rate, **a request costs {ratio(whole[COST])} as
+        much CPU time on {shards} shards as on {BASE_SHARDS}.** On this machine, the added shards
+        bring no cores of their own. Each shard therefore gets fewer requests, and handles them in
+        smaller and less efficient batches. That alone explains a growth of
+        {format_factor(_find_sharing_factor(growth))}. The table's last column shows the growth that
+        would remain if each shard had its own cores."""
     yield tabulate(
         [
-            "Per request",
+            "CPU time per request",
             f"{BASE_SHARDS} shards at {theirs(rate)}",
             f"{shards} shards at {ours(rate)}",
             "Growth",
             "Growth with own cores",
-            f"Busy cores for {SIZED_SHARDS} shards",
         ],
         (
             [
@@ -66,22 +52,19 @@ def describe_sizing(growth: Result) -> Iterator[Block]:
                 ours(whole[name]),
                 ratio(whole[name]),
                 ratio(growth[MORE_SHARDS][name]),
-                "{:.0f} to {:.0f}".format(*_estimate_cores(growth, name)),
             ]
             for label, name in ROLES.items()
         ),
     )
+    yield "### Cores for a large cluster"
+    busy = " to ".join(map(format_figure, _estimate_cores(growth, COST)))
     yield f"""
-        A factor of {_find_sharing_factor(growth):.2f} in the growth of {ratio(whole[COST])} comes
-        from sharing the cores. The last column is for {SIZED_RATE:,} requests per second, with and
-        without that factor. **Plan with that column's higher figure:** the growth with own cores is
-        inferred at a low rate per shard, and [understates the
-        router's](../reference/measurements.md#mixed-traffic)."""
-    yield f"""
-        The estimate assumes that each doubling of the shards multiplies the cost by the same
-        amount. For N shards, the growth is therefore raised to the power of log(N/{BASE_SHARDS}) /
-        log({shards}/{BASE_SHARDS}). For {SIZED_SHARDS} shards, that exponent is
-        {_find_exponent(growth):.2f}."""
+        This is a calculation, not a measurement. It assumes that each doubling of the shards
+        multiplies the cost of a request by the same factor as between {BASE_SHARDS} and {shards}
+        shards. At {SIZED_RATE:,} requests per second, {SIZED_SHARDS} shards would then keep {busy}
+        cores busy. The low figure follows from the growth with own cores, and the high one from the
+        whole growth. **Plan with the high figure,** because the low one is inferred from runs with
+        few requests per shard."""
     low, high = (
         math.ceil(HEADROOM * cores / SIZED_HOSTS) + SPARE_CORES_PER_HOST
         for cores in _estimate_cores(growth, COST)
@@ -96,7 +79,8 @@ def describe_sizing(growth: Result) -> Iterator[Block]:
     )
     yield f"""
         A master runs its requests on one core, however many its host has. By the same estimates,
-        **{SIZED_SHARDS} masters can serve {least:,.0f} to {most:,.0f} requests per second.**"""
+        **{SIZED_SHARDS} masters can serve {format_figure(least)} to {format_figure(most)} requests
+        per second.**"""
 
 
 def _find_sharing_factor(growth: Result) -> float:

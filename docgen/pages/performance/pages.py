@@ -1,4 +1,4 @@
-"""The page on performance, and its appendix with the methods and all measurements."""
+"""The page on performance, on which each figure stands with its method."""
 
 from __future__ import annotations
 
@@ -8,22 +8,23 @@ from typing import Final, NamedTuple
 
 from bench.results import Result, Run
 from docgen.pages.performance import cluster, durable, features, shop
-from docgen.pages.performance.blocks import IMAGES, Block, Chart, format_blocks, tabulate
+from docgen.pages.performance.blocks import IMAGES, Block, Chart, format_blocks
 
 PAGE: Final = "performance.md"
-APPENDIX: Final = "reference/measurements.md"
 _NOTICE: Final = (
     "<!-- Generated from performance.json by `python -m docgen.pages`. Do not edit. -->"
 )
 
+# The benchmarks' own term, where the manual says "CPU time".
+_CPU_TIME: Final = re.compile(r"[Pp]rocessor\stime")
+
 
 class Section(NamedTuple):
-    """A heading, what writes its text from the results of its benchmarks, and their deployment."""
+    """A heading, its benchmarks, and what writes its text from their results."""
 
     title: str
     benchmarks: Sequence[str]
     describe: Callable[..., Iterator[Block]]
-    deployment: str = "`sentrio up`"
 
 
 SECTIONS: Final = (
@@ -34,78 +35,31 @@ SECTIONS: Final = (
     Section("Job queues", ["queues"], cluster.describe_queues),
     Section("Hot keys", ["hot-keys"], cluster.describe_hot_keys),
     Section("Uniform load", ["cluster-throughput"], cluster.describe_uniform_load),
-    Section(
-        "Failover",
-        ["failover"],
-        features.describe_failover,
-        "one shard or three, with synchronous replicas and three sentinels",
-    ),
-    Section(
-        "A single node",
-        ["cpu", "throughput"],
-        features.describe_node,
-        "one node, without a router, sentinels or synchronous replication",
-    ),
-    Section(
-        "Synchronous replication",
-        ["sync-replication"],
-        features.describe_sync_replication,
-        "one shard, without a router or append-only files",
-    ),
-    Section(
-        "The router",
-        ["router"],
-        features.describe_router,
-        "one node for the GETs, and otherwise shards with replicas and append-only files",
-    ),
-    Section(
-        "Slow reads",
-        ["slow-reads"],
-        features.describe_slow_reads,
-        "one node in cluster mode, directly and through a router",
-    ),
-    Section("Memory", ["memory"], features.describe_memory, "one standalone node"),
-    Section(
-        "Memory that comes back",
-        ["fragmentation"],
-        features.describe_fragmentation,
-        "one node without persistence",
-    ),
-    Section(
-        "Backup and restore",
-        ["restore"],
-        features.describe_restore,
-        "three masters, without replicas or persistence unless stated",
-    ),
-    Section(
-        "Moving slots",
-        ["reshard"],
-        features.describe_reshard,
-        "two masters without replicas, persistence or a router",
-    ),
+    Section("Failover", ["failover"], features.describe_failover),
+    Section("A single node", ["cpu", "throughput"], features.describe_node),
+    Section("Synchronous replication", ["sync-replication"], features.describe_sync_replication),
+    Section("The router", ["router"], features.describe_router),
+    Section("Slow reads", ["slow-reads"], features.describe_slow_reads),
+    Section("Memory", ["memory"], features.describe_memory),
+    Section("Memory that comes back", ["fragmentation"], features.describe_fragmentation),
+    Section("Backup and restore", ["restore"], features.describe_restore),
+    Section("Moving slots", ["reshard"], features.describe_reshard),
 )
 
 
 def write_files(run: Run) -> dict[str, str]:
-    """Return both pages and the charts, by their paths below `docs/`.
+    """Return the page and the charts, by their paths below `docs/`.
 
     A section is left out if the run lacks one of its benchmarks.
     """
     page: list[Block] = [*_introduce(run)]
-    appendix: list[Block] = [
-        "# All measurements",
-        _NOTICE,
-        "These are the methods and the complete results behind [Performance](../performance.md).",
-    ]
     for section in SECTIONS:
         if all(name in run.results for name in section.benchmarks):
             results = [run.results[name] for name in section.benchmarks]
             page += _write_section(section, results)
-            appendix.append(f"## {section.title}")
-            for result in results:
-                appendix += _list_measurements(result)
     charts = {f"{IMAGES}/{each.name}.svg": each.svg for each in page if isinstance(each, Chart)}
-    return {PAGE: format_blocks(page), APPENDIX: format_blocks(appendix), **charts}
+    files = {PAGE: format_blocks(page), **charts}
+    return {name: _CPU_TIME.sub("CPU time", text) for name, text in files.items()}
 
 
 def _introduce(run: Run) -> Iterator[Block]:
@@ -119,9 +73,11 @@ def _introduce(run: Run) -> Iterator[Block]:
         {machine["cores"]} cores of {machine["processor"]} with {machine["memory"]} and
         {machine["system"]}.*"""
     yield """
-        Servers and clients share those cores, and all means are geometric. Even the ratios can
+        Servers and clients share those cores, and all means are geometric. In the methods, a *side*
+        is one of the deployments that are compared. Even the ratios can
         differ twofold between processors, so run `./run bench` on your own hardware before you plan
-        with one."""
+        with one. Figures are rounded to two digits. `docs/performance.json` has the complete
+        results, with the date and the commit of each run."""
 
 
 def _write_section(section: Section, results: Sequence[Result]) -> Iterator[Block]:
@@ -130,24 +86,12 @@ def _write_section(section: Section, results: Sequence[Result]) -> Iterator[Bloc
         yield f"**This benchmark failed, so its results are incomplete.** `{errors[0]}`"
     else:
         yield from section.describe(*results)
-    anchor = section.title.lower().replace(" ", "-")
-    yield f"*Setup: {section.deployment}. [Method and all figures]({APPENDIX}#{anchor}).*"
-
-
-def _list_measurements(result: Result) -> Iterator[Block]:
-    yield from result.description.split("\n\n")
-    yield f"""
-        Measured on {result.date}, at commit `{result.commit}`. To repeat it, in
-        about {result.seconds} s:"""
-    yield f"```text\n{result.command}\n```"
-    if result.name in shop.BENCHMARKS_OF_POINTS:
-        yield shop.tabulate_all_points(result)
-        return
-    for table in result.tables:
-        # Without a second figure there is no ratio. The later columns are for developers.
-        width = 2 if all(row.theirs is None for row in table.rows) else 4
-        rows = (row.format_cells()[:width] for row in table.rows)
-        yield tabulate([table.title, *table.headings[1:width]], rows)
+    for result in results:
+        # A description's first paragraph is its title.
+        summary, _, method = result.description.partition("\n\n")
+        first, *rest = method.split("\n\n")
+        subject = f" {summary}" if len(results) > 1 else ""
+        yield from (f"**Method.**{subject} {first}", *rest, f"```text\n{result.command}\n```")
 
 
 def _find(pattern: str, version: str) -> str:

@@ -10,10 +10,10 @@ from bench.shop.points import COST, MEDIAN, OFFERED, SERVED, TAIL, WAKE_UPS
 from docgen.pages.performance.blocks import Block, Chart, ours, tabulate
 from docgen.pages.performance.charts import Curve, draw_curves
 from docgen.pages.performance.growth import describe_growth
+from docgen.pages.performance.rounding import format_figure
 
-# Each of their tables is a point: what one side does at one rate.
-BENCHMARKS_OF_POINTS: Final = ("shop", "shop-delays")
-BENCHMARKS: Final = (*BENCHMARKS_OF_POINTS, "shop-overload", "shop-growth")
+# Each table of the first two is a point: what one side does at one rate.
+BENCHMARKS: Final = ("shop", "shop-delays", "shop-overload", "shop-growth")
 MIN_SERVED_SHARE: Final = 0.95  # of the offered rate, for a side to count as keeping up
 # The name of each side in the plot, and its color.
 SIDES: Final = {
@@ -63,13 +63,6 @@ def _describe_highest_rates(shop: Result) -> str:
         Valkey {valkey}, without waiting for their replicas."""
 
 
-def tabulate_all_points(result: Result) -> str:
-    """Return a table with a row for each side at each rate."""
-    sides = dict.fromkeys(each.ours for each in result.tables)
-    points = {each.title: each for side in sides for each in result.tables if each.ours == side}
-    return _tabulate_points("", points, (SERVED, *_LATENCIES, COST, WAKE_UPS))
-
-
 def _plot(shop: Result, name: str, title: str, sides: Mapping[str, tuple[str, str]]) -> Chart:
     def make_curve(side: str, figure: str) -> Curve:
         points = [(each[OFFERED].ours, each[figure].ours) for each in _list_points(shop, side)]
@@ -105,15 +98,16 @@ def _describe_overload(result: Result) -> Iterator[Block]:
     rates, memory, failures = result.tables
     worst = rates["served in the worst interval"]
     early = sum(row.theirs or 0 for row in memory.rows)
+    late = sum(row.ours for row in memory.rows)
     failovers, errors = map(ours, failures.rows)
     yield f"""
         **Under overload,** with {ours(rates[OFFERED])} offered on
         {result.options["connections"]:,} pipelining connections, three shards serve
-        {ours(rates[SERVED])}, since pipelines make larger batches. The other requests wait in the
+        {ours(rates[SERVED])}. The other requests wait in the
         clients' sockets, so latency keeps growing. The worst of six intervals of
         {result.options["seconds"]:g} s has {ours(worst)}. The router and the nodes take up to
-        {early:,.0f} MiB in the first half, and {sum(row.ours for row in memory.rows):,.0f} MiB in
-        the second. There were {failovers} failovers and {errors} errors."""
+        {format_figure(early, "MiB")} in the first half, and {format_figure(late, "MiB")} in the
+        second. There were {failovers} failovers and {errors} errors."""
 
 
 def _get_limit(shop: Result, side: str) -> Table:

@@ -375,7 +375,7 @@ class SyncWorld(MachineWorld):
         self._undo_later(partial(setattr, voter, "fails_saves", False))
         return voter.name
 
-    # The operator, who follows docs/how-to/sync-replication.md.
+    # The operator, who follows docs/how-to/troubleshoot.md.
 
     def _has_all_voters(self) -> bool:
         """Return whether the last change of the sentinels is complete."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from tests.simulation.replays.diagrams import find_page, update_page
+from tests.simulation.replays.diagrams import PAGE, update_page
 from tests.simulation.replays.replay import play
 from tests.simulation.replays.scenarios import SCENARIOS
 from tests.simulation.trace import echo_to_output
@@ -32,10 +32,10 @@ def main(arguments: list[str]) -> None:
         sys.exit(f"{error}\nThe replay has failed. Add --trace to see all messages.")
     for diagram in diagrams:
         print(diagram.format_timeline())
-    page = find_page(options.name)
     if options.write:
-        page.write_text(update_page(page.read_text(encoding="utf-8"), diagrams), encoding="utf-8")
-    print(f"{page.relative_to(ROOT)} explains each step.")
+        text = update_page(PAGE.read_text(encoding="utf-8"), options.name, diagrams)
+        PAGE.write_text(text, encoding="utf-8")
+    print(f"{PAGE.relative_to(ROOT)} explains each step.")
 
 
 if __name__ == "__main__":

@@ -6,12 +6,12 @@ import itertools
 import re
 import textwrap
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from tests.simulation.replays.wiretap import Message
 from tests.support.checkout.installation import ROOT
 
+PAGE: Final = ROOT / "docs/internals/replays.md"
 # Mermaid spreads the participants to fit the labels, and the page then shrinks the whole diagram.
 MAX_LABEL_COLUMNS: Final = 26
 MAX_MESSAGE_COLUMNS: Final = 160
@@ -90,13 +90,14 @@ def format_message(message: Message, start_seconds: float) -> str:
     return f"{elapsed_ms:7.1f} ms {message.source:>8} {message.symbol} {message.target:8} {text}"
 
 
-def find_page(name: str) -> Path:
-    """Return the page that explains the scenario with this name."""
-    return ROOT / f"docs/internals/replay-{name}.md"
+def update_page(text: str, name: str, diagrams: list[Diagram]) -> str:
+    """Return the page with the Mermaid blocks of this scenario's section replaced.
 
-
-def update_page(text: str, diagrams: list[Diagram]) -> str:
-    """Return a page with its Mermaid blocks replaced. Raises ValueError if their number differs."""
-    first, *rest = MERMAID_BLOCK.split(text)
+    Raises ValueError if the section is missing, or has another number of blocks.
+    """
+    sections = text.split("\n## ")
+    (section,) = (each for each in sections if f"./run replay {name}\n" in each)
+    first, *rest = MERMAID_BLOCK.split(section)
     pairs = zip(diagrams, rest, strict=True)
-    return first + "".join(diagram.format_mermaid() + prose for diagram, prose in pairs)
+    updated = first + "".join(diagram.format_mermaid() + prose for diagram, prose in pairs)
+    return text.replace(section, updated)

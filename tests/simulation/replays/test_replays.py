@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.replays.diagrams import find_page, update_page
+from tests.simulation.replays.diagrams import PAGE, update_page
 from tests.simulation.replays.replay import Replay, play
 from tests.simulation.replays.scenarios import SCENARIOS
 from tests.workload.platform import Broken
@@ -12,8 +12,8 @@ from tests.workload.platform import Broken
 
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_a_page_shows_its_replay(name: str) -> None:
-    page = find_page(name).read_text(encoding="utf-8")
-    assert page == update_page(page, play(SCENARIOS[name])), f"./run replay {name} --write"
+    page = PAGE.read_text(encoding="utf-8")
+    assert page == update_page(page, name, play(SCENARIOS[name])), f"./run replay {name} --write"
 
 
 @pytest.mark.long

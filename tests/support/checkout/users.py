@@ -1,4 +1,4 @@
-"""The users of docs/reference/program-rights.md, with exactly the rights that it gives them."""
+"""The users of docs/reference/users.md, with exactly the rights that it gives them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-PAGE: Final = Path(__file__).parents[3] / "docs/reference/program-rights.md"
+PAGE: Final = Path(__file__).parents[3] / "docs/reference/users.md"
 PASSWORD: Final = "the-secret"
 RIGHTS: Final[dict[str, list[str]]] = {}
 ON_SENTINELS: Final[dict[str, list[str]]] = {}

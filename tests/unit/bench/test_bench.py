@@ -29,7 +29,8 @@ from bench.results import (
 from docgen.pages.performance.blocks import IMAGES, MEAN
 from docgen.pages.performance.charts import Curve, draw_bars, draw_curves, draw_ratios
 from docgen.pages.performance.excerpts import EXCERPTS, update_excerpt
-from docgen.pages.performance.pages import APPENDIX, PAGE, SECTIONS, write_files
+from docgen.pages.performance.pages import PAGE, SECTIONS, write_files
+from docgen.pages.performance.rounding import format_figure
 
 OUTAGES = Table(
     "Outages",
@@ -124,8 +125,8 @@ def test_page_admits_a_failed_benchmark() -> None:
     failed = Result("failover", "What.\n\nHow.", {"kills": 3}, [OUTAGES], 7, "No server.")
     files = write_files(make_run(failed))
     assert "`No server.`" in files[PAGE]
-    assert "| two masters | 300 ms | never |  |\n" in files[APPENDIX]
-    assert "./run bench failover --kills 3" in files[APPENDIX]
+    assert "**Method.** How." in files[PAGE]
+    assert "./run bench failover --kills 3" in files[PAGE]
 
 
 def test_published_run_is_complete() -> None:
@@ -135,7 +136,7 @@ def test_published_run_is_complete() -> None:
 
 def test_pages_and_charts_are_fresh() -> None:
     docs = PUBLISHED_RUN.parent
-    paths = [docs / PAGE, docs / APPENDIX, *(docs / IMAGES).iterdir()]
+    paths = [docs / PAGE, *(docs / IMAGES).iterdir()]
     found = {str(path.relative_to(docs)): path.read_text(encoding="utf-8") for path in paths}
     assert found == write_files(Run.load(PUBLISHED_RUN)), "run python -m docgen.pages"
 
@@ -155,4 +156,4 @@ def test_limits_in_the_readme_are_the_measured_ones() -> None:
     cost = results["cost"]["3 shards"]
     assert f"[{cost[MEAN].ratio:.1f} times the CPU time]" in readme
     assert f" {max(row.ratio for row in cost.rows):.0f} times at worst" in readme
-    assert f" {results['memory']['Empty server'].rows[-1].ours:.0f} MiB " in readme
+    assert f" {format_figure(results['memory']['Empty server'].rows[-1].ours)} MiB " in readme

@@ -1,4 +1,4 @@
-"""The pages: links, code fences, and the names of directives and metrics."""
+"""The pages: their size, links, code fences, and the names of directives and metrics."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import click
 import pytest
 
 from docgen.pages import command_line, commands, compatibility, configuration, metrics, python_api
-from docgen.site.navigation import DOCS, SECTIONS, list_pages, read_menu
+from docgen.site.navigation import DOCS, list_pages, read_menu
 from sentrio import testing
 from sentrio.node.config import make_config
 from sentrio.node.telemetry.catalogue import METRICS, PREFIX
@@ -19,15 +19,11 @@ from tests.support.checkout.installation import ROOT
 from tests.support.checkout.pages import list_commands
 
 COMMANDS = list_commands()
-PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/*/*.md")])
-USER_PAGES = [
-    ROOT / "README.md",
-    *(
-        path
-        for path in PAGES
-        if DOCS in path.parents and "internals" not in path.relative_to(DOCS).parts
-    ),
-]
+MANUAL = sorted(DOCS.rglob("*.md"))
+PAGES = [*sorted([*ROOT.glob("*.md"), *ROOT.glob("examples/*/*.md")]), *MANUAL]
+PAGES.append(ROOT / "tests/guarantees.md")
+MAX_PAGES = 50
+MAX_WORDS = 80_000
 HISTORY = re.compile(
     r"commit `?[0-9a-f]{7}|earlier (?:build|commit)|targets? missed|missed target|project's target",
     re.IGNORECASE,
@@ -100,8 +96,8 @@ def test_fences_are_closed(path: Path) -> None:
     assert path.read_text().count("```") % 2 == 0
 
 
-@pytest.mark.parametrize("path", USER_PAGES, ids=lambda path: str(path.relative_to(ROOT)))
-def test_pages_for_users_tell_no_history(path: Path) -> None:
+@pages
+def test_pages_tell_no_history(path: Path) -> None:
     """Only the paragraph that says what was measured, when and where may name a commit."""
     paragraphs = (" ".join(each.split()) for each in path.read_text().split("\n\n"))
     prose = "\n".join(each for each in paragraphs if not each.lstrip("*").startswith("Measured on"))
@@ -109,8 +105,40 @@ def test_pages_for_users_tell_no_history(path: Path) -> None:
 
 
 def test_every_page_is_in_the_menu() -> None:
-    written = {page for section in SECTIONS for page in DOCS.glob(f"{section}/*.md")}
-    assert written - set(list_pages(read_menu())) == set(), "add a line to the section's README.md"
+    assert set(MANUAL) - set(list_pages(read_menu())) == set(), "add a line to docs/README.md"
+
+
+def count_words(text: str) -> int:
+    """Count what stands between spaces, if it has a letter or a digit.
+
+    So the pipes and rules of tables, bullets and the marks of headings are not words. Everything
+    else is: code, diagrams and the cells of generated tables too.
+    """
+    return sum(any(character.isalnum() for character in word) for word in text.split())
+
+
+def test_markup_is_no_word() -> None:
+    assert count_words("## Two words\n\n| `a` | 12 |\n| --- | ---: |\n\n- [x](y.md)") == 5
+
+
+def test_the_manual_stays_short() -> None:
+    advice = "docs/internals/building.md says how to make room"
+    assert len(MANUAL) <= MAX_PAGES, advice
+    assert sum(count_words(page.read_text()) for page in MANUAL) <= MAX_WORDS, advice
+
+
+@pytest.mark.slow
+def test_the_source_names_only_pages_that_exist() -> None:
+    """Comments, help texts and error messages send their readers to pages."""
+    tops = ("bench", "cluster", "deploy", "docgen", "node", "sentinel", "sentrio", "tests")
+    paths = [ROOT / name for name in ("run", "setup.py", ".env.example", "docker-compose.yml")]
+    paths += [path for top in tops for path in list_files(ROOT / top) if path.is_file()]
+    named = {
+        name
+        for path in paths
+        for name in re.findall(r"(?<![\w/])docs/[\w/-]+\.md", path.read_text(errors="replace"))
+    }
+    assert [name for name in sorted(named) if not (ROOT / name).exists()] == []
 
 
 def test_python_api_is_complete() -> None:
@@ -130,10 +158,6 @@ def test_tutorial_shows_the_code_of_the_example() -> None:
 def test_commands_and_options_exist(path: Path) -> None:
     """Every `sentrio ...` in the text names a command, and options that it has."""
     text = FENCE.sub("", path.read_text())
-    if path.name == "cluster-tool.md":
-        text += "".join(
-            f"`sentrio cluster {name}`" for name in re.findall("^### ([^,]*)$", text, re.MULTILINE)
-        )
     directives = {f"--{directive.name}" for directive in make_config().directives()}
     directives.add("--loadmodule")
     for words in map(str.split, re.findall(r"`(sentrio [^`]+)`", text)):
@@ -169,13 +193,14 @@ def test_directives_and_metrics_exist(path: Path) -> None:
 
 # Pages on which every hyphenated word in code is a directive, except for NO_DIRECTIVES.
 NAMING_DIRECTIVES = {
-    *("checklist.md", "getting-started.md", "guarantees.md", "migrating.md", "monitor.md"),
+    *("getting-started.md", "guarantees.md", "migrating.md", "monitor.md"),
     *("scale.md", "troubleshoot.md", "upgrade.md"),
 }
 NO_DIRECTIVES = {
     *("redis-cli", "redis-server", "redis-check-rdb", "redis-check-aof", "docker-compose"),
     *("sentrio-container", "add-node", "redis-sentinel", "sentrio-cluster"),
     *(f"sentrio-{name}" for name in ("router", "server", "master", "console", "cluster-backup")),
+    "down-after-milliseconds",  # a statement of sentinels
     "read-only",  # a value of sync_state
     "no-writes",  # a flag of scripts
 }

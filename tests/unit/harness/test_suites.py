@@ -47,7 +47,7 @@ def test_seeds_choose_different_tests_and_eventually_all() -> None:
 
 
 def test_ci_runs_the_tests_that_the_guarantees_name(in_ci: list[pytest.Item]) -> None:
-    page = (ROOT / "docs/reference/guarantees.md").read_text()
+    page = (ROOT / "tests/guarantees.md").read_text()
     kept = {test.name.partition("[")[0] for test in in_ci} | {test.path.name for test in in_ci}
     assert set(re.findall(r"\btest_\w+(?:\.py)?", page)) - kept == set()
 

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from docgen.pages.commands import installed_commands
-from docgen.pages.evidence import find_calls, find_evidence
 from sentrio.node.engine.command import Command
 from sentrio.node.engine.syntax import ArgumentSyntax, parse
+from tests.support.checkout.evidence import find_calls, find_evidence
 from tests.support.checkout.installation import ROOT
 from tests.support.clients.wire import Map, Reply, Set, Simple
 from tests.support.engine.inprocess import LocalServer

@@ -1,4 +1,4 @@
-"""The rules for C in docs/internals/c-conventions.md, as far as they can be checked."""
+"""The rules for C in node/native/__init__.py, as far as they can be checked."""
 
 from __future__ import annotations
 

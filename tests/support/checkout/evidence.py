@@ -22,12 +22,6 @@ KINDS: Final[Mapping[str, str]] = {
     "chaos": "chaos",
 }
 """Folders below `tests`, and the label of a command that is called there."""
-OLDEST: Final = "Redis 7.0"
-SERVERS: Final[Mapping[str, str]] = {
-    "require_newest": "Redis 8.8",
-    "require_valkey": "Valkey 9.1",
-}
-"""What a test in `tests/differential` calls to get a server other than Redis 7.0."""
 
 LEADING: Final = 2
 """How many literals may precede those of a request, such as the name of the server."""
@@ -45,27 +39,6 @@ def find_evidence(folder: Path, names: Collection[str]) -> dict[str, list[str]]:
             for name in find_calls(path.read_text(encoding="utf-8"), wanted):
                 found[name].add(kind)
     return {name: [kind for kind in KINDS.values() if kind in found[name]] for name in names}
-
-
-def find_servers(
-    folder: Path, names: Collection[str], newer_families: Collection[str]
-) -> dict[str, list[str]]:
-    """Return with which servers the tests compare each command.
-
-    ``newer_families`` are the modules of random calls that take the newest Redis.
-    """
-    found: defaultdict[str, set[str]] = defaultdict(set)
-    wanted = frozenset(names)
-    for path in sorted((folder / "differential").glob("**/*.py")):
-        text = path.read_text(encoding="utf-8")
-        # A family with a test file of its own is sent to the servers of that file.
-        test = folder / "differential" / f"test_{path.name}"
-        sender = test.read_text(encoding="utf-8") if test.exists() else text
-        default = "Redis 8.8" if path.stem in newer_families else OLDEST
-        servers = {name for call, name in SERVERS.items() if call in sender} or {default}
-        for name in find_calls(text, wanted):
-            found[name] |= servers
-    return {name: sorted(found[name]) for name in names}
 
 
 def _find_kind(place: str) -> str:
