@@ -158,7 +158,7 @@ def test_newer_servers_can_load_extend_and_rewrite_our_aof(
     assert all(tag in log for tag in (b"#CRC:", b"#TS:", b"#REPL:"))
     assert b"# checksum " in (tmp_path / LOG_FOLDER / "appendonly.aof.manifest").read_bytes()
 
-    # Only our own base is checked (findings/valkey-check-aof-rejects-its-own-base.sh).
+    # Only our own base is checked, since valkey-check-aof 9.1.0 rejects that of Valkey 9.1.0.
     check(tmp_path, program.with_name(program.name.replace("server", "check-aof")))
     check_snapshot = program.with_name(program.name.replace("server", "check-rdb"))
     subprocess.run([check_snapshot, tmp_path / "dump.rdb"], check=True)

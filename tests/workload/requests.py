@@ -117,8 +117,8 @@ def find_template(family: str, line: int, variant: int) -> Template | None:
 class Requests:
     """Draws requests. Most are of a few families, so that their commands meet each other.
 
-    ``avoids_negative_zero`` is for tests that compare digests. As in Redis, a score of -0 becomes 0
-    when a small sorted set is loaded, which changes the digest (`findings/zero-loses-its-sign.sh`).
+    ``avoids_negative_zero`` is for tests that compare digests. As in Redis 8.8.0, a score of -0
+    becomes 0 when a small sorted set is loaded, which changes the digest.
     """
 
     def __init__(self, draw: random.Random, *, avoids_negative_zero: bool = False) -> None:

@@ -128,9 +128,8 @@ class AtomicMover:
     async def _may_confuse_databases(self, source: Member, target: Member) -> bool:
         """Return whether both nodes run Valkey, and the source has more than database 0.
 
-        In that case, a Valkey bug puts writes to database 0 into the last database of the snapshot
-        (`findings/valkey-moves-writes-to-another-database.sh`). Empty databases count, since a
-        client may write to one before the snapshot begins.
+        In that case, Valkey 9.1.0 and 9.1.2 put writes to database 0 into the last database of the
+        snapshot. Empty databases count, since a client may write to one before the snapshot begins.
         """
         for member in (source, target):
             server = parse_info(await self._pool.call(member.address, "INFO", "server"))

@@ -7,7 +7,7 @@ the former owner may still be in flight, and they can win in two ways:
   greater.
 - Redis 7.0.15 marks a slot as open to any claim when a packet from the slot's owner omits the slot,
   as all of the new owner's packets from before SETSLOT do. The mark stays, even if the node imports
-  the slot much later (``findings/returning-slot-loses-its-keys.sh``).
+  the slot much later.
 """
 
 from __future__ import annotations

@@ -29,8 +29,8 @@
 #endif
 
 /* Prefetch the memory at an address. Pass 1 as the second argument if the memory will be written
-   to. The empty asm is a side effect, without which GCC removes all calls of a function that only
-   prefetches (findings/gcc-prefetch.sh). NULL is replaced with a valid address, because the TLB
+   to. The empty asm is a side effect, without which GCC 12.2 removes all calls of a function that
+   only prefetches. NULL is replaced with a valid address, because the TLB
    never caches an unmapped page, so each prefetch of NULL would walk the page tables. */
 #define PREFETCH(address, ...)                                          \
     __extension__({                                                     \

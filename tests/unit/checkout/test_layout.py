@@ -1,4 +1,4 @@
-"""The layout of the repository: where files belong, and the index of `findings/`."""
+"""The layout of the repository: where files belong."""
 
 from __future__ import annotations
 
@@ -29,10 +29,3 @@ def test_nothing_imports_a_test_file() -> None:
         if re.search(r"\btest_", " ".join(statement.findall(path.read_text())))
     ]
     assert importers == [], "move what they import into a support module"
-
-
-def test_the_index_of_findings_lists_every_script_once() -> None:
-    index = (ROOT / "findings/README.md").read_text()
-    listed = re.findall(r"^- \[.+?\]\((.+?)\): ", index, re.MULTILINE)
-    scripts = [path.name for path in ROOT.glob("findings/*.sh")]
-    assert sorted(listed) == sorted(scripts), "give each script one line in findings/README.md"
