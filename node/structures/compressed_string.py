@@ -11,6 +11,20 @@ number. The format never leaves the process.
 
 A shorter string than the lower limit shrinks by less than a fifth, for nearly the same time. A
 string of twice the upper limit could take more than a millisecond to compress.
+
+Command                        On a compressed string
+-----------------------------  ---------------------------------------------------------------------
+STRLEN, TYPE, EXISTS, EXPIRE,  Expands nothing
+RENAME
+
+GETRANGE, GETBIT, BITCOUNT,    Expands the blocks of 16 kB that it reads. The last 64 blocks are
+BITPOS, BITFIELD_RO            cached
+
+APPEND, SETRANGE, SETBIT,      Expands it, and it stays plain until it is replaced or loaded. The
+BITFIELD                       check against `maxmemory` counts that growth first, also for EXEC.
+                               EXEC's check misses a key that the transaction renames first, so EXEC
+                               can then exceed `maxmemory`. In a script, the growth counts towards
+                               the script's limit, which is at least 32 MB
 """
 
 # Compiled by mypyc with -O2.

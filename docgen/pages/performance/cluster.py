@@ -44,8 +44,8 @@ def describe_cost(result: Result) -> Iterator[Block]:
         worst on one shard needs {ratio(one.rows[1])}."""
     yield f"""
         A write passes through the router, a master and a synchronous replica. If it is atomic
-        across shards, it also takes a commit and
-        [an fsync](reference/guarantees.md#power-cuts). A small
+        across shards, its shards must also agree on a
+        commit. A small
         change to a key of {result.options["elements"]:,} elements costs at most {ratio(growth)} as
         much as the same change to a key of 100."""
     yield "### How to pay less"
@@ -66,11 +66,11 @@ def describe_round_trips(result: Result) -> Iterator[Block]:
     title = "Median latency, in round trips of the network (lower is better)"
     yield plot("round-trips", title, table, [table[name] for name in LATENCY_EXAMPLES])
     yield f"""
-        Through the router, a read needs at least two round trips and a write three, where Redis
-        needs one. **On average, {len(table.rows) - 1} operations, most of them across shards, take
+        A request through the router crosses the network more often than one to Redis. **On average,
+        {len(table.rows) - 1} kinds of request, most of them across shards, take
         {ours(table[MEAN])} round trips,** against {theirs(table[MEAN])} on Redis. The worst takes
         {ours(worst)} ({worst.name}). A round trip here lasts {result.options["round_trip_ms"]:g}
-        ms, and the figures include waiting for the disk and for a core."""
+        ms."""
 
 
 def describe_queues(result: Result) -> Iterator[Block]:
@@ -109,8 +109,7 @@ def describe_uniform_load(result: Result) -> Iterator[Block]:
     yield plot("uniform-load", title, result.tables[0], rows)
     yield """
         This is the best case: each request has one key, and the clients never pause, so the servers
-        handle many requests at once. The router is compared with one master and its replica, and
-        the nodes with a cluster of three shards. Only Sentrio waits for its replicas."""
+        handle many requests at once."""
 
 
 def _pair_rates(result: Result) -> Iterator[tuple[str, Measurement, Measurement]]:

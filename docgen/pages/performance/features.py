@@ -48,13 +48,12 @@ def _describe_cpu(result: Result) -> Iterator[Block]:
     slower = [row for row in ranked if row.ratio > 1]
     celery, rq, bullmq = (ratio(standalone[name]) for name in ("Celery", "RQ", "BullMQ"))
     yield f"""
-        A standalone node is slower in {len(slower)} of these workloads, by up to
-        {ratio(ranked[-1])} ({ranked[-1].name}). The recorded traffic of Celery needs {celery}, that
-        of RQ {rq}, and that of BullMQ {bullmq}. All these ratios compare CPU time with that
-        of Redis or Valkey. A SET that evicts a key needs
-        {ratio(result["Full cache"].rows[0])}. Of the large atomic writes, which delay all other
-        clients, {large.name} has the highest ratio, at {ratio(large)}. With a millisecond between
-        requests, a node needs {ratio(sparse)}."""
+        A standalone node needs more CPU time than Redis or Valkey in {len(slower)} of these
+        workloads, by up to {ratio(ranked[-1])} ({ranked[-1].name}). For the recorded traffic of job
+        queues, the ratio is {celery} with Celery, {rq} with RQ, and {bullmq} with BullMQ. It is
+        {ratio(result["Full cache"].rows[0])} for a SET that evicts a key, and {ratio(sparse)} if
+        requests arrive a millisecond apart. Among the writes of large values, which delay all other
+        clients, {large.name} has the highest ratio, at {ratio(large)}."""
     title = "The workloads with the highest ratios, standalone (lower is better)"
     yield plot("cpu-slowest", title, standalone, ranked[::-1][:SLOWEST_COUNT])
 

@@ -73,11 +73,13 @@ def _introduce(run: Run) -> Iterator[Block]:
         {machine["cores"]} cores of {machine["processor"]} with {machine["memory"]} and
         {machine["system"]}.*"""
     yield """
-        Servers and clients share those cores, and all means are geometric. In the methods, a *side*
-        is one of the deployments that are compared. Even the ratios can
+        Servers and clients share those cores, and all means are geometric. Even the ratios can
         differ twofold between processors, so run `./run bench` on your own hardware before you plan
-        with one. Figures are rounded to two digits. `docs/performance.json` has the complete
-        results, with the date and the commit of each run."""
+        with one. Figures are rounded to two digits."""
+    yield """
+        Each section ends with its method, and the command that repeats it. A *side* there is one of
+        the deployments that are compared. A method may mention further rows and tables, which its
+        command prints. `docs/performance.json` has them all, with the date of each run."""
 
 
 def _write_section(section: Section, results: Sequence[Result]) -> Iterator[Block]:
@@ -91,7 +93,8 @@ def _write_section(section: Section, results: Sequence[Result]) -> Iterator[Bloc
         summary, _, method = result.description.partition("\n\n")
         first, *rest = method.split("\n\n")
         subject = f" {summary}" if len(results) > 1 else ""
-        yield from (f"**Method.**{subject} {first}", *rest, f"```text\n{result.command}\n```")
+        yield f"**Method of the benchmark `{result.name}`.**{subject} {first}"
+        yield from (*rest, f"```text\n{result.command}\n```")
 
 
 def _find(pattern: str, version: str) -> str:

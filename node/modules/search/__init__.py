@@ -120,4 +120,46 @@ changes of definitions:
   cursors, and an index with SKIPINITIALSCAN then lacks documents.
 - A cursor does not outlast the transaction that creates its index.
 - A steady stream of such transactions can delay other changes of definitions for many seconds.
+
+Further differences from Redis
+==============================
+
+- Suggestions with equal scores are in alphabetical order, and `FT.SUGADD INCR` refuses a result
+  that is not a number.
+- `FT.SPELLCHECK` ignores deleted documents at once, and refuses `FULLSCOREINFO`.
+- A word with an escaped separator is marked as a whole.
+- `SUMMARIZE` never shortens a `NUMERIC` field. Tags and separators are limited to 1,024 bytes.
+
+- A timeout of `FT.AGGREGATE` is an error, never a partial result.
+- If one search of `FT.HYBRID` times out on a shard, the reply has a warning and lacks all of that
+  shard's hits for it. A timeout in a later step, or with a cursor or profile, is an error.
+- The total, `QUANTILE` and `COUNT_DISTINCTISH` are exact.
+- `parsetime` follows Python's `strptime`, and must match the whole string.
+- `matched_terms()`, `COLLECT`, `HLL`, `HLL_SUM`, `EXPLAINSCORE`, `FORMAT`, `WITHSCHEMA`,
+  `WITHSCORES`, `WITHSORTKEYS` and a `RANDOM_SAMPLE` of nested arrays are refused.
+
+- A shape may have 1 MiB of text, 512 holes and 16,384 vertices. Validating it blocks the server.
+- Spherical edges follow great circles to within about a meter, using extra vertices that count
+  towards the limit. Redis uses an ellipsoid.
+- A spherical polygon may cross the antimeridian, but neither touch nor enclose a pole.
+- Malformed coordinates are errors, where Redis guesses, and error texts differ.
+
+For HIGHLIGHT and SUMMARIZE, a JSON index needs `RETURN` with single-valued paths, and arrays are
+returned unchanged. From dialect 3 on, a marked string is plain text, while an unmarked one stays in
+its JSON array. An index with `NOHL` refuses both options.
+
+A suggestion dictionary is an ordinary key, independent of any index. As in Redis, scores have
+single precision, and `FT.SUGADD` ignores a score of 0, an empty string, and a string of over 255
+characters or 512 bytes.
+
+For such a dictionary, Sentrio writes version 1 of Redis's encoding, and reads versions 0 to 2.
+**This was not checked against a real file.**
+
+New synonyms apply to all documents at once, without reindexing. `SKIPINITIALSCAN` therefore saves
+no time. It only withholds them from older documents until those are written, the index is rebuilt,
+or an update omits the option.
+
+`FT.PROFILE` reports the elapsed milliseconds and the matches of each condition and step, for each
+shard. It has Redis's form, without shard IDs, queue times or vector search modes. It takes no
+cursor, shows 64 levels of conditions, and may do more work than the plain query.
 """

@@ -125,7 +125,7 @@ def test_page_admits_a_failed_benchmark() -> None:
     failed = Result("failover", "What.\n\nHow.", {"kills": 3}, [OUTAGES], 7, "No server.")
     files = write_files(make_run(failed))
     assert "`No server.`" in files[PAGE]
-    assert "**Method.** How." in files[PAGE]
+    assert "**Method of the benchmark `failover`.** How." in files[PAGE]
     assert "./run bench failover --kills 3" in files[PAGE]
 
 
