@@ -66,13 +66,14 @@ STAGES: Final = {
         name_hosts 10.3.0.2 new-sentrio
         start_redis 10.3.0.1 6379 --requirepass old-secret
         redis-cli -h old-redis -a old-secret SET greeting hello
-        PROGRAM="sentrio node" start_redis 10.3.0.2 6379 --requirepass new-secret
+        PROGRAM="sentrio node" start_redis 10.3.0.2 6379 --requirepass new-password \\
+            --cluster-secret the-new-cluster-secret
         printf '#!/bin/sh\\n' >move-clients.sh
         chmod +x move-clients.sh""",
     "A single server, or a master with replicas": """
-        redis-cli -h new-sentrio -a new-secret GET greeting | grep hello || return
+        redis-cli -h new-sentrio -a new-password GET greeting | grep hello || return
         end_servers
-        unset SENTRIO_AUTH
+        unset SENTRIO_SECRET
         # Each of the two machines reaches the other one from its own address.
         ip route add local 10.0.0.1 dev lo src 10.0.0.2
         ip route add local 10.0.0.2 dev lo src 10.0.0.1
@@ -123,9 +124,11 @@ STAGES: Final = {
         echo 'sentinel monitor shop 127.0.0.1 8888 1' >/etc/sentinel.conf
         start_redis 127.0.0.1 8888""",
     "Change the password": "sentrio up --wait --shards 1 --console no --password the-first-one",
-    "Find big keys": """
-        start_cluster 1 127.0.0.1:7001
-        export SENTRIO_URL=redis://127.0.0.1:7001""",
+    "Collect metrics": "sentrio up --wait --metrics-port 9121",
+    "sentrio monitoring": """
+        sentrio up --wait --shards 1 --metrics-port 9121
+        PROGRAM="sentrio node" start_redis 10.0.0.1 7001 --metrics-port 9100 \\
+            --metrics-bind 10.0.0.1""",
     "Router": "start_managed_cluster 10.0.0.{1,2,3}:7000",
     "sentrio router": """
         start_cluster 3 10.0.0.{1,2,3}:7000
@@ -143,6 +146,7 @@ STAGES: Final = {
         redis-sentinel sentinel.conf --daemonize yes
         wait_for redis-cli -h 10.0.0.1 -p 26379 PING""",
     "sentrio status": "start_cluster 1 127.0.0.1:7001",
+    "sentrio restart": "sentrio up --wait --shards 1 --console no",
     "sentrio down": """
         sentrio up --wait
         command sentrio up --wait --port auto --dir srv/test""",
@@ -230,6 +234,7 @@ def test_no_exception_entry_is_obsolete() -> None:
     """No page needs an entry that is about a command or a section that it no longer has."""
     text = "\n".join(line.text for line in LINES)
     assert [old for old in CHANGES if old not in text] == []
+    text = text.replace("docker compose", "docker-compose")
     assert [name for name in STAND_INS if not re.search(rf"\b{name}\b", text)] == []
     assert STAGES.keys() - {line.heading for line in LINES} == set()
     functions = re.findall(
