@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.keyspace.key_index import KeyIndex
+from sentrio.node.keyspace.key_table import object_memory
 from sentrio.node.keyspace.value_index import ValueIndex
 from sentrio.node.structures.collection import Collection, Value
 
@@ -30,27 +31,28 @@ class Trash:
 
     - ``memory``: the bytes that these objects still occupy. Part of ``Keyspace.used_memory``.
     - ``freed``: the number of objects that have been freed completely.
+    - ``held_tables``: the flushed tables that a snapshot holds. They are not part of ``memory``.
     """
 
-    __slots__ = ("memory", "freed", "on_added", "_items", "_held", "_held_sizes")
+    __slots__ = ("memory", "freed", "on_added", "held_tables", "_items", "_held")
 
     def __init__(self) -> None:
         self.memory = 0
         self.freed = 0
         self.on_added: list[Callable[[], None]] = []  # called after something was added
+        self.held_tables: dict[KeyTable, DiscardedTable] = {}
         # The objects to free. The rightmost object is freed first.
         self._items: deque[Collection | DiscardedTable | KeyIndex | ValueIndex] = deque()
         # By the `id` of each held value or table, the calls that discard it once it is released.
         self._held: dict[int, list[Callable[[], None]]] = {}
-        self._held_sizes: dict[int, int] = {}  # the memory of each held table that was discarded
 
     def __len__(self) -> int:
         return len(self._items)
 
     @property
     def held_memory(self) -> int:
-        """The bytes of the flushed databases that are held. They are not part of ``memory``."""
-        return sum(self._held_sizes.values())
+        """The bytes of ``held_tables``."""
+        return sum([each.memory for each in self.held_tables.values()])
 
     def discard(self, value: Value) -> None:
         """Free a value that no key holds any more: at once if small, otherwise incrementally.
@@ -75,7 +77,6 @@ class Trash:
 
     def release(self, item: object) -> None:
         """End :meth:`hold`, and free the item if it has been discarded meanwhile."""
-        self._held_sizes.pop(id(item), None)
         for discard in self._held.pop(id(item)):
             discard()
             self.notify_added()
@@ -90,17 +91,21 @@ class Trash:
 
         The caller must call :meth:`notify_added` afterwards.
         """
+        discarded = DiscardedTable(self, table, memory if index is None else memory - index.memory)
+        self.held_tables[table] = discarded
         if id(table) in self._held:
-            self._held[id(table)].append(partial(self.discard_database, table, index, memory))
-            self._held_sizes[id(table)] = memory
-            return
-        self.memory += memory
-        rest = memory if index is None else memory - index.memory
-        self._items.append(DiscardedTable(self, table, rest))
+            self._held[id(table)].append(partial(self._queue_table, table))
+        else:
+            self._queue_table(table)
         if index is not None:
+            self.memory += index.memory
             self._items.append(index)
 
-    def defer(self, item: Collection | KeyIndex | ValueIndex, memory: int) -> None:
+    def _queue_table(self, table: KeyTable) -> None:
+        discarded = self.held_tables.pop(table)
+        self.defer(discarded, discarded.memory)
+
+    def defer(self, item: Collection | DiscardedTable | KeyIndex | ValueIndex, memory: int) -> None:
         """Add a large part of a database that is no longer needed. It occupies ``memory`` bytes."""
         # Add the item on the left, because :meth:`drain` may be working on the rightmost item, and
         # pops it when it is done.
@@ -134,6 +139,17 @@ class DiscardedTable:
         self.memory = memory
         self._trash = trash
         self._table = table
+
+    def free_key(self, key: bytes) -> None:
+        """Free one key. Unlike :meth:`drain`, this leaves the table usable."""
+        before = self._table.memory
+        value = self._table.take(key, False)
+        self.memory -= before - self._table.memory
+        if isinstance(value, Collection):
+            self.memory -= value.accounted
+            self._trash.discard(value)
+        elif isinstance(value, bytearray):
+            self.memory -= object_memory(value)
 
     def drain(self, budget: int) -> bool:
         table = self._table

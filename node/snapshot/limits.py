@@ -29,7 +29,6 @@ class SnapshotLimits:
         # than this many bytes.
         self.buffer_share = SNAPSHOT_SHARE
         self.min_buffer_bytes = MIN_SNAPSHOT_BYTES
-        self.min_refill_bytes = MIN_SNAPSHOT_BYTES  # the same floor, for a database after its flush
         self.stall_ns = 5_000_000_000  # a snapshot fails if writes pause and nothing is read
         self.spill_bytes = 4 << 20  # a stream moves more than this from memory to the disk
         self.min_free_disk_bytes = 256 << 20

@@ -28,7 +28,6 @@ KIND_REWRITE: Final = "aof"
 KIND_SLOTS: Final = "slot-migration"
 
 STALLED: Final = "it held up writes, and its disk or receiver took too little in %d seconds"
-REFILLED: Final = "a database was flushed and filled again, and its old keys need too much memory"
 
 
 class SnapshotScheduler(Component):
@@ -44,7 +43,6 @@ class SnapshotScheduler(Component):
         self._sweeps = ProcedureQueue(server.disk)
         self._sweep: Iterator[None] | None = None  # of the latest job, once that has begun
         self._max_bytes = 0  # of the job, above which writes pause
-        self._used_at_cut = 0
         self._is_review_due = False
         self._paused_ns: int | None = None  # since when writes are paused
         self._total_paused_ns = 0
@@ -97,8 +95,7 @@ class SnapshotScheduler(Component):
     def _begin(self, kind: str, job: SnapshotJob) -> SnapshotJob:
         limits = self.limits
         self.kind, self.job = kind, job
-        self._used_at_cut = self.engine.keyspace.used_memory
-        share = int(self._used_at_cut * limits.buffer_share)
+        share = int(self.engine.keyspace.used_memory * limits.buffer_share)
         self._max_bytes = max(limits.min_buffer_bytes, share)
         job.snapshot.alarm_bytes = min(self._max_bytes, limits.spill_bytes)
         job.on_change.append(self._note_change)
@@ -154,16 +151,6 @@ class SnapshotScheduler(Component):
         if job is not None and self._paused_ns is not None:
             if now_ns - max(self._paused_ns, job.read_ns) > stall_ns:
                 job.fail(STALLED % (stall_ns // 1_000_000_000))
-        # A pause would last until the snapshot's end, because only then is a flushed table freed.
-        if job is not None and self._is_refilled():
-            job.fail(REFILLED)
-
-    def _is_refilled(self) -> bool:
-        """Return whether flushed keys and the keys that have replaced them exceed the budget."""
-        keyspace = self.engine.keyspace
-        held = keyspace.trash.held_memory
-        surplus = min(held, held + keyspace.used_memory - self._used_at_cut)
-        return surplus > max(self._max_bytes, self.limits.min_refill_bytes)
 
     def idle_time(self) -> float:
         return MAX_IDLE_SECONDS if self.job is None and self._paused_ns is None else 0.0
@@ -185,7 +172,6 @@ class SnapshotScheduler(Component):
         if self.job is not None:
             snapshot = self.job.snapshot
             memory, saved, total = snapshot.memory, snapshot.saved, snapshot.total
-            memory += self.engine.keyspace.trash.held_memory
             peak = max(memory, snapshot.peak_memory)
         return [
             ("current_cow_peak", peak),

@@ -4,6 +4,8 @@ The rule is that **a key is saved before its first change.** The keyspace announ
 (:class:`SnapshotHook`). A small value is then encoded at once, and a large one is queued.
 
 A value is contiguous in the output. So while a large one is half written, the small ones wait.
+
+New keys may need the memory of a flushed database. So its keys are saved and freed before others.
 """
 
 # Compiled by mypyc with -O2.
@@ -82,6 +84,7 @@ class KeyspaceSnapshot(SnapshotHook):
         self._tables: dict[KeyTable, int] = {}  # with the numbers that they had at the cut
         self._sizes: dict[int, tuple[int, int]] = {}  # of the databases not yet in the output
         self._check = _HookCheck(self)
+        self._used_at_cut = keyspace.used_memory
 
         keyspace.hide_uncommitted()
         for db in databases:
@@ -102,7 +105,15 @@ class KeyspaceSnapshot(SnapshotHook):
     @property
     def memory(self) -> int:
         """The bytes of the unread output, and of the old values that are kept for it."""
-        return self.unread + self._waiting_memory + self._large_memory
+        return self.unread + self._waiting_memory + self._large_memory + self._measure_flushed()
+
+    def _measure_flushed(self) -> int:
+        """Return the bytes by which flushed keys make all data larger than they were at the cut."""
+        keyspace = self._keyspace
+        if not keyspace.trash.held_tables:
+            return 0
+        held = keyspace.trash.held_memory
+        return max(0, min(held, held + keyspace.used_memory - self._used_at_cut))
 
     @property
     def excess(self) -> int:
@@ -124,19 +135,42 @@ class KeyspaceSnapshot(SnapshotHook):
             for batch in self._walk.take_all(table):
                 self._save(db, batch)
                 yield None
-                while self._large:
-                    self._continue_large()
-                    yield None
-        while self._large:
-            self._continue_large()
-            yield None
+                if self._large or self._keyspace.trash.held_tables:
+                    yield from self._catch_up()
+        yield from self._catch_up()
         if self.saved != self.total:
             raise AssertionError(f"The snapshot has {self.saved} keys instead of {self.total}")
         self._stop_following()
+        yield from self._sweep()
         for chunk in self._encoder.end():
             yield None
             self._append(chunk)
         self.is_complete = True
+
+    def _catch_up(self) -> Iterator[None]:
+        """Encode what is kept only for this snapshot: large values, and flushed databases."""
+        slot = 0
+        while True:
+            if self._large:
+                self._continue_large()
+            elif (table := self._find_flushed()) is not None:
+                slot = self._free_flushed(table, slot if slot < table.size else 0)
+            else:
+                return
+            yield None
+
+    def _find_flushed(self) -> KeyTable | None:
+        tables = self._keyspace.trash.held_tables if self._may_change else ()
+        return next((table for table in tables if len(table)), None)
+
+    def _free_flushed(self, table: KeyTable, slot: int) -> int:
+        """Save and free some keys of a flushed table from ``slot`` on. Return the next slot."""
+        discarded = self._keyspace.trash.held_tables[table]
+        slot, keys = table.keys(slot, self._limits.rows_per_step)
+        for key in keys:
+            self.before_write(table, key)
+            discarded.free_key(key)
+        return slot
 
     def _save(self, db: int, batch: Batch) -> None:
         _, count, encoded, rows = batch
@@ -230,7 +264,7 @@ class KeyspaceSnapshot(SnapshotHook):
             large = self._find_large(table, key)
             if large is not None:
                 self._keep_large(large, fate)
-            elif batch is None:
+            elif batch is None and not self._keyspace.trash.held_tables:
                 return
         except Exception as error:
             self.fault = error  # the command that is about to run is not at fault
@@ -290,10 +324,11 @@ class KeyspaceSnapshot(SnapshotHook):
         return self._sweep()
 
     def _sweep(self) -> Iterator[None]:
-        if self._may_change:
-            for table in self._tables:
+        for table in list(self._tables):
+            if self._may_change:
                 yield from self._walk.sweep(table)
                 self._keyspace.trash.release(table)
+            del self._tables[table]
 
 
 def _measure_work(value: Value) -> int:

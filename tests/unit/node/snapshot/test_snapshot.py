@@ -61,11 +61,11 @@ class Taken:
             self.snapshot.step()
         self.node.empty_trash()  # which would damage a value that is still needed
 
-    def finish(self):
+    def finish(self, output=b""):
         keyspace = self.node.keyspace
         self.step(0)
         assert self.snapshot.fault is None
-        output = b"".join(iter(lambda: run_blocking(self.job.read(4096)), b""))
+        output += b"".join(iter(lambda: run_blocking(self.job.read(4096)), b""))
         self.job.close()
         found = describe_rdb(keyspace, output) if self.form == "rdb" else describe_commands(output)
         assert found == self.expected
@@ -209,21 +209,49 @@ def test_a_large_value_is_not_copied_for_a_write_that_cannot_edit_it(node, form,
     taken.finish()
 
 
-def test_a_snapshot_gives_way_when_a_flushed_database_is_filled_again(node):
-    writes = [f"SET key:{n} {n}" for n in range(2000)]
+@pytest.mark.parametrize("form", FORMATS)
+def test_a_flushed_database_is_saved_first_and_freed_meanwhile(node, form):
+    writes = [f"SET key:{n} {n:0100}" for n in range(2000)]
+    writes += [fill(Hash, b"hash", 500), "SETRANGE bytes 9000 x", "RPUSH list a"]
+    node.run(*writes, "SELECT 1", *writes)
+    size = node.keyspace.databases[1].memory
+    taken = Taken(node, form)
+    taken.step(20)
+    node.run("SELECT 1", "FLUSHDB")
+    assert taken.snapshot.memory < size * 0.1
+    node.run("SELECT 1", *writes)
+    assert taken.snapshot.memory > size * 0.9
+    while node.keyspace.trash.held_memory > size * 0.3:
+        taken.step()
+    assert taken.snapshot.saved < taken.snapshot.total * 0.6
+    assert not taken.snapshot.is_complete
+    taken.finish()
+
+
+def test_writes_that_refill_a_flushed_database_wait_for_the_snapshot(node):
+    writes = [f"SET key:{n} {n:0100}" for n in range(2000)]
     node.run(*writes)
     taken = Taken(node)
     scheduler = find_component(node.server.engine.components, SnapshotScheduler)
-    scheduler._max_bytes = scheduler.limits.min_refill_bytes = 10_000
-    node.run("FLUSHDB", *writes[:10])
+    scheduler._max_bytes = 50_000
+    node.run("FLUSHDB", *writes)
     scheduler.tick(0)
-    assert int(node.server.info("persistence")["current_cow_size"]) > 50_000
-    assert not taken.job.error
-    node.run(*writes)
-    scheduler.tick(0)
-    assert "flushed and filled again" in taken.job.error
-    taken.job.close()
-    assert node.keyspace.trash.held_memory == 0
+    assert node.server.info("clients")["paused_reason"] == "snapshot_memory"
+    parts = []
+    while node.server.info("clients")["paused_reason"] == "snapshot_memory":
+        parts.append(run_blocking(taken.job.read(4096)))
+    assert not taken.snapshot.is_complete
+    taken.finish(b"".join(parts))
+
+
+def test_a_snapshot_leaves_time_to_clients_only_while_they_send_requests(node, monkeypatch):
+    monkeypatch.setattr(type(node.server.server.disk), "is_blocking", False)
+    job = Taken(node).job
+    assert job._choose_intermission() == 0
+    node.client("PING")
+    assert job._choose_intermission() == job.limits.busy_intermission > 0
+    assert job._choose_intermission() == 0
+    job.close()
 
 
 def test_the_memory_of_a_copy_is_reported_but_holds_up_no_client(node):
@@ -310,10 +338,11 @@ def test_a_slot_snapshot_visits_only_its_slots(node):
     scheduler = find_component(node.server.engine.components, SnapshotScheduler)
     job = scheduler.start_slots(1 << key_slot(b"b"))
     node.run("SET {a}1 2")
+    job.snapshot.step()
+    assert db.table.marked == job.snapshot.total == 1
     for _ in range(3):
         job.snapshot.step()
     assert job.snapshot.is_complete
-    assert db.table.marked == job.snapshot.total == 1
 
 
 module = Module("rows")
