@@ -63,6 +63,8 @@ NO_MANDATORY_KEYS: Final = 1 << 20
 PROTECTED: Final = 1 << 21
 TOUCHES_ARBITRARY_KEYS: Final = 1 << 22
 FOLLOWS_LINKS: Final = 1 << 23  # it may use keys that a module's value names (`links.py`)
+NEVER_EDITS: Final = 1 << 24  # it may replace a value or its deadline, but changes none in place
+CARRIES_VALUE: Final = 1 << 25  # it gives the value of its first key to another key or database
 
 FLAG_NAMES: Final = (
     ("write", WRITE),
@@ -89,9 +91,13 @@ FLAG_NAMES: Final = (
     ("allow_busy", ALLOW_BUSY),
     ("touches_arbitrary_keys", TOUCHES_ARBITRARY_KEYS),
     ("follows_links", FOLLOWS_LINKS),
+    ("never_edits", NEVER_EDITS),
+    ("carries_value", CARRIES_VALUE),
 )
 # Internal flags, which COMMAND INFO does not report.
-HIDDEN_FLAGS: Final = MAY_REPLICATE | PROTECTED | TOUCHES_ARBITRARY_KEYS | FOLLOWS_LINKS
+HIDDEN_FLAGS: Final = (
+    MAY_REPLICATE | PROTECTED | TOUCHES_ARBITRARY_KEYS | FOLLOWS_LINKS | NEVER_EDITS | CARRIES_VALUE
+)
 _FLAGS: Final = dict(FLAG_NAMES)
 
 # The ACL category that all commands of a group belong to.

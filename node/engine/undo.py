@@ -3,15 +3,8 @@
 # Compiled by mypyc.
 from __future__ import annotations
 
-from typing import Final
-
-from sentrio.node.engine.command import WRITE, Command
+from sentrio.node.engine.command import NEVER_EDITS, WRITE, Command
 from sentrio.node.keyspace.database import Database
-
-# These writes replace a value or change its deadline, but never edit it.
-NON_EDITING: Final = frozenset(
-    b"expire expireat getex getset persist pexpire pexpireat psetex set setex setnx".split()
-)
 
 
 def keep_written_keys(db: Database, command: Command, argv: list[bytes]) -> None:
@@ -24,7 +17,7 @@ def keep_written_keys(db: Database, command: Command, argv: list[bytes]) -> None
     if not command.flags & WRITE or (keyspace.undo_log is None and keyspace.snapshot is None):
         return
     # A snapshot would copy a large value for nothing, unless that may be edited.
-    if keyspace.undo_log is None and command.name in NON_EDITING:
+    if keyspace.undo_log is None and command.flags & NEVER_EDITS:
         return
     index = command.only_key
     if index:

@@ -201,7 +201,7 @@ def _rename(ctx: Session, argv: list[bytes]) -> None:
 @GROUP.command(
     "rename",
     3,
-    "write follows_links",
+    "write follows_links carries_value",
     keys=[key("RW access delete"), key("OW update", 2)],
     across_shards="rename",
     since="1.0.0",
@@ -222,7 +222,7 @@ def rename(ctx: Session, argv: list[bytes]) -> Reply:
 @GROUP.command(
     "renamenx",
     3,
-    "write fast follows_links",
+    "write fast follows_links carries_value",
     keys=[key("RW access delete"), key("OW insert", 2)],
     across_shards="rename",
     since="1.0.0",
@@ -243,7 +243,7 @@ def rename_if_free(ctx: Session, argv: list[bytes]) -> Reply:
 @GROUP.command(
     "move",
     3,
-    "write fast",
+    "write fast carries_value",
     keys=[key("RW access update")],
     traits="other_databases",
     intercepted_by="cluster_limits",
@@ -269,7 +269,7 @@ def move(ctx: Session, argv: list[bytes]) -> Reply:
 @GROUP.command(
     "copy",
     -3,
-    "write denyoom",
+    "write denyoom carries_value",
     keys=[key("RO access"), key("OW update", 2)],
     across_shards="copy",
     traits="other_databases",

@@ -83,7 +83,7 @@ def _expire(ctx: Session, argv: list[bytes], base: int, scale: int) -> Reply:
 @GROUP.command(
     "expire",
     -3,
-    "write fast",
+    "write fast never_edits",
     keys=[key("RW update")],
     since="1.0.0",
     complexity="O(1)",
@@ -98,7 +98,7 @@ def expire(ctx: Session, argv: list[bytes]) -> Reply:
 @GROUP.command(
     "expireat",
     -3,
-    "write fast",
+    "write fast never_edits",
     keys=[key("RW update")],
     since="1.2.0",
     complexity="O(1)",
@@ -113,7 +113,7 @@ def expire_at(ctx: Session, argv: list[bytes]) -> Reply:
 @GROUP.command(
     "pexpire",
     -3,
-    "write fast",
+    "write fast never_edits",
     keys=[key("RW update")],
     since="2.6.0",
     complexity="O(1)",
@@ -128,7 +128,7 @@ def expire_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
 @GROUP.command(
     "pexpireat",
     -3,
-    "write fast",
+    "write fast never_edits",
     keys=[key("RW update")],
     since="2.6.0",
     complexity="O(1)",
@@ -143,7 +143,7 @@ def expire_at_milliseconds(ctx: Session, argv: list[bytes]) -> Reply:
 @GROUP.command(
     "persist",
     2,
-    "write fast",
+    "write fast never_edits",
     keys=[key("RW update")],
     since="2.2.0",
     complexity="O(1)",

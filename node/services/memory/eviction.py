@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sentrio.node.engine.command import DENYOOM, Command
+from sentrio.node.engine.command import CARRIES_VALUE, DENYOOM, Command
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.guards import STAGE_MEMORY
@@ -77,9 +77,15 @@ def _predict_expansion(session: Session, command: Command, argv: list[bytes]) ->
     keys: set[tuple[int, bytes]] = set()
     databases = db.keyspace.databases
     index = db.index
+    # A string may be renamed, moved or copied before it is changed under its new name.
+    sources: list[tuple[int, bytes]] = []
     for queued in session.transaction.queue:
         if queued.command.traits & EDITS_STRING:
             keys.add((index, queued.argv[1]))
+            keys.update(sources)
+            sources.clear()
+        elif queued.command.flags & CARRIES_VALUE:
+            sources.append((index, queued.argv[1]))
         elif queued.command.traits & SELECTS_DATABASE:
             number = parse_integer(queued.argv[1])
             if number is not None and 0 <= number < len(databases):

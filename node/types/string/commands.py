@@ -110,7 +110,7 @@ def snapshot(ctx: Session, value: bytes | bytearray) -> bytes | bytearray:
 @GROUP.command(
     "set",
     -3,
-    "write denyoom",
+    "write denyoom never_edits",
     keys=[
         key(
             "RW access update variable_flags",
@@ -221,7 +221,7 @@ def _set(
 @GROUP.command(
     "setnx",
     3,
-    "write denyoom fast",
+    "write denyoom fast never_edits",
     keys=[key("OW insert")],
     since="1.0.0",
     complexity="O(1)",
@@ -244,7 +244,7 @@ def setnx(ctx: Session, argv: list[bytes]) -> Reply:
 @GROUP.command(
     "setex",
     4,
-    "write denyoom",
+    "write denyoom never_edits",
     keys=[key("OW update")],
     traits="always_writes",
     since="2.0.0",
@@ -262,7 +262,7 @@ def setex(ctx: Session, argv: list[bytes]) -> Reply:
 @GROUP.command(
     "psetex",
     4,
-    "write denyoom",
+    "write denyoom never_edits",
     keys=[key("OW update")],
     traits="always_writes",
     since="2.6.0",
@@ -280,7 +280,7 @@ def psetex(ctx: Session, argv: list[bytes]) -> Reply:
 @GROUP.command(
     "getset",
     3,
-    "write denyoom fast",
+    "write denyoom fast never_edits",
     keys=[key("RW access update")],
     traits="always_writes",
     since="1.0.0",
@@ -347,7 +347,7 @@ def getdel(ctx: Session, argv: list[bytes]) -> Reply:
 @GROUP.command(
     "getex",
     -2,
-    "write fast",
+    "write fast never_edits",
     keys=[key("RW access update", notes="Counts as a write, since the expiry may change")],
     since="6.2.0",
     complexity="O(1)",
