@@ -139,7 +139,8 @@ def is_compressible(value: bytes) -> bool:
     # PFCOUNT rewrites a HyperLogLog. Expanding one would let a read use memory beyond `maxmemory`.
     if not MIN_PLAIN_BYTES <= length <= MAX_PLAIN_BYTES or value.startswith(_HYPERLOGLOG_MAGIC):
         return False
-    step = length // _SAMPLE_BYTES
+    # An even step would sample the same byte of each number in an array, which may look random.
+    step = length // _SAMPLE_BYTES - 1 | 1
     unused = _ALL_BYTES.translate(None, value[: step * _SAMPLE_BYTES : step])
     return len(_ALL_BYTES) - len(unused) <= _MAX_DISTINCT_BYTES
 

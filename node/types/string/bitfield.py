@@ -15,9 +15,10 @@ from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group, key
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.session import Session
-from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_STRING
+from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_STRING, Database
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Reply, ReplyError
+from sentrio.node.structures.compressed_string import CompressedString
 from sentrio.node.types.string.bitmaps import BAD_OFFSET
 from sentrio.node.types.string.bitwise import (
     AND,
@@ -34,12 +35,14 @@ from sentrio.node.types.string.commands import make_mutable
 from sentrio.node.types.string.value import (
     StoredString,
     find_string_for_write,
-    find_strings,
     open_range,
     view_string,
 )
 
 GROUP: Final = Group("bitmap")
+
+MAX_EXPANDED_SOURCES: Final = 8
+"""How many compressed sources BITOP holds expanded at a time."""
 
 OPERATIONS: Final = {
     b"AND": AND,
@@ -64,6 +67,33 @@ FAIL: Final = 2
 OVERFLOWS: Final = {b"wrap": WRAP, b"sat": SATURATE, b"fail": FAIL}
 
 
+def _find_sources(db: Database, operation: int, keys: list[bytes]) -> list[bytes | bytearray]:
+    """Return strings that give the same result as those at ``keys``. Raises WRONG_TYPE."""
+    sources: list[bytes | bytearray] = []
+    expanded: list[bytes | bytearray] = []
+    for name in keys:
+        value = view_string(db, name)
+        if not isinstance(value, CompressedString):
+            sources.append(b"" if value is None else value)
+        elif not sources:
+            sources.append(value.expand())  # only the first source has a role of its own
+        else:
+            expanded.append(value.expand())
+            if len(expanded) == MAX_EXPANDED_SOURCES:
+                expanded = _fold_sources(operation, expanded)
+    return sources + expanded
+
+
+def _fold_sources(operation: int, sources: list[bytes | bytearray]) -> list[bytes | bytearray]:
+    """Return one or two strings that can stand for ``sources``, none of which is the first."""
+    length = max(map(len, sources))
+    folded = combine_bits(operation if operation in (AND, XOR) else OR, sources, length)
+    if operation != ONE:
+        return [folded]
+    # A bit that several sources have must again be in more than one.
+    return [folded, combine_bits(XOR, [folded, combine_bits(ONE, sources, length)], length)]
+
+
 @GROUP.command(
     "bitop",
     -4,
@@ -86,7 +116,7 @@ def bitop(ctx: Session, argv: list[bytes]) -> Reply:
             b"ERR BITOP %b must be called with at least two source keys." % argv[1].upper()
         )
     db = ctx.db
-    sources = find_strings(db, argv[3:])
+    sources = _find_sources(db, operation, argv[3:])
     length = max(map(len, sources))
     name = argv[2]
     if length:

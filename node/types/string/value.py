@@ -67,21 +67,6 @@ def find_string(db: Database, key: bytes) -> bytes | bytearray | None:
     raise ReplyError(WRONG_TYPE)
 
 
-def find_strings(db: Database, keys: list[bytes]) -> list[bytes | bytearray]:
-    """Like :func:`find_string`, with b"" for a missing key. A repeated key is expanded once."""
-    expanded: dict[bytes, bytes] = {}
-    strings: list[bytes | bytearray] = []
-    for key in keys:
-        value = view_string(db, key)
-        if isinstance(value, CompressedString):
-            if key not in expanded:
-                expanded[key] = value.expand()
-            strings.append(expanded[key])
-        else:
-            strings.append(b"" if value is None else value)
-    return strings
-
-
 def find_string_for_write(db: Database, key: bytes) -> bytes | bytearray | None:
     """Return the string at ``key`` for writing, or None. Raises WRONG_TYPE for another type."""
     value = db.find_for_write(key)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from collections.abc import Iterator
 from contextlib import nullcontext
 from pathlib import Path
@@ -170,6 +171,47 @@ def test_maxmemory_allows_for_all_expansions_of_a_transaction(node: LocalServer)
     reply = client("EXEC")
     assert isinstance(reply, Error)
     assert b"OOM" in reply.text
+
+
+@pytest.mark.parametrize("move", ["RENAME", "RENAMENX", "COPY"])
+def test_maxmemory_allows_for_the_expansion_under_a_new_name(node, move):
+    client = node.connect()
+    client("SET", "old", PAGE)
+    client("CONFIG", "SET", "maxmemory", int(node.info("memory")["used_memory"]) + 50_000)
+    client("MULTI")
+    for request in ((move, "old", "page"), EDITS[0]):
+        assert client(*request) == QUEUED
+    assert b"OOM" in client("EXEC").text
+
+
+@pytest.mark.parametrize("operation", ["AND", "OR", "XOR", "ONE", "DIFF", "DIFF1", "ANDOR"])
+def test_bitop_expands_few_of_its_sources_at_a_time(node, operation):
+    client = node.connect()
+    keys = [*range(100), 7, 99, "short"]
+    results = []
+    for compression in ("no", "yes"):
+        client("CONFIG", "SET", "string-compression", compression)
+        client("SET", "short", make_noise(70_000))
+        for number in range(100):
+            value = bytearray(b"\xff" if operation == "AND" else b"\0") * (60_000 + 200 * number)
+            for at in range(number % 3, 3000, 97 + number):
+                value[at] = number
+            client("SET", number, bytes(value))
+        tracemalloc.start()
+        length = client("BITOP", operation, "result", *keys)
+        peak = tracemalloc.get_traced_memory()[1]
+        tracemalloc.stop()
+        results.append((length, client("GET", "result")))
+    assert is_compressed(node, b"1")
+    assert results[0] == results[1]
+    assert peak < 3_000_000
+
+
+def test_an_array_of_numbers_is_compressed(node):
+    draw = Random(1)
+    numbers = b"".join(draw.randrange(1 << 16).to_bytes(8, "little") for _ in range(1024))
+    node.connect()("SET", "numbers", numbers)
+    assert is_compressed(node, b"numbers")
 
 
 def test_eviction_makes_room_for_the_expansion(node: LocalServer) -> None:
