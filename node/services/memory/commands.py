@@ -109,11 +109,10 @@ class MemoryCommands(Component):
         name = argv[2]
         if not ctx.db.exists(name):
             return None
-        value = ctx.db.stored(name)
-        if isinstance(value, Packable):
-            value.measure()
         entry = ctx.db.table.get_entry(name)
         assert entry is not None
+        if isinstance(entry.value, Packable):
+            entry.value.measure()
         return entry_memory(entry) + (0 if ctx.db.deadline(name) is None else DEADLINE_MEMORY)
 
     @GROUP.command(

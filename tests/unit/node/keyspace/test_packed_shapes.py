@@ -66,6 +66,8 @@ def test_the_size_of_a_packed_value(
     pack_all(node)
     assert is_packed(node, b"key")
     assert db.memory <= max_bytes + 32
+    assert client("MEMORY", "USAGE", "key") <= max_bytes + 32
+    assert is_packed(node, b"key")
     check_account(db)
     assert (client("DUMP", "key"), client("OBJECT", "ENCODING", "key")) == before
     check_account(db)
