@@ -27,7 +27,7 @@ FUTURE_MS: Final = 4_000_000_000_000
 LIBRARY: Final = '#!lua name=shop\nredis.register_function("greet", function() return "hi" end)'
 LARGE: Final = 250  # elements of 5000 bytes, which make a key too large for one RESTORE
 KEYS: Final = 3000  # in the backup of the fixture `saved`
-STRING_BYTES: Final = KEYS * 1000
+LEAST_BYTES: Final = KEYS * 1040  # what passes the check before a restore, but is not enough
 """A `maxmemory` that passes the check before a restore, but leaves no room for the keys."""
 
 
@@ -338,7 +338,7 @@ def test_a_target_without_enough_memory(
     policy: str, text: str, saved: Path, start_node: StartServer, tmp_path: Path
 ) -> None:
     node = start_node("--maxmemory-policy", policy)
-    node.call("CONFIG", "SET", "maxmemory", STRING_BYTES)
+    node.call("CONFIG", "SET", "maxmemory", LEAST_BYTES)
     expect(restore(node, saved, state=tmp_path), 1, text)
     node.call("CONFIG", "SET", "maxmemory", 0)
     options = ["--flush", "--yes"] if policy != "noeviction" else []
@@ -374,10 +374,24 @@ def test_a_target_that_is_too_small_even_with_compression(
     assert node.call("EXISTS", "mine") == 1
 
 
+@pytest.mark.parametrize("fields", [20, 2000])
+def test_a_target_that_is_too_small_for_collections(fields, start_node, tmp_path):
+    node = start_node()
+    words = [word for field in range(fields) for word in (field, "x" * 50)]
+    for number in range(40_000 // fields):
+        node.call("HSET", number, *words)
+    expect(back_up(node, tmp_path))
+    node.call("FLUSHALL")
+    node.call("SET", "mine", 1)
+    node.call("CONFIG", "SET", "maxmemory", 2_000_000)
+    expect(restore(node, tmp_path, "--flush", "--yes"), 4, "take at least")
+    assert node.call("EXISTS", "mine") == 1
+
+
 @pytest.mark.long
 def test_keys_with_a_ttl_do_not_hide_evicted_ones(start_node: StartServer, tmp_path: Path) -> None:
     node = start_node("--maxmemory-policy", "allkeys-random")
-    limit = STRING_BYTES
+    limit = LEAST_BYTES
     with node.client() as client, client.pipeline(transaction=False) as pipeline:
         for number in range(KEYS):
             pipeline.set(f"key:{number}", make_noise(1000), pxat=FUTURE_MS if number % 10 else None)

@@ -11,6 +11,7 @@ from itertools import chain
 from typing import Final
 
 from sentrio.node.keyspace.data_type import TypeRegistry
+from sentrio.node.keyspace.key_table import ENTRY_MEMORY
 from sentrio.node.protocol.pattern import Matcher
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import SLOTS, iterate_slots, key_slot
@@ -76,12 +77,12 @@ class RecordStatistics:
     - ``examples`` has one key for each RDB type in which collections would be saved.
     - ``module_examples`` has the smallest record of each module type, by the type's name.
     - ``max_string_bytes`` is the length of the longest string or encoded value of a module.
-    - ``string_bytes`` is the total length of the strings that have not expired.
+    - ``memory`` is what the keys that have not expired take, neither compressed nor packed.
     """
 
     __slots__ = (
         *("by_slot", "by_database", "strays", "expired", "examples", "max_string_bytes"),
-        *("module_examples", "string_bytes", "_types", "_filter", "_now"),
+        *("module_examples", "memory", "_types", "_filter", "_now"),
     )
 
     def __init__(self, types: TypeRegistry, key_filter: KeyFilter, now: int) -> None:
@@ -92,7 +93,7 @@ class RecordStatistics:
         self.examples: dict[int, bytes] = {}
         self.module_examples: dict[str, RdbRecord] = {}
         self.max_string_bytes = 0
-        self.string_bytes = 0
+        self.memory = 0
         self._types = types
         self._filter = key_filter
         self._now = now
@@ -107,11 +108,12 @@ class RecordStatistics:
                 continue
             self.by_slot[slot] += 1
             self.by_database[record.db] = self.by_database.get(record.db, 0) + 1
+            value = record.value
             if record.deadline is not None and record.deadline <= self._now:
                 self.expired += 1
-            elif isinstance(record.value, bytes):
-                self.string_bytes += len(record.value)
-            value = record.value
+            else:
+                size = value.memory if isinstance(value, Collection) else len(value)
+                self.memory += ENTRY_MEMORY + len(record.key) + size
             if isinstance(value, ModuleValue):
                 self._add_module_value(record, value)
             elif isinstance(value, Collection):
