@@ -86,5 +86,5 @@ def _explain(limit: str) -> str:
     remedy = "Set `string-compression yes`" if HAS_ZSTD else "Use a Python with compression.zstd"
     return (
         f"Without string compression, the data do not fit into {limit}. {remedy}, or give the node "
-        "more memory. The files still have all data."
+        "more memory. No data have been lost."
     )

@@ -209,6 +209,16 @@ class Loading(Component):
             self._log.warning(refusal)
             raise self._failure()
 
+    def warn_of_capacity(self) -> None:
+        """Say so if a master's data fit `maxmemory` only with the compression that is off here.
+
+        The data stay, because a replica ignores `maxmemory`, and its master may need this copy.
+        """
+        keyspace = self.engine.keyspace
+        if not keyspace.compresses_strings:
+            if fault := CapacityCheck(keyspace, self._config.integer("maxmemory")).find_refusal():
+                self._log.warning(fault)
+
     async def load_snapshot(self) -> bool:
         """Load ``dbfilename``; return False if the file does not exist. Raises LoadFailed."""
         path = self._config.text("dbfilename")

@@ -397,6 +397,7 @@ class Transfer:
     def _finish(self, reader: RdbReader, inserter: RecordInserter) -> None:
         """Adopt the master's replication ID and offset after the snapshot has been loaded."""
         self._loader.finish_file(reader, inserter)
+        self._loader.warn_of_capacity()
         self._is_incomplete = False
         selected = reader.aux.get(b"repl-stream-db", b"")
         is_valid = selected.isdigit() and int(selected) < len(self._keyspace.databases)

@@ -39,6 +39,17 @@ def test_a_full_resync(start_node: StartServer, load: str) -> None:
     assert describe(replica) == describe(master)
 
 
+def test_a_replica_that_needs_compression_says_so(start_node):
+    master = start_node("--repl-diskless-sync-delay", "0")
+    for number in range(40):
+        master.call("SET", number, make_page(100_000, number))
+    options = ["--string-compression", "no", "--maxmemory", "2mb"]
+    replica = start_node("--replicaof", "127.0.0.1", str(master.port), *options)
+    replica.wait_until_synchronized()
+    assert replica.call("DBSIZE") == 40
+    wait_until(lambda: "the data do not fit into `maxmemory`" in replica.log)
+
+
 @pytest.mark.parametrize("preamble", ["yes", "no"])
 def test_a_log_and_its_base(start_node: StartServer, preamble: str) -> None:
     options = ["--appendonly", "yes", "--aof-use-rdb-preamble", preamble]

@@ -16,7 +16,9 @@ from sentrio.cluster.operator.observer.observer import DeploymentObserver, obser
 from sentrio.cluster.operator.resharding.reshaping import BY_MEMORY, RebalanceRequest
 from sentrio.node.client.address import Address
 from sentrio.node.client.connection import AsyncConnection
+from sentrio.node.protocol.slots import key_slot
 from tests.simulation.two_shards import TwoShards, run_scenario
+from tests.support.samples.strings import make_page
 from tests.workload.resharding import rebalance_once
 
 SETTINGS: Final = ("maxmemory", "2mb", "repl-backlog-size", "16kb")
@@ -72,5 +74,20 @@ def test_a_shard_is_not_drained_if_its_data_fits_nowhere() -> None:
         await cluster.order(cluster.second[0], "SETRANGE", "{a}", 500_000, "x")
         request = RebalanceRequest({await cluster.identify(cluster.second[0]): 0})
         assert "keep more shards" in await rebalance_once(cluster, request)
+
+    run_scenario(scenario)
+
+
+def test_a_target_without_compression_gets_only_what_fits_uncompressed():
+    async def scenario(cluster):
+        for node in cluster.nodes:
+            await cluster.order(node, "CONFIG", "SET", *SETTINGS)
+        keys = [key for key in range(400) if key_slot(b"%d" % key) < 8000][:120]
+        for key in keys:
+            await cluster.order(cluster.first[0], "SET", key, make_page(50_000, key))
+        for node in cluster.second:
+            await cluster.order(node, "CONFIG", "SET", "string-compression", "no")
+        assert await rebalance_once(cluster, REQUEST) == ""
+        assert 0 < await cluster.order(cluster.second[0], "DBSIZE") <= 10
 
     run_scenario(scenario)

@@ -74,8 +74,11 @@ async def balance_memory(
     """Return the moves of `--by memory`, and each master's bytes for `--json`. Raises Refused."""
     display.step("Measuring the memory of each slot")
     masters = [topology.members[node_id] for node_id in weights]
-    sizes = await measure_slots(pool, masters)
+    growth = await measure_growth(pool, masters, [each for each in masters if weights[each.id]])
+    sizes = await measure_slots(pool, masters, growth)
     shards = await measure_shards(pool, masters)
+    if any(growth.values()):
+        display.warn("A target does not compress strings, so slots count with their plain sizes.")
     try:
         plan = plan_by_memory(shards, slots, sizes, weights, threshold)
     except NoRoom as error:
