@@ -47,7 +47,7 @@ from sentrio.sentinel.monitor.sync_status import SERVING
 from sentrio.sentinel.monitor.timing import PERIOD_MS, TICK_MS
 
 MAX_PENDING_COMMANDS: Final = 100  # the limit for unanswered requests, per instance on a link
-BUSY_PING_PERIOD_MS: Final = TICK_MS  # the PING period while an instance replies BUSY
+RETRY_PING_PERIOD_MS: Final = TICK_MS  # the PING period while an instance replies BUSY or BEHIND
 FAST_INFO_PERIOD_MS: Final = PERIOD_MS  # the INFO period while a role or master may change
 PROMOTION_INFO_PERIOD_MS: Final = TICK_MS  # the INFO period for the replica being promoted
 RECONF_INFO_PERIOD_MS: Final = 2 * TICK_MS  # the INFO period for replicas being repointed
@@ -99,10 +99,10 @@ class Monitoring:
             elif period < FAST_INFO_PERIOD_MS:
                 self._context.wake_at(instance.info_refreshed + period)
         period = min(instance.options.down_after, timings.ping_period)
-        if link.is_busy:
-            # BUSY is not a valid reply, so PING again soon. At the usual period, a short
+        if link.refuses_ping:
+            # That is not a valid reply, so PING again soon. At the usual period, a short
             # `down-after-milliseconds` could expire before the next PING is even sent.
-            period, early_send_ms = min(period, BUSY_PING_PERIOD_MS), 0
+            period, early_send_ms = min(period, RETRY_PING_PERIOD_MS), 0
         if now - link.last_pong >= period - early_send_ms and now - link.last_ping >= period // 2:
             self.ping(instance)
         self._hellos.publish_if_due(instance)
@@ -213,6 +213,9 @@ class Monitoring:
         else:
             text = bytes(reply) if isinstance(reply, bytes | bytearray) else b""
         link.is_busy = text.startswith(b"BUSY")
+        link.refuses_ping = link.is_busy or text.startswith(b"BEHIND")
+        if link.refuses_ping:
+            self._context.wake_at(now + RETRY_PING_PERIOD_MS)
         if link.reaches_other_node:
             self._links.mark_ping_pending(link)
         elif text.startswith((b"PONG", b"LOADING", b"MASTERDOWN")) or (
@@ -224,7 +227,6 @@ class Monitoring:
                 for instance in link.users:
                     instance.flags &= ~MASTER_REBOOT
         elif link.is_busy:
-            self._context.wake_at(now + BUSY_PING_PERIOD_MS)
             for instance in link.users:
                 self._kill_script(instance)
         link.last_pong = now

@@ -156,6 +156,7 @@ class InstanceLink:
         self.last_ping = now  # when the last PING was sent
         self.last_pong = now  # when the last reply to PING arrived, valid or not
         self.is_busy = False  # whether the last reply to PING was BUSY
+        self.refuses_ping = False  # whether it was BUSY or BEHIND, either of which may soon end
         self.last_attempt = 0  # the time of the last attempt to connect; 0 allows a retry at once
         self.has_reply = False  # whether any reply has arrived on the current command connection
         self.refused_at = 0  # when connections were first refused; reset to 0 by a reply to INFO

@@ -226,8 +226,6 @@ def test_a_write_is_resent_if_its_connection_was_opened_before_the_promotion() -
         assert not is_recorded(scene.master)
         cluster.sentinel.start()
         await cluster.settle()
-        if is_recorded(scene.replica):
-            scene.master, scene.replica = scene.replica, scene.master
         assert is_recorded(scene.master)
         scene.lose_replies()
         assert await scene.send_and_kill(client, [("INCR", KEY)]) == [1]

@@ -237,6 +237,19 @@ def test_a_script_that_keeps_it_busy_is_killed_once() -> None:
     assert stage.names_of_events() == ["+sdown", "-sdown"]
 
 
+@pytest.mark.parametrize("code", [b"BUSY", b"BEHIND"])
+def test_a_master_that_has_refused_one_ping_is_not_down(code):
+    stage = Stage(peers=0, quorum=9)
+    stage.master.options.down_after = 950
+    stage.run(2000)
+    stage.pongs[MASTER] = Error(code + b" Not now.")
+    while stage.master.link.last_pong <= stage.master.link.last_available:
+        stage.run(10)
+    stage.pongs.clear()
+    stage.run(3000)
+    assert "+sdown" not in stage.names_of_events()
+
+
 def test_a_name_is_resolved_again_before_each_attempt() -> None:
     stage = Stage(peers=0, quorum=9)
     stage.machine.state.resolve_hostnames = True
