@@ -2,14 +2,28 @@
 
 from __future__ import annotations
 
+import re
+import shutil
+import subprocess
+import sys
+
 import pytest
 
 from sentrio.cluster.operator.chaos.linearizability import LOST, STALE
 from sentrio.cluster.operator.chaos.schedule import KILL, MASTER, STOP, Fault, Victim
 from sentrio.testing import scale_timeout
-from tests.partitions.page import format_page
+from tests.partitions.page import format_page, format_totals
+from tests.partitions.power import VolatileDisk
 from tests.partitions.shapes import INBOUND, ONLY_PEERS, REJECT
-from tests.partitions.systems import CLUSTER, MONITORED, OURS, find_systems
+from tests.partitions.systems import (
+    BLACKOUT,
+    CLUSTER,
+    HOSTS,
+    LOST_HOST,
+    MONITORED,
+    OURS,
+    find_systems,
+)
 from tests.partitions.trial import Trial, TrialResult, make_settings, run_trials
 from tests.support.machines.hosts import find_obstacle
 
@@ -56,7 +70,7 @@ def test_sentrio_histories_are_linearizable(results: list[TrialResult]) -> None:
         assert report.done == 2
         assert report.failovers
         assert min(report.findings.writes, report.findings.reads) > 50
-    assert format_page(results, "", "").count("| **linearizable** | **yes** |") == 2
+    assert "| **linearizable** | **yes** | **yes** |" in format_totals(results)
 
 
 def test_async_replication_shows_lost_writes_and_stale_reads(results: list[TrialResult]) -> None:
@@ -67,4 +81,27 @@ def test_async_replication_shows_lost_writes_and_stale_reads(results: list[Trial
     assert not report.is_synchronous
     lost, stale = report.findings.count(LOST), report.findings.count(STALE)
     assert min(lost, stale) > 0
-    assert f"| {lost} lost, {stale} stale in 1 |" in format_page(results, "", "")
+    assert f"| stale reads | 0 | 0 | {stale} |" in format_totals(results)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(scale_timeout(600))
+def test_the_shipped_cluster_survives_the_loss_of_hosts(tmp_path):
+    if obstacle := find_obstacle() or ("" if shutil.which("haproxy") else "needs HAProxy"):
+        pytest.skip(obstacle)
+    faults = hit_masters((LOST_HOST, 7.0), (BLACKOUT, 1.0))
+    (result,) = run_trials([Trial(OURS, HOSTS, make_settings(HOSTS, 1, 60), faults, tmp_path)])
+    assert result.list_problems() == [], result.trial.folder
+    assert result.report.done == 2
+    assert re.search(r"empty disk \| \d+\.\d s \(0 lost\)", format_page([result], "", ""))
+
+
+def test_a_power_cut_takes_what_was_not_synced(tmp_path):
+    folder = tmp_path / "disk"
+    folder.mkdir()
+    disk = VolatileDisk(folder)
+    program = "import os; os.write(1, b'kept'); os.fdatasync(1); os.write(1, b'lost')"
+    with (folder / "log.1.incr.aof").open("wb") as log:
+        subprocess.run([sys.executable, "-c", program], stdout=log, env=disk.variables, check=True)
+    assert disk.lose_unsynced() == 4
+    assert (folder / "log.1.incr.aof").read_bytes() == b"kept"

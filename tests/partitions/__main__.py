@@ -7,18 +7,16 @@ import shlex
 import signal
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
-from typing import Final
 
-from sentrio.cluster.operator.chaos.schedule import KILL, STOP, generate_schedule
+from sentrio.cluster.operator.chaos.schedule import MASTER, Victim, generate_schedule
 from sentrio.testing import SENTRIO
-from tests.partitions.page import FAULTS, format_page
-from tests.partitions.systems import SIZES, find_systems
+from tests.partitions.page import format_page, format_totals
+from tests.partitions.systems import HOST_FAULTS, HOSTS, SERVER_FAULTS, SIZES, find_systems
 from tests.partitions.trial import Trial, make_settings, run_trials
 from tests.support.machines.hosts import find_obstacle
 from tests.tools.oracles import use_fetched
-
-KINDS: Final = (KILL, STOP, *FAULTS)  # kills and pauses are drawn twice as often
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -35,12 +33,13 @@ def parse_arguments() -> argparse.Namespace:
     add("--rate", type=float, default=60, help="requests per second of each system and layout")
     names = ["sentrio", "redis", "valkey"]
     add("--systems", nargs="+", choices=names, default=names, help="what to run")
-    add("--layouts", nargs="+", choices=[*SIZES], default=[*SIZES], help="how to deploy it")
-    add("--kinds", nargs="+", choices=[*FAULTS], default=KINDS, metavar="KIND", help="of faults")
+    add("--layouts", nargs="+", choices=[*SIZES], default=[HOSTS], help="how to deploy it")
+    kinds = sorted({*HOST_FAULTS, *SERVER_FAULTS})
+    add("--kinds", nargs="+", choices=kinds, default=kinds, metavar="KIND", help="of faults")
     add("--pause", type=float, default=2, help="minimum seconds between faults")
-    add("--length", nargs=2, type=float, default=(1, 9), help="of a fault: minimum and maximum")
+    add("--length", nargs=2, type=float, default=(1, 14), help="of a fault: minimum and maximum")
     add("--output", type=Path, default=Path("build/partitions"), help="for reports and logs")
-    add("--markdown", type=Path, help="write the results to this page")
+    add("--markdown", type=Path, help="write the results of `hosts` to this page")
     return parser.parse_args()
 
 
@@ -53,14 +52,18 @@ def plan_trials(options: argparse.Namespace) -> list[Trial]:
     trials = []
     for layout in options.layouts:
         settings = make_settings(layout, options.seed, options.rate, options.seconds)
+        known = HOST_FAULTS if layout == HOSTS else SERVER_FAULTS
         faults = generate_schedule(
             options.seed,
             SIZES[layout],
-            options.kinds,
+            [kind for kind in known if kind in options.kinds],
             seconds=options.seconds,
             pause=options.pause,
             length=tuple(options.length),
         )
+        if layout == HOSTS:
+            # Two faults at once would take away the majority. Each one hits the host of a master.
+            faults = [replace(f, places=(Victim(MASTER, f.places[0].shard),)) for f in faults]
         trials += [
             Trial(systems[name], layout, settings, faults, options.output)
             for name in options.systems
@@ -81,10 +84,15 @@ def main() -> int:
     signal.signal(signal.SIGINT, lambda *_: None)  # the trials get it, too, and report
     results = run_trials(trials)
     command = shlex.join(["python", "-m", "tests.partitions", *sys.argv[1:]])
-    page = format_page(results, command, f"`{version.stdout.splitlines()[0]}` at commit `{commit}`")
-    print(page.partition("## Method")[0])
-    if options.markdown:
-        options.markdown.write_text(page)
+    for layout in options.layouts:
+        chosen = [result for result in results if result.trial.layout == layout]
+        print(f"\n{layout}\n{format_totals(chosen)}")
+        if layout == HOSTS:
+            build = f"`{version.stdout.splitlines()[0]}` at commit `{commit}`"
+            page = format_page(chosen, command, build)
+            (options.output / "results.md").write_text(page)
+            if options.markdown:
+                options.markdown.write_text(page)
     problems = [
         f"{result.trial.folder}: {problem}"
         for result in results

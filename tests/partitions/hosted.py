@@ -8,19 +8,23 @@ from collections.abc import Sequence
 
 import trio
 
+from sentrio.cluster.operator.chaos.deployment import ClusterDeployment
 from sentrio.cluster.operator.chaos.schedule import KILL, STOP
 from sentrio.cluster.operator.model.errors import Failed
 from sentrio.node.client.address import Address
+from sentrio.node.client.login import Credentials
 from sentrio.testing import Cluster, SentinelProcess, Sentinels, ServerProcess
 from sentrio.testing.group import SERVICE
 from sentrio.testing.outages import start_all
 from sentrio.testing.programs import format_directives
+from tests.partitions.monitored import MonitoredDeployment
 from tests.partitions.shapes import REJECT, SHAPES, HostMap
 from tests.partitions.systems import (
     CLUSTER,
     CLUSTER_DIRECTIVES,
     DOWN_AFTER_MS,
     FAILOVER_TIMEOUT_MS,
+    HOSTS,
     NODE_DIRECTIVES,
     SIZES,
     System,
@@ -31,7 +35,9 @@ from tests.support.machines.hosts import DROP, RESET, Host, Network
 def count_hosts(layout: str) -> int:
     """Return the size of the network that a layout needs, with two hosts for clients."""
     size = SIZES[layout]
-    return size.shards * (size.replicas + 1) + size.sentinels + 2
+    return 2 + (
+        size.shards if layout == HOSTS else size.shards * (size.replicas + 1) + size.sentinels
+    )
 
 
 class HostConnector:
@@ -63,7 +69,7 @@ class HostConnector:
 
 
 class HostedTarget:
-    """The `ChaosTarget` of a system's servers. Call :meth:`start`, and at the end `group.stop`.
+    """The `ChaosTarget` of a system's servers. Call :meth:`start`, and at the end :meth:`stop`.
 
     ``network`` has :func:`count_hosts` hosts. Node n belongs to shard n modulo their number.
     """
@@ -71,6 +77,8 @@ class HostedTarget:
     def __init__(self, system: System, layout: str, network: Network) -> None:
         self.size = size = SIZES[layout]
         self._network = network
+        self.credentials = Credentials()
+        self.make_deployment = ClusterDeployment if layout == CLUSTER else MonitoredDeployment
         self._victims: list[Host] = []
         is_cluster = layout == CLUSTER
         self.group: Cluster | Sentinels = (Cluster if is_cluster else Sentinels).of(
@@ -119,27 +127,34 @@ class HostedTarget:
             group.form()
             start_all(group.sentinels)
 
+    @property
+    def servers(self) -> Sequence[ServerProcess]:
+        return self.group.members
+
+    def stop(self) -> None:
+        self.group.stop()
+
     async def find_unsupported(self, kinds: Sequence[str]) -> dict[str, str]:
         return {kind: "is unknown here" for kind in kinds if kind not in (KILL, STOP, *SHAPES)}
 
-    async def begin(self, kind: str, port: int) -> None:
-        server = self._find(port)
+    async def begin(self, kind: str, server: Address) -> None:
+        process = self._find(server.port)
         if kind == KILL:
-            await trio.to_thread.run_sync(server.kill)
+            await trio.to_thread.run_sync(process.kill)
         elif kind == STOP:
-            server.pause()
+            process.pause()
         else:
             # A second victim joins the side of the first.
-            self._victims.append(self._hosts[server])
+            self._victims.append(self._hosts[process])
             links = self.map.list_blocked(kind, self._victims)
             way = RESET if kind == REJECT else DROP
             await trio.to_thread.run_sync(self._network.block, links, way)
 
-    async def end(self, kind: str, port: int) -> None:
+    async def end(self, kind: str, server: Address) -> None:
         if kind == KILL:
-            self._find(port).launch()
+            self._find(server.port).launch()
         elif kind == STOP:
-            self._find(port).resume()
+            self._find(server.port).resume()
         else:
             self._victims.clear()
             await trio.to_thread.run_sync(self._network.block, set())

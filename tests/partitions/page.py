@@ -5,45 +5,35 @@ from __future__ import annotations
 import datetime as dt
 import os
 import platform
+import statistics
 import textwrap
-from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from itertools import pairwise
 from typing import Final
 
-from sentrio.cluster.operator.chaos.history import percentile
 from sentrio.cluster.operator.chaos.linearizability import (
     ANOMALIES,
     DIRTY,
     DUPLICATED,
     LOST,
     STALE,
+    Anomaly,
 )
-from sentrio.cluster.operator.chaos.report import ChaosReport
-from sentrio.cluster.operator.chaos.schedule import KILL, STOP
-from tests.partitions.shapes import SHAPES
-from tests.partitions.systems import CLUSTER, DOWN_AFTER_MS, FAILOVER_TIMEOUT_MS, MONITORED
+from sentrio.cluster.operator.chaos.report import ChaosReport, FaultRecord
+from tests.partitions.systems import BLACKOUT, DOWN_AFTER_MS, HOST_FAULTS
 from tests.partitions.trial import TrialResult
 
 WIDTH: Final = 120
-FAULTS: Final = {KILL: "`kill -9`, and a restart", STOP: "SIGSTOP, and SIGCONT", **SHAPES}
-TITLES: Final = {
-    MONITORED: "A master with two replicas and three sentinels",
-    CLUSTER: "A cluster of three masters with a replica each",
-}
+MIN_TIMED_FAULT_SECONDS: Final = 7.0
+"""A shorter fault may end before a failover, so its outage would mostly show its length."""
+UNSYNCED_SECONDS: Final = 1.5  # less than the pause between two faults
 OTHER_ANOMALIES: Final = [k for k in ANOMALIES if k not in (LOST, DUPLICATED, STALE, DIRTY)]
 
 
 def _format_lost(report: ChaosReport) -> str:
     lost = report.findings.count(LOST)
     return f"**{lost:,}**" + (f" ({lost / report.findings.writes:.1%})" if lost else "")
-
-
-def _list_outages(report: ChaosReport) -> list[float]:
-    return [outage.length for outages in report.outages.values() for outage in outages]
-
-
-def _format_writable(report: ChaosReport) -> str:
-    return f"{1 - sum(_list_outages(report)) / report.seconds / len(report.outages):.1%}"
 
 
 ROWS: Final[dict[str, Callable[[ChaosReport], str]]] = {
@@ -56,13 +46,7 @@ ROWS: Final[dict[str, Callable[[ChaosReport], str]]] = {
     "writes acknowledged": lambda r: f"{r.findings.writes:,}",
     "writes refused": lambda r: f"{r.findings.refused:,}",
     "writes with an unknown outcome": lambda r: f"{r.findings.unknown:,}",
-    "reads": lambda r: f"{r.findings.reads:,}",
-    "duration": lambda r: f"{r.seconds:,.0f} s",
     "faults": lambda r: f"{r.done:,}",
-    "failovers": lambda r: f"{len(r.failovers):,}",
-    "time in which a shard was writable": _format_writable,
-    "median outage": lambda r: f"{percentile(_list_outages(r), 0.5):.1f} s",
-    "longest outage": lambda r: f"{max(_list_outages(r), default=0.0):.1f} s",
     "healthy at the end": lambda r: "no" if r.final_problem else "yes",
 }
 
@@ -71,56 +55,54 @@ def format_page(results: Sequence[TrialResult], command: str, build: str) -> str
     """Return the page. ``command`` has produced the results with this ``build`` of Sentrio."""
     settings = results[0].trial.settings
     blocks = [
-        "# Partitions, pauses and kills",
+        "# Partitions, lost hosts and power cuts",
         _wrap(
-            "Does a system keep the writes that it has acknowledged? This test kills, pauses and "
-            "partitions real servers, each in its own network namespace, and [checks every "
-            "reply](reference/chaos.md#what-is-checked) to clients on both sides. Keeping writes "
-            "has a price, so compare the outages too: Sentrio stops accepting writes that it "
-            "cannot replicate."
+            "Does a cluster keep the writes that it has acknowledged, and how long does a fault "
+            "interrupt it? This test runs three shards with one replica each on three hosts, which "
+            "are network namespaces. It injects one fault after another, and checks every reply "
+            "with the checker of `sentrio chaos`."
         ),
+        format_totals(results),
+        "## Outages",
         _wrap(
-            f"**Measured on {dt.datetime.now(dt.UTC):%Y-%m-%d} with {build}.** All systems ran at "
-            f"the same time on {os.cpu_count()} cores ({platform.system()}, {platform.machine()}). "
-            f"To repeat it, run `{command}` as root."
+            "Each cell has the outage, and in parentheses the acknowledged writes that all faults "
+            "of this kind lost. The outage is the longest time in which any shard acknowledged no "
+            f"write. It is the median over the faults that lasted {MIN_TIMED_FAULT_SECONDS:g} "
+            "seconds or more. After a power cut of all hosts, it counts from the return of power."
         ),
-    ]
-    for layout, title in TITLES.items():
-        if chosen := [result for result in results if result.trial.layout == layout]:
-            blocks += [f"## {title}", _format_totals(chosen)]
-            blocks += ["Lost writes and stale reads, by the kind of fault:", _format_kinds(chosen)]
-    blocks += [
+        _format_kinds(results),
         "## Method",
         _wrap(
-            f"All systems have a `down-after-milliseconds` and `cluster-node-timeout` of "
-            f"{DOWN_AFTER_MS}, a `failover-timeout` of {FAILOVER_TIMEOUT_MS}, `appendonly yes` and "
-            "`appendfsync everysec`. Full resyncs begin without delay, and replicas do not "
-            "migrate. Sentrio has `sync-replication yes`, as its deployments do. Redis and Valkey "
-            "have their own sentinels, and otherwise their defaults: clients do not use WAIT, and "
-            "`min-replicas-to-write`, which would shorten the time in which writes are lost, is 0. "
-            "Neither claims to be linearizable. Their clusters have no sentinels, so the faults "
-            "of sentinels are left out there."
+            "Sentrio runs the commands and config files that `sentrio deploy --no-tls` writes. Its "
+            "clients reach the routers through the load balancer that `deploy` configures. Redis "
+            "and Valkey run as clusters on the same hosts, and their clients connect to the nodes. "
+            "They have `appendonly yes` with the default `appendfsync everysec`, "
+            f"`cluster-require-full-coverage no`, and a `cluster-node-timeout` of {DOWN_AFTER_MS} "
+            "ms, which equals the timeout of Sentrio's sentinels. Their clients do not use WAIT. "
+            "Neither of them claims to be linearizable. Between faults, their masters are spread "
+            "over the hosts again, because they need most masters for a failover. All three "
+            "clusters are formed, and take back a lost host, with `sentrio cluster form`."
         ),
         _wrap(
-            f"The seed is {settings.seed}. Each fault begins when the system has recovered from "
-            "the last one, so one that recovers sooner gets further in the schedule. A system's "
-            f"clients send up to {settings.rate:g} requests per second, and never repeat one. Half "
-            "of them keep asking for the current master. The others stay with a master until it "
-            "fails them. With sentinels, all check the role of a server when they connect. "
-            "Outages are measured by the clients that keep asking, which partitions leave with the "
-            f"majority, with a write every {settings.probe_interval:g} s. A write that is "
-            "lost later counts as a success there."
+            "Each fault hits the host of a master, and begins when the cluster has recovered from "
+            "the previous one. A host that loses power closes no connection, and its append-only "
+            "files lose all that was not synced. Other files are left as they are. The clients "
+            f"send up to {settings.rate:g} requests per second, and never repeat one. Outages are "
+            f"measured on the side of the majority, with a write every "
+            f"{settings.probe_interval * 1000:g} ms. They include the time that the clients need "
+            "to find a live router or the new master."
         ),
         _wrap(
-            "A fault hits a master, a replica or a sentinel, and sometimes two servers. A node's "
-            "*peers* are the other nodes of its shard, and a sentinel's the other sentinels."
+            f"The figures are from {dt.datetime.now(dt.UTC):%Y-%m-%d}, with {build}. All clusters "
+            f"ran at the same time on {os.cpu_count()} cores ({platform.system()}, "
+            f"{platform.machine()}). To repeat the test, run `{command}` as root."
         ),
-        _format_table(["fault", "what happens"], ([f"`{k}`", text] for k, text in FAULTS.items())),
     ]
     return "\n\n".join(blocks) + "\n"
 
 
-def _format_totals(results: Sequence[TrialResult]) -> str:
+def format_totals(results: Sequence[TrialResult]) -> str:
+    """Return a table with a column for each result."""
     rows = (
         [name, *(cell(result.report) if result.report else "no result" for result in results)]
         for name, cell in ROWS.items()
@@ -129,22 +111,46 @@ def _format_totals(results: Sequence[TrialResult]) -> str:
 
 
 def _format_kinds(results: Sequence[TrialResult]) -> str:
-    columns = [_count_by_kind(result.report) if result.report else {} for result in results]
-    rows = ([f"`{kind}`", *(column.get(kind, "") for column in columns)] for kind in FAULTS)
+    rows = (
+        [text, *(_describe(result.report, kind) if result.report else "" for result in results)]
+        for kind, text in HOST_FAULTS.items()
+    )
     return _format_table(["fault", *(result.trial.system.name for result in results)], rows)
 
 
-def _count_by_kind(report: ChaosReport) -> dict[str, str]:
-    faults = Counter(event.fault.kind for event in report.events if event.begun is not None)
-    found = Counter(
-        (cause.fault.kind, anomaly.kind)
+def _describe(report: ChaosReport, kind: str) -> str:
+    if not any(event.fault.kind == kind for event in report.events):
+        return ""
+    lost = sum(
+        anomaly.kind == LOST and cause.fault.kind == kind
         for anomaly in report.findings.anomalies
-        if (cause := report.find_cause(anomaly))
+        if (cause := _find_cause(report, anomaly))
     )
-    return {
-        kind: f"{found[kind, LOST]:,} lost, {found[kind, STALE]:,} stale in {count}"
-        for kind, count in faults.items()
-    }
+    outages = measure_outages(report, kind)
+    outage = f"{statistics.median(outages):.1f} s" if outages else "not timed"
+    return f"{outage} ({lost:,} lost)"
+
+
+def _find_cause(report: ChaosReport, anomaly: Anomaly) -> FaultRecord | None:
+    """Like `ChaosReport.find_cause`, but a power cut also takes the writes shortly before it."""
+    return report.find_cause(replace(anomaly, time=anomaly.time + UNSYNCED_SECONDS))
+
+
+def measure_outages(report: ChaosReport, kind: str) -> list[float]:
+    """Return, for each long fault of a kind, the longest time without a write at any shard."""
+    events = [event for event in report.events if event.begun is not None]
+    ends = [*(event.begun for event in events[1:]), report.seconds]
+    gaps = [
+        gap
+        for probes in report.probes
+        for gap in pairwise([*(time for time, good in probes if good), report.seconds])
+    ]
+    outages = []
+    for event, end in zip(events, ends, strict=True):
+        if event.fault.kind == kind and event.fault.length >= MIN_TIMED_FAULT_SECONDS:
+            since = event.ended if kind == BLACKOUT else 0.0
+            outages.append(max(b - max(a, since) for a, b in gaps if event.begun < b <= end))
+    return outages
 
 
 def _format_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

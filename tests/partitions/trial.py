@@ -16,17 +16,15 @@ from typing import Final
 
 import trio
 
-from sentrio.cluster.operator.chaos.deployment import ClusterDeployment
 from sentrio.cluster.operator.chaos.health import NO_SENTINEL
 from sentrio.cluster.operator.chaos.report import ChaosReport, Tolerance, as_json, format_report
 from sentrio.cluster.operator.chaos.run import Chaos, ChaosSettings
 from sentrio.cluster.operator.chaos.schedule import Fault
-from sentrio.node.client.login import Credentials
 from sentrio.testing import scale_timeout
 from sentrio.testing.process import CRASH_MARKER
 from tests.partitions.hosted import HostConnector, HostedTarget, count_hosts
-from tests.partitions.monitored import MonitoredDeployment
-from tests.partitions.systems import CLUSTER, SIZES, System
+from tests.partitions.shipped import ShippedTarget
+from tests.partitions.systems import HOSTS, SIZES, System
 from tests.support.machines.hosts import Network
 
 CLIENTS_PER_SHARD: Final = 8
@@ -81,7 +79,7 @@ def make_settings(layout: str, seed: int, rate: float, seconds: float = 0.0) -> 
         recovery_timeout=scale_timeout(RECOVERY_TIMEOUT_SECONDS),
         tolerance=Tolerance(),
         keep=True,
-        probe_interval=0.2,
+        probe_interval=0.05 if layout == HOSTS else 0.2,
         refresh_interval=1.0,
     )
 
@@ -109,8 +107,12 @@ def _measure(trial: Trial, result: TrialResult) -> None:
     with ExitStack() as stack:
         progress = stack.enter_context((trial.folder / "progress.log").open("w", buffering=1))
         network = stack.enter_context(Network(count_hosts(trial.layout)))
-        target = HostedTarget(trial.system, trial.layout, network)
-        stack.callback(target.group.stop)
+        target = (
+            ShippedTarget(trial.system, network)
+            if trial.layout == HOSTS
+            else HostedTarget(trial.system, trial.layout, network)
+        )
+        stack.callback(target.stop)
         stack.callback(_keep_logs, target, result)
         target.start()
         chaos = Chaos(
@@ -119,16 +121,16 @@ def _measure(trial: Trial, result: TrialResult) -> None:
             trial.faults,
             {},
             HostConnector(target.map.near_clients),
-            Credentials(),
+            target.credentials,
             lambda line: print(time.strftime("%H:%M:%S"), line, file=progress),
             second_network=HostConnector(target.map.far_clients),
-            make_deployment=ClusterDeployment if trial.layout == CLUSTER else MonitoredDeployment,
+            make_deployment=target.make_deployment,
         )
         result.report = trio.run(chaos.run)
 
 
-def _keep_logs(target: HostedTarget, result: TrialResult) -> None:
-    for server in target.group.members:
+def _keep_logs(target: HostedTarget | ShippedTarget, result: TrialResult) -> None:
+    for server in target.servers:
         if server.log_path.exists():
             path = result.trial.folder / f"{server.name}.log"
             shutil.copy(server.log_path, path)

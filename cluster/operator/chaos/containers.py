@@ -179,12 +179,12 @@ class ComposeTarget:
                     break
         return found
 
-    async def begin(self, kind: str, port: int) -> None:
-        for words in begin_commands(kind, self._find(port)):
+    async def begin(self, kind: str, server: Address) -> None:
+        for words in begin_commands(kind, self._find(server.port)):
             await run(words)
 
-    async def end(self, kind: str, port: int) -> None:
-        for words in end_commands(kind, self._find(port)):
+    async def end(self, kind: str, server: Address) -> None:
+        for words in end_commands(kind, self._find(server.port)):
             await run(words)
 
     async def close(self) -> None:

@@ -59,10 +59,10 @@ class ExternalTarget:
     async def find_unsupported(self, kinds: Sequence[str]) -> dict[str, str]:
         return dict.fromkeys(kinds, REASON)
 
-    async def begin(self, kind: str, port: int) -> None:
+    async def begin(self, kind: str, server: Address) -> None:
         raise Failed(REASON)
 
-    async def end(self, kind: str, port: int) -> None:
+    async def end(self, kind: str, server: Address) -> None:
         raise Failed(REASON)
 
     async def close(self) -> None:

@@ -134,7 +134,8 @@ class LocalTarget:
                 self._slow.discard(1)
                 await self.close()
 
-    async def begin(self, kind: str, port: int) -> None:
+    async def begin(self, kind: str, server: Address) -> None:
+        port = server.port
         pid = await self._find_pid(port)
         if pid is None:
             raise Failed("the process is not running")
@@ -157,7 +158,8 @@ class LocalTarget:
         else:
             raise Failed(f"the fault {kind} is not possible here")
 
-    async def end(self, kind: str, port: int) -> None:
+    async def end(self, kind: str, server: Address) -> None:
+        port = server.port
         if kind == KILL:
             await ask(self._folder, "start", str(port))
         elif kind == STOP:

@@ -98,6 +98,8 @@ class ChaosReport:
     tolerance: Tolerance
     final_problem: str = ""
     """The problem that the cluster still had at the end."""
+    probes: Sequence[Sequence[tuple[float, bool]]] = ()
+    """For each shard, when its periodic writes ended, and whether they succeeded."""
 
     @property
     def done(self) -> int:

@@ -187,6 +187,7 @@ class Chaos:
             findings=analyse(workload.history),
             tolerance=settings.tolerance,
             final_problem=final_problem,
+            probes=workload.probes,
         )
 
     async def _handle_signals(
@@ -245,7 +246,7 @@ class Chaos:
             for place in fault.places:
                 try:
                     who = self._deployment.locate(place)
-                    await self._target.begin(fault.kind, who.port)
+                    await self._target.begin(fault.kind, who)
                 except (ToolError, Unreachable) as error:
                     event.problem = "; ".join(filter(None, [event.problem, f"{place}: {error}"]))
                 else:
@@ -259,7 +260,7 @@ class Chaos:
             with trio.CancelScope(shield=True):
                 for who in affected:
                     try:
-                        await self._target.end(fault.kind, who.port)
+                        await self._target.end(fault.kind, who)
                     except (ToolError, OSError) as error:
                         event.problem = f"the fault could not be ended: {error}"
             if affected:

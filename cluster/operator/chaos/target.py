@@ -15,7 +15,7 @@ from sentrio.node.client.address import Address
 class ChaosTarget(Protocol):
     """The nodes and sentinels of a cluster, and the faults that can be injected into them.
 
-    A node or sentinel is identified by its port, which is the same on all networks.
+    A server has the same port on all networks, but its host may be known by another address.
     """
 
     size: ClusterSize
@@ -27,11 +27,11 @@ class ChaosTarget(Protocol):
         """Return the reason for each of ``kinds`` that is unsupported. Raises ToolError."""
         ...
 
-    async def begin(self, kind: str, port: int) -> None:
-        """Inject a fault into the server on ``port``. Raises Failed if nothing was done."""
+    async def begin(self, kind: str, server: Address) -> None:
+        """Inject a fault into a server. Raises Failed if nothing was done."""
         ...
 
-    async def end(self, kind: str, port: int) -> None:
+    async def end(self, kind: str, server: Address) -> None:
         """End a fault. Raises Failed."""
         ...
 

@@ -140,14 +140,14 @@ esac
     assert set(unsupported) == {"slow", "full", "clock"}
     assert "iproute2" in unsupported["slow"]
     assert "larger than 1 GiB" in unsupported["full"]
-    await target.begin("kill", 26379)
-    await target.end("kill", 26379)
+    await target.begin("kill", Address("127.0.0.1", 26379))
+    await target.end("kill", Address("127.0.0.1", 26379))
     assert requests.read_text().splitlines() == [
         "kill --signal KILL p_sentinel-1_1",
         "start p_sentinel-1_1",
     ]
     with pytest.raises(Failed):
-        await target.begin("kill", 7003)
+        await target.begin("kill", Address("127.0.0.1", 7003))
     (tmp_path / "ps").write_text(PS + PS)
     with pytest.raises(Refused, match="several"):
         await target.find()
@@ -230,13 +230,13 @@ async def test_the_supervisor_signals_its_processes(
     process = start(["sleep", "600"], tmp_path / "7001", Address("127.0.0.1", 7001))
     nodes.append(process)
     for act, is_paused in ((target.begin, True), (target.end, False)):
-        await act("stop", 7001)
+        await act("stop", Address("127.0.0.1", 7001))
         assert process.is_paused == is_paused
-    await target.begin("kill", 7001)
+    await target.begin("kill", Address("127.0.0.1", 7001))
     assert process.ended == "killed by SIGKILL"
     with pytest.raises(Failed, match="not running"):
-        await target.begin("kill", 7001)
-    await target.end("kill", 7001)
+        await target.begin("kill", Address("127.0.0.1", 7001))
+    await target.end("kill", Address("127.0.0.1", 7001))
     assert process.is_alive
 
 
@@ -261,10 +261,10 @@ while True:
         with trio.fail_after(scale_timeout(10)):
             while not (home / "file").exists() or not (home / "file").read_text():  # noqa: ASYNC110
                 await trio.sleep(0.01)
-            await target.begin("full", 7001)
+            await target.begin("full", Address("127.0.0.1", 7001))
             while not (home / "refused").exists():  # noqa: ASYNC110
                 await trio.sleep(0.01)
-        await target.end("full", 7001)
+        await target.end("full", Address("127.0.0.1", 7001))
         (home / "refused").unlink()
 
 
@@ -277,9 +277,9 @@ async def test_clock_fault_shifts_and_restores_the_clock(
     assert await target.find_unsupported(["clock"]) == {}
     for port, name in ((7001, "7001"), (27002, "sentinel-27002")):
         nodes.append(start(["sleep", "600"], tmp_path / name, Address("127.0.0.1", port)))
-        await target.begin("clock", port)
+        await target.begin("clock", Address("127.0.0.1", port))
         assert float((tmp_path / name / "clock").read_text()) == 3600
-        await target.end("clock", port)
+        await target.end("clock", Address("127.0.0.1", port))
         assert not (tmp_path / name / "clock").exists()
 
 
