@@ -62,7 +62,11 @@ RELATED: Final = {
     "node/persistence/": LOGS,
     "sentinel/": RelatedTests("sentinel/monitor", f"{WORLD}[sentinel]"),
     "sentrio/catalog/": RelatedTests("sentrio/catalog", "test_catalog.py"),
-    "cluster/managed/": RelatedTests("", "test_sync_slots.py test_catalog.py"),
+    "cluster/managed/": RelatedTests(
+        "cluster/managed",
+        "test_ownership_properties.py safety/test_ownership.py test_sync_slots.py "
+        "safety/test_restored_volumes.py test_catalog.py",
+    ),
     "cluster/transactions/": RelatedTests(
         "cluster/transactions",
         f"{WORLD}[cross-slot] test_parallel_commits.py test_in_doubt.py test_cross_slot.py",

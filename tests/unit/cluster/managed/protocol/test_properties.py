@@ -1,0 +1,63 @@
+"""The slot table's log and the validity of grants, for random inputs from seeds."""
+
+from copy import deepcopy
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from sentrio.catalog.topology import ShardEntry
+from sentrio.cluster.managed.protocol.slot_moves import is_grant_valid
+from sentrio.cluster.managed.protocol.slot_table import MAPS, SLOT_SETS, SlotTable, apply_entry
+
+SLOTS = (0, 1, 2, 300, 16382, 16383)
+
+
+def draw_slots(draw):
+    return sum(1 << slot for slot in SLOTS if draw.random() < 0.3)
+
+
+def change(draw, table):
+    changed = deepcopy(table)
+    for name in draw.sample([*SLOT_SETS, *MAPS, "catalog"], draw.randint(0, 3)):
+        if name in SLOT_SETS:
+            setattr(changed, name, draw_slots(draw))
+        elif name in MAPS:
+            keys = draw.sample(SLOTS, draw.randint(0, 2))
+            setattr(changed, name, {str(key): f"node-{draw.randrange(3)}" for key in keys})
+        else:
+            changed.catalog = f"catalog-{draw.randrange(3)}"
+    return changed
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_replica_has_its_masters_table_after_each_entry(seed):
+    draw = Random(seed)
+    table = SlotTable("shard")
+    assert apply_entry(None, change(draw, table).encode_changes(table)) is None
+    copy = apply_entry(None, table.encode())
+    for _ in range(60):
+        old, table = table, change(draw, table)
+        if draw.random() < 0.2:
+            # A new master logs the whole table, which replaces whatever its replicas have.
+            copy = apply_entry(change(draw, copy), table.encode())
+        else:
+            copy = apply_entry(copy, table.encode_changes(old))
+        assert copy == table
+        assert copy.encode_changes(table) == b"{}"
+        assert table.has_slots == any((table.owned, table.offered, table.received, table.importing))
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_grant_holds_until_its_source_sets_a_later_fence_or_loses_a_slot(seed):
+    draw = Random(seed)
+    for _ in range(60):
+        owned = set(draw.sample(SLOTS, 5))
+        granted = set(draw.sample(SLOTS, draw.randint(1, 2)))
+        fence, epoch = draw.randrange(4), draw.randrange(4)
+        entry = ShardEntry("node", 1, 1, 1, sum(1 << slot for slot in owned))._replace(fence=fence)
+        source = draw.choice(["source", "source", "removed"])
+        slots = sum(1 << slot for slot in granted)
+        move = SimpleNamespace(source_shard=source, grant_epoch=epoch, slots=slots)
+        expected = source == "source" and granted <= owned and not fence > epoch
+        assert is_grant_valid(move, SimpleNamespace(shards={"source": entry})) == expected
