@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import textwrap
 from typing import Final
 
 from docgen.pages.markdown import format_table
@@ -45,14 +46,26 @@ Names, types and labels match [redis_exporter](https://github.com/oliver006/redi
 dashboards and alerts written for it work unchanged. The exporter itself also works with Sentrio
 nodes and sentinels. Only Sentrio has the metrics of [latency and waits](#latency-and-waits).
 
+This page explains the metrics of Sentrio's own features, and only names the others. In the response
+of `/metrics`, each metric has a `# HELP` line that says what it means.
+
 """
+_EXPLAINED: Final = (
+    "Health",
+    "Latency and waits",
+    "Synchronous replication",
+    "Damaged and stalled disks",
+)
 
 
 def _row(metric: Metric) -> tuple[str, ...]:
     return f"`{PREFIX}{metric.name}`", metric.kind, ", ".join(metric.labels), metric.help
 
 
-def _table(title: str, section: list[Metric]) -> str:
+def _format_section(title: str, section: list[Metric]) -> str:
+    if title not in _EXPLAINED:
+        names = ", ".join(f"`{PREFIX}{metric.name}`" for metric in section)
+        return f"## {title}\n\n{textwrap.fill(names, 120)}\n\n"
     head = ("Metric", "Type", "Labels", "Meaning")
     return f"## {title}\n\n{format_table(head, map(_row, section))}\n"
 
@@ -62,5 +75,5 @@ def write() -> str:
     parts = [_INTRODUCTION]
     for title, section in SECTIONS:
         if metrics := [each for each in section if isinstance(each, Metric)]:
-            parts.append(_table(title, metrics))
+            parts.append(_format_section(title, metrics))
     return "".join(parts).rstrip("\n") + "\n"

@@ -108,23 +108,10 @@ def test_every_page_is_in_the_menu() -> None:
     assert set(MANUAL) - set(list_pages(read_menu())) == set(), "add a line to docs/README.md"
 
 
-def count_words(text: str) -> int:
-    """Count what stands between spaces, if it has a letter or a digit.
-
-    So the pipes and rules of tables, bullets and the marks of headings are not words. Everything
-    else is: code, diagrams and the cells of generated tables too.
-    """
-    return sum(any(character.isalnum() for character in word) for word in text.split())
-
-
-def test_markup_is_no_word() -> None:
-    assert count_words("## Two words\n\n| `a` | 12 |\n| --- | ---: |\n\n- [x](y.md)") == 5
-
-
 def test_the_manual_stays_short() -> None:
     advice = "docs/internals/building.md says how to make room"
     assert len(MANUAL) <= MAX_PAGES, advice
-    assert sum(count_words(page.read_text()) for page in MANUAL) <= MAX_WORDS, advice
+    assert sum(len(page.read_text().split()) for page in MANUAL) <= MAX_WORDS, advice
 
 
 @pytest.mark.slow
