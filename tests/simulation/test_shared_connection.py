@@ -128,3 +128,15 @@ def test_a_subscriber_is_not_kept_for_a_reply_that_does_not_come():
         assert reply.code == "UNCONFIRMED"
 
     routed.play(scenario, SHIPPED, router_line="router-drain-timeout 3000")
+
+
+def test_a_subscriber_that_is_dropped_gets_a_subscribers_pong():
+    async def scenario(scene, client):
+        link = await open_link(scene, ("SUBSCRIBE", "news"))
+        scene.cluster.first[0].crash(power=True)
+        # The PING waits behind a confirmation that needs the dead master.
+        await link.send([("SUBSCRIBE", "more"), ("PING",), ("PING",)])
+        replies = await read_rest(link)
+        assert replies[:2] == [[b"subscribe", b"more", 2], [b"pong", b""]]
+
+    routed.play(scenario, SHIPPED)

@@ -275,7 +275,7 @@ class ShopListener(Client):
     async def _subscribe(self, link: Link, tag: bytes) -> None:
         await link.send([("SUBSCRIBE", CHANNEL), ("PSUBSCRIBE", b"__keyspace@0__:*%b*" % MARK)])
         while not isinstance(reply := await self._read_or_ping(link), ErrorReply):
-            if isinstance(reply, list) and reply[0].endswith(b"message"):
+            if reply[0].endswith(b"message"):
                 self._shop.announced.add(reply[-2].partition(MARK)[2] or reply[-1])
         raise Disconnected
 

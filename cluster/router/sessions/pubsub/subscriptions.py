@@ -23,7 +23,7 @@ from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import UNBOUND
 from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.watchdog import MIN_SILENCE_NS
-from sentrio.node.engine.session import Session
+from sentrio.node.engine.session import GATE_SUBSCRIBED, Session
 from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.resp import NO_REPLY, Encoded, Error, Reply
 from sentrio.node.protocol.retries import DENIALS
@@ -157,6 +157,8 @@ class Subscriptions:
         for notify in self.on_disconnect:
             notify(client.session)
         self.forget(client.session)
+        # The client has not been told, so a postponed PING must still get a subscriber's reply.
+        client.session.set_gate(GATE_SUBSCRIBED, True)
         closing = ClosingConnection(client.connection, self._server)
         closing.refuse_input()
         timeout_ns = engine.config.integer("router-drain-timeout") * 1_000_000
