@@ -477,7 +477,7 @@ class Engine:
         except ReplyError as error:
             command.failed += 1
             self.statistics.count_error(error.text)
-            reply = Error(error.text)
+            reply = OVERSIZED if error.text is OVERSIZED.text else Error(error.text)
         except SlowRead:
             return self._offload(session, command, argv)
         except Exception as bug:  # not named `error`, which mypyc has typed as ReplyError

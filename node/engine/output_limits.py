@@ -97,6 +97,8 @@ class OutputLimits:
         """Return the size in bytes at which a reply is refused. 0: no limit."""
         if session.caller is not None:
             return self.script_reply
+        if session.account.reply_limit:
+            return session.account.reply_limit
         if self._limits_normal or session.gate & GATE_SUBSCRIBED:
             return self.find_client_limit(session)
         return 0

@@ -73,9 +73,9 @@ class ClientSubscriptions:
 
 
 class ClientAccount:
-    """The state that the periodic memory checks keep for a client."""
+    """The state that the checks of memory keep for a client."""
 
-    __slots__ = ("counted", "counted_as", "soft_limit_since")
+    __slots__ = ("counted", "counted_as", "soft_limit_since", "reply_limit")
 
     def __init__(self) -> None:
         # The client's size in bytes and its kind (client, master or replica), as last counted by
@@ -85,3 +85,5 @@ class ClientAccount:
         # When the client's output reached the soft limit, in Unix seconds. 0 while it is below the
         # limit.
         self.soft_limit_since = 0.0
+        # For an internal session whose replies travel over a link: that link's limit for a reply.
+        self.reply_limit = 0

@@ -9,10 +9,12 @@ and the router runs the request again as a transaction over several shards.
 # Compiled by mypyc.
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.proxies import DISTRIBUTED, note_refusal
 from sentrio.node.keyspace.undo_records import UndoLog
+from sentrio.node.protocol import refusals
+from sentrio.node.protocol.resp import ReplyError
 
 if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
@@ -21,6 +23,8 @@ if TYPE_CHECKING:
     from sentrio.node.keyspace.keyspace import Keyspace
     from sentrio.node.keyspace.observer import KeyspaceEvent
     from sentrio.node.protocol.resp import Reply
+
+HELD_MESSAGE_BYTES: Final = 300  # what a held message takes besides its channel and its text
 
 
 class Tentative:
@@ -46,6 +50,7 @@ class Tentative:
         "is_open",
         "has_failed",
         "messages",
+        "_held_bytes",
         "_propagation",
         "_keyspace",
         "_undo",
@@ -55,6 +60,7 @@ class Tentative:
         self.is_open = False
         self.has_failed = False
         self.messages: list[tuple[list[KeyspaceEvent], Command, list[bytes]]] = []
+        self._held_bytes = 0  # of `messages`, unless that is empty
         self._propagation = propagation
         self._keyspace = keyspace
         self._undo = UndoLog(keyspace)
@@ -73,6 +79,21 @@ class Tentative:
         ):
             self.is_open = True
             self._undo.resume()
+
+    def hold(self, session: Session, undo_log: UndoLog, argv: list[bytes]) -> None:
+        """Hold back the message that a session publishes. Raises ReplyError if too much is held."""
+        assert session.running is not None
+        size = HELD_MESSAGE_BYTES + len(argv[1]) + len(argv[2])
+        if self.messages:
+            previous = self.messages[-1][2][2]
+            if argv[2] == previous:
+                # A script often sends one text to many channels, and Lua copies it for each call.
+                argv, size = [argv[0], argv[1], previous], size - len(previous)
+            size += self._held_bytes
+            if 0 < session.engine.output_limits.find_link_limit() <= size:
+                raise ReplyError(refusals.TOO_MUCH_PUBLISHED)
+        self._held_bytes = size
+        self.messages.append((undo_log.take_events(), session.running, argv))
 
     def end(self, session: Session, reply: Reply) -> Reply:
         """Commit the changes since :meth:`begin`, and return ``reply``.
@@ -107,7 +128,10 @@ class Tentative:
         messages, self.messages = self.messages, []
         later = self._undo.take_events()
         self._undo.commit()
-        for earlier, command, argv in messages:
+        messages.reverse()
+        while messages:
+            # Each message is freed as soon as its receivers have their copies.
+            earlier, command, argv = messages.pop()
             for event in earlier:
                 self._keyspace.deliver(event)
             command.handler(session, argv)

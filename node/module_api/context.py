@@ -12,6 +12,7 @@ from mypy_extensions import mypyc_attr
 from sentrio.node.acl import selector
 from sentrio.node.engine.arguments import NO_SUCH_KEY
 from sentrio.node.engine.command import WRITE
+from sentrio.node.engine.meter import OVERSIZED
 from sentrio.node.engine.offloading import offload
 from sentrio.node.engine.proxies import serves_router
 from sentrio.node.module_api import shards
@@ -301,6 +302,15 @@ class Context:
                 offload_call(execution, cost_ns)
         elif not invocation.command.flags & WRITE:
             offload(invocation.session, cost_ns)
+
+    def check_reply_size(self, size: int) -> None:
+        """End the command if a reply of ``size`` bytes would exceed its client's output limit.
+
+        A read whose arguments can repeat a large value calls this as its reply grows.
+        """
+        session = self._invocation.session
+        if 0 < session.engine.output_limits.find_reply_limit(session) <= size:
+            raise ReplyError(OVERSIZED.text)
 
     # Methods for `async def` commands.
 

@@ -37,6 +37,10 @@ REPLIES_OVER_NODE_LIMIT: Final = (
     b"REFUSED The replies of one shard would exceed client-output-buffer-limit, maxmemory-clients "
     b"or 1 GB. Read less in one transaction."
 )
+TOO_MUCH_PUBLISHED: Final = (
+    b"REFUSED The messages that wait for the end of this request would exceed the node's "
+    b"client-output-buffer-limit or maxmemory-clients. Publish less in one script or transaction."
+)
 REPLY_TOO_LARGE_FOR_SCRIPT: Final = (
     b"NOREPLY The command was executed, but its reply is too large for a script"
 )

@@ -272,10 +272,9 @@ class PubSub(Component):
         Tentative changes may still be rolled back (:mod:`sentrio.node.engine.tentative`).
         Returns the number of receivers, which is the command's reply.
         """
-        assert ctx.running is not None
         undo_log = self.engine.keyspace.undo_log
         assert undo_log is not None
-        self.engine.tentative.messages.append((undo_log.take_events(), ctx.running, argv))
+        self.engine.tentative.hold(ctx, undo_log, argv)
         return self.count_receivers(argv)
 
     def count_receivers(self, argv: list[bytes]) -> int:

@@ -24,6 +24,7 @@ LIMITS: Final = (
 VALUE: Final = b"x" * 500_000
 COUNT: Final = 600  # so many values take 300 MB
 MAX_GROWTH_MB: Final = 80
+LINK_MB: Final = 128  # what a node may buffer for a router, however low the clients' limits are
 REPEAT: Final = (
     "local v = redis.call('GET', KEYS[1]) redis.call('GET', KEYS[2]) "
     "local t = {} for i = 1, ARGV[1] do t[i] = v end return t"
@@ -57,13 +58,14 @@ def read_field(server: ServerProcess, name: str) -> str:
 
 
 @contextmanager
-def stays_small(*servers: ServerProcess) -> Iterator[None]:
+def stays_small(*servers: ServerProcess, allowed_mb: int = 0) -> Iterator[None]:
     for server in servers:
         Path(f"/proc/{server.pid}/clear_refs").write_text("5")  # resets the peak
     before = [read_megabytes(server, "VmRSS") for server in servers]
     yield
     peaks = [read_megabytes(server, "VmHWM") for server in servers]
-    assert max(peak - size for peak, size in zip(peaks, before, strict=True)) < MAX_GROWTH_MB
+    growth = max(peak - size for peak, size in zip(peaks, before, strict=True))
+    assert growth < MAX_GROWTH_MB + allowed_mb
 
 
 @pytest.mark.parametrize("second", ["a", "b"], ids=["at a node", "at the router"])
@@ -120,3 +122,53 @@ def test_short_requests_behind_a_blocked_one(cluster: Cluster) -> None:
         with suppress(ConnectionError):
             client.socket.sendall(b"PING\r\n" * 3_000_000)
         wait_until(lambda: read_field(node, "blocked_clients") == "0", "the disconnection")
+
+
+def test_a_script_that_publishes_one_message_to_many_channels(
+    cluster: Cluster, router: RouterProcess
+) -> None:
+    script = "for i = 1, ARGV[2] do redis.call('PUBLISH', 'c' .. i, ARGV[1]) end return 1"
+    with stays_small(cluster[1]):
+        assert call(router, "EVAL", script, 1, "a", VALUE, COUNT) == 1
+
+
+def test_a_script_that_publishes_too_much(cluster: Cluster, router: RouterProcess) -> None:
+    script = "for i = 1, ARGV[2] do redis.call('PUBLISH', 'c', ARGV[1] .. i) end return 1"
+    with Client(router) as client, stays_small(cluster[1], allowed_mb=LINK_MB):
+        reply = client("EVAL", script, 1, "a", VALUE, COUNT)
+        assert client("EVAL", script, 1, "a", VALUE, 2) == 1
+    assert isinstance(reply, Error)
+    assert b"Publish less" in reply.text
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        ("JSON.MGET", *["{a}json", "{b}json"] * COUNT, "$.f"),
+        ("XREAD", "STREAMS", *["{a}stream"] * COUNT, *["0"] * COUNT),
+    ],
+    ids=lambda read: read[0],
+)
+def test_a_step_of_a_transaction_that_repeats_a_value(
+    cluster: Cluster, router: RouterProcess, read: tuple[str, ...]
+) -> None:
+    with Client(router) as client:
+        for tag in ("{a}", "{b}"):
+            client("JSON.SET", f"{tag}json", "$", b'{"f":"%b"}' % VALUE)
+            client("XADD", f"{tag}stream", "1-1", "f", VALUE)
+        requests = [("MULTI",), ("INCR", "{b}count"), read]
+        for request in requests:
+            client(*request)
+        with stays_small(*cluster.nodes, allowed_mb=LINK_MB):
+            _, reply = client("EXEC")
+    assert isinstance(reply, Error)
+    assert reply.text.startswith(b"NOREPLY")
+
+
+def test_the_replies_of_a_transaction_that_writes(cluster: Cluster, router: RouterProcess) -> None:
+    writes = [[b"SET", b"{a}refused", b"1"], [b"SET", b"{b}refused", b"1"]]
+    with Client(router) as client, stays_small(*cluster.nodes, router):
+        *_, reply = client.pipeline([[b"MULTI"], *writes, *[[b"GET", b"a"]] * 240, [b"EXEC"]])
+    assert isinstance(reply, Error)
+    assert b"client-output-buffer-limit" in reply.text
+    assert call(router, "EXISTS", "{a}refused", "{b}refused") == 0

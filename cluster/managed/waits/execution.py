@@ -118,6 +118,7 @@ class WaitExecutor:
 
     def _call(self, waiter: RemoteWaiter, argv: list[bytes]) -> bytes | None:
         engine, session, link = self._engine, self._session, waiter.link.session
+        limit = session.account.reply_limit = engine.output_limits.find_reply_limit(link)
         reply = self._act_as(waiter, argv)
         if reply is None:
             keyspace = engine.keyspace
@@ -131,7 +132,7 @@ class WaitExecutor:
             return None  # a slow read needs a child process
         if reply is None or reply is NULL_ARRAY:
             return b""
-        if is_oversized(reply, session.protocol, engine.output_limits.find_reply_limit(link)):
+        if is_oversized(reply, session.protocol, limit):
             reply = OVERSIZED
         return encode(reply, session.protocol)
 

@@ -129,6 +129,8 @@ MAX_QUICK_ROUND_TRIP_NS: Final = MAX_CLOCK_SKEW_MS * 1_000_000
 GRACE_BYTES_PER_MS: Final = 5_000  # how slowly a busy router may work through a large request
 # The longest grace period, and so the longest that a frozen router can keep its locks.
 MAX_GRACE_MS: Final = 30_000
+# Replies of this size are harmless. If they exceed a client's limit, it is disconnected afterwards.
+MIN_ROOM_BYTES: Final = 4 * 1024 * 1024
 INTERNAL_ERROR: Final = encode_error(refusals.COORDINATOR_FAILED)
 
 
@@ -446,6 +448,9 @@ class TransactionBatch(ScheduledBatch):
         is_far = self.masters.round_trip_ns > MAX_QUICK_ROUND_TRIP_NS
         attempt.locks_first = is_far or self._grace_ms > 0
         attempt.is_shared = self.is_shared
+        # A refusal dissolves a shared batch, and each job then runs with its own client's limit.
+        limit = self._dispatcher.engine.output_limits.find_client_limit(self.jobs[0].client.session)
+        attempt.room = limit and max(limit, MIN_ROOM_BYTES)
         attempt.shortcuts = self._shortcuts if self.is_shared else self._shortcuts & ~INTERLEAVING
         attempt.may_offload = all(job.is_read for job in self.jobs)
         if self.is_shared:

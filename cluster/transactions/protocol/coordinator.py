@@ -72,6 +72,7 @@ from sentrio.cluster.transactions.protocol.messages import (
     READY,
     REFUSED,
     RELEASE,
+    ROOM,
     SCRIPT,
     SLOT_COUNT,
     STAGE,
@@ -291,6 +292,7 @@ class Coordinator(Execution):
         self.shards: dict[object, _Shard] = {}  # by node
         self.on_first_round: list[Callable[[], None]] = []
         self.collects_steps = self.locks_first = self.was_late = False
+        self.room = 0  # the client's output limit in bytes, or 0
         self._time = 0  # the transaction's time in Unix ms, once a request has needed it
         self._sent_at = 0  # the clock when the current round began; 0 between rounds
         self._driver = driver
@@ -608,6 +610,9 @@ class Coordinator(Execution):
             add_step(argv, TOKEN, [self._driver.tokens[shard.node]])
         if self._is_durable and (prepares or ending == RELEASE):
             add_step(argv, DURABLE, [])
+        # The router cannot discard a reply that has a vote, so the shard must apply the limit.
+        if self.room and shard.steps and ending in LOGGED_ENDINGS and not self.is_private:
+            add_step(argv, ROOM, [b"%d" % self.room])
         if WHOLE_SHARD in shard.missing:
             add_step(argv, SLOT_COUNT, [b"%d" % self._driver.count_slots(shard.node)])
         is_writing_batch = self.is_shared and not self.may_offload

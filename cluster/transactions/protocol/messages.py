@@ -55,6 +55,7 @@ TOKEN: Final = b"TOKEN"  # the fencing token, which a first request needs in ord
 TICKET: Final = b"TICKET"  # the place of a WAIT in the queue. The default, 0, is the front
 # For how many ms longer than usual the shard waits for a silent coordinator. It never decreases.
 GRACE: Final = b"GRACE"
+ROOM: Final = b"ROOM"  # the bytes that the replies of the request's commands may take together
 DURABLE: Final = b"DURABLE"  # has no words; the reply waits until the shard has fsynced its log
 # Sets the database and RESP version of the following steps. If ACLs apply to these steps, the user,
 # the proof of its login and the context for ACL LOG follow. The client's modes, if any, come last.
@@ -220,7 +221,7 @@ class TransactionRequest:
 
     __slots__ = (
         *("txid", "mode", "locks", "lock_texts", "ending", "slots"),
-        *("time", "clock", "token", "ticket", "grace_ms", "is_durable", "steps"),
+        *("time", "clock", "token", "ticket", "grace_ms", "room", "is_durable", "steps"),
     )
 
     def __init__(self, argv: list[bytes]) -> None:
@@ -231,7 +232,7 @@ class TransactionRequest:
         self.lock_texts = argv[4], argv[5]
         self.ending = argv[ENDING_INDEX]
         self.slots = parse_numbers(argv[7])
-        self.time = self.clock = self.ticket = self.grace_ms = 0
+        self.time = self.clock = self.ticket = self.grace_ms = self.room = 0
         self.token = -1
         self.is_durable = False
         self.steps: list[tuple[bytes, list[bytes]]] = []
@@ -262,6 +263,8 @@ class TransactionRequest:
             self.ticket = _parse_natural(words[0])
         elif kind == GRACE:
             self.grace_ms = _parse_natural(words[0])
+        elif kind == ROOM:
+            self.room = _parse_natural(words[0])
         elif kind == DURABLE:
             self.is_durable = True
         else:

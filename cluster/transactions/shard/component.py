@@ -226,7 +226,7 @@ class ShardTransactions(TaskComponent):
             self._cluster.sync.replies.renew_leases()  # in time for the part's last reply
         if request.txid in self.participant.outcomes:
             self._routed.repeat_receipts(link)  # the part has committed without its coordinator
-        self.workspace.use_link(link)
+        self.workspace.use_link(link, request.room)
         self._delegated.begin_request()
         self._expirations.follow_clock()
         replies: list[bytes] = []

@@ -137,6 +137,7 @@ class ScratchEngine(KeyspaceObserver):
         session.protocol = client.protocol
         session.user = client.user
         session.gate = client.gate
+        session.account.reply_limit = client.account.reply_limit
         engine.command_log.selected = -1
         own = engine.table.find(command.name.split(b"|"))
         if type(own) is not Command:

@@ -144,12 +144,16 @@ class Workspace:
         self._modes = b""  # those of the client whose steps run
         self._operator = engine.users.step_operator
 
-    def use_link(self, link: Session | None) -> None:
-        """Set the coordinator's connection, if any, on whose behalf the next commands run."""
+    def use_link(self, link: Session | None, room: int = 0) -> None:
+        """Set the coordinator's connection, if any, on whose behalf the next commands run.
+
+        Their replies together may take ``room`` bytes, unless that is 0 or the link allows fewer.
+        """
         self._link = link
         self._has_child = False
         limit = 0 if link is None else self._engine.output_limits.find_reply_limit(link)
-        self._command_room = self._reply_limit = limit or MAX_REPLY_BYTES
+        self._session.account.reply_limit = self._reply_limit = limit or MAX_REPLY_BYTES
+        self._command_room = min(room or MAX_REPLY_BYTES, self._reply_limit)
         self._reply_room = MAX_REPLY_BYTES
         # PUBLISH uses the connection's RecordedStream to record its request like a write.
         self._session.stream = None if link is None else link.stream
@@ -238,7 +242,7 @@ class Workspace:
             if has_deferred or not command.flags & commands.NO_MANDATORY_KEYS:
                 raise StepRefused(NEEDS_ROUTER)  # it would overtake the deferred commands
             self._admit_write(part, command, words)
-            replies.append(self._encode(self.handlers[kind](part, self._session, words)))
+            self._add_reply(replies, self.handlers[kind](part, self._session, words))
         elif kind == GIVE:
             self.gathered.given[words[0]] = b"".join(words[1:])
         elif kind == USE:
@@ -344,12 +348,16 @@ class Workspace:
 
         The requests of a batch are then repeated one by one, so only the one at fault fails.
         """
-        wire = self._encode(reply)
-        self._command_room -= len(wire)
-        if self._command_room < 0:
+        protocol = self._session.protocol
+        is_over = is_oversized(reply, protocol, max(self._command_room, 1))
+        # A reply that is too large on its own becomes an error, as it does outside a transaction.
+        if is_over and not is_oversized(reply, protocol, self._reply_limit):
             # The coordinator only counts the replies before a refusal.
             replies[:] = [OK.wire] * len(replies)
             raise _refuse(refusals.REPLIES_OVER_NODE_LIMIT)
+        wire = encode(OVERSIZED if is_over else reply, protocol)
+        self._command_room -= len(wire)
+        self._reply_room -= len(wire)
         replies.append(wire)
 
     def _encode(self, reply: Reply) -> bytes:
@@ -644,6 +652,8 @@ class Workspace:
         session.db = db
         if kind == DEFERRED:
             session.protocol = 3 if change[2] == b"3" else 2
+            # A commit cannot be refused, so only the replies that no longer fit are lost.
+            self._reply_room = min(self._reply_room, self._command_room)
             replies.append(self._encode(engine.call(session, command, argv)))
         else:
             command.handler(session, argv)

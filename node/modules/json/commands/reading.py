@@ -27,6 +27,7 @@ LAYOUT_OPTIONS: Final = (b"indent", b"newline", b"space")
 # The maximum length of INDENT, NEWLINE and SPACE. These strings are repeated for each value, and
 # INDENT also for each level.
 MAX_LAYOUT_BYTES: Final = 32
+MAX_UNCHECKED_BYTES: Final = 1024 * 1024  # a shorter reply is checked once it is complete
 WRONG_ARITY: Final = b"ERR wrong number of arguments for 'json.get' command"
 
 
@@ -47,7 +48,15 @@ def get_many(ctx: Context, keys: list[bytes], path: bytes) -> Reply:
     documents = [_find_document(ctx, key) for key in keys]
     if path not in ROOTS:
         ctx.offload(sum(len(each) for each in documents if _is_cold(each)) * PARSE_NS_PER_BYTE)
-    return [_read_text(ctx, each, path) if each else None for each in documents]
+    texts: list[bytes | None] = []
+    size = 0
+    for document in documents:
+        text = _read_text(ctx, document, path) if document else None
+        size += len(text or b"")
+        if size > MAX_UNCHECKED_BYTES:
+            ctx.check_reply_size(size)
+        texts.append(text)
+    return texts
 
 
 def get_resp(ctx: Context, key: bytes, path: bytes) -> Reply:
