@@ -135,7 +135,9 @@ def test_a_subscriber_that_is_dropped_gets_a_subscribers_pong():
         link = await open_link(scene, ("SUBSCRIBE", "news"))
         scene.cluster.first[0].crash(power=True)
         # The PING waits behind a confirmation that needs the dead master.
-        await link.send([("SUBSCRIBE", "more"), ("PING",), ("PING",)])
+        await link.send([("SUBSCRIBE", "more"), ("PING",)])
+        await trio.sleep(0.1)
+        scene.cluster.second[0].crash(power=False)
         replies = await read_rest(link)
         assert replies[:2] == [[b"subscribe", b"more", 2], [b"pong", b""]]
 
