@@ -13,7 +13,7 @@ from typing import Final
 from librt.strings import BytesWriter, write_f64_le
 from mypy_extensions import mypyc_attr
 
-from sentrio.node.engine.arguments import SYNTAX_ERROR, WRONG_TYPE, cut_at_nul
+from sentrio.node.engine.arguments import SYNTAX_ERROR, WRONG_TYPE
 from sentrio.node.engine.command import Group, key, keys_unknown
 from sentrio.node.engine.cursor import ArgumentCursor
 from sentrio.node.engine.meter import OVERSIZED, reply_size
@@ -21,7 +21,7 @@ from sentrio.node.engine.offloading import LIST_NS, LOOKUP_NS, SORT_NS, offload_
 from sentrio.node.engine.options import take_limit
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_KEY_MISS, EVENT_LIST, Database
-from sentrio.node.protocol.number import LEADING_SPACE, parse_decimal, parse_float
+from sentrio.node.protocol.number import parse_decimal, parse_float
 from sentrio.node.protocol.resp import Reply, ReplyError
 from sentrio.node.structures.collection import Collection
 from sentrio.node.system.compilation import USE_C
@@ -168,16 +168,13 @@ def _may_follow(ctx: Session, argv: list[bytes]) -> bool:
 
 
 def _parse_weight(text: bytes) -> float:
-    """Parse a sort weight as strtod does, allowing no trailing bytes. An empty string is zero."""
+    """Parse a sort weight as any other float. Raises ReplyError."""
     decimal = parse_decimal(text)
     if decimal == decimal:
         return decimal
     number = parse_float(text)
     if number is None:
-        text = cut_at_nul(text)
-        number = parse_float(text.lstrip(LEADING_SPACE)) if text else 0.0
-        if number is None:
-            raise ReplyError(b"ERR One or more scores can't be converted into double")
+        raise ReplyError(b"ERR One or more scores can't be converted into double")
     return number
 
 

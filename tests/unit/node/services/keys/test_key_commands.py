@@ -246,17 +246,19 @@ def test_scan_filters(server: LocalServer) -> None:
 # --- SORT ----------------------------------------------------------------------------------------
 
 
-def test_sort_reads_numbers_as_c_does(server: LocalServer) -> None:
+def test_sort_reads_numbers_as_redis_does(server: LocalServer) -> None:
     client = server.connect()
-    client("RPUSH", "list", " 3", "0x10", "1e1", "", "-inf", "+2")
-    assert client("SORT", "list") == [b"-inf", b"", b"+2", b" 3", b"1e1", b"0x10"]
-    for wrong in ("nan", "3 ", "x", "1_0", "1e999"):
+    client("RPUSH", "list", "3", "0x10", "1e1", "-inf", "+2")
+    assert client("SORT", "list") == [b"-inf", b"+2", b"3", b"1e1", b"0x10"]
+    for wrong in ("nan", "3 ", "x", "1_0", "1e999", "", " 3", "3\0"):
         client("DEL", "list")
         client("RPUSH", "list", "1", wrong)
         refused = Error(b"ERR One or more scores can't be converted into double")
         assert client("SORT", "list") == refused
         assert client("SORT", "list", "STORE", "target") == refused
         assert client("EXISTS", "target") == 0
+        client("SET", "weight:1", wrong)
+        assert client("SORT", "list", "BY", "weight:*") == refused
 
 
 def test_elements_of_equal_weight_are_sorted_by_their_bytes(implementation: Implementation) -> None:
