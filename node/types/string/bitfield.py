@@ -33,6 +33,7 @@ from sentrio.node.types.string.bitwise import (
 )
 from sentrio.node.types.string.commands import make_mutable
 from sentrio.node.types.string.value import (
+    MAX_EMBSTR_BYTES,
     StoredString,
     find_string_for_write,
     open_range,
@@ -120,7 +121,9 @@ def bitop(ctx: Session, argv: list[bytes]) -> Reply:
     length = max(map(len, sources))
     name = argv[2]
     if length:
-        db.overwrite(name, combine_bits(operation, sources, length))
+        result = combine_bits(operation, sources, length)
+        # In Redis the result is "raw" at any length, and a short string is that only as an array.
+        db.overwrite(name, result if length > MAX_EMBSTR_BYTES else bytearray(result))
         db.changed(name, None, EVENT_STRING, b"set")
     elif db.delete(name):
         db.changed(name, None, EVENT_GENERIC, b"del")

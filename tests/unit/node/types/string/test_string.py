@@ -8,6 +8,7 @@ import pytest
 
 from sentrio.node.structures.collection import measure_string
 from sentrio.node.types.string.value import encoding
+from tests.support.engine.inprocess import LocalServer
 
 
 @pytest.mark.parametrize(
@@ -38,3 +39,13 @@ def test_memory(length: int) -> None:
     changed += b"y"
     changed[:1] = b""
     assert sys.getsizeof(changed) <= measure_string(changed) < sys.getsizeof(changed) + 32
+
+
+@pytest.mark.parametrize("value", [b"12", b"abc", b"x" * 44, b"x" * 45])
+def test_the_result_of_bitop_is_raw(value: bytes) -> None:
+    with LocalServer() as server:
+        client = server.connect()
+        client("SET", "source", value)
+        assert client("BITOP", "OR", "result", "source") == len(value)
+        assert client("OBJECT", "ENCODING", "result") == b"raw"
+        assert client("GET", "result") == value
