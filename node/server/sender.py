@@ -7,7 +7,7 @@ import contextlib
 from typing import Final
 
 from sentrio.node.engine.engine import Engine
-from sentrio.node.engine.session import LARGE_REPLY, Session
+from sentrio.node.engine.session import CLASS_REPLICA, LARGE_REPLY, Session
 from sentrio.node.server.backpressure import Backpressure
 from sentrio.node.server.confirmer import Confirmer
 from sentrio.node.server.connection import Connection
@@ -17,6 +17,8 @@ from sentrio.node.system.poller import READABLE, WRITABLE
 
 # How much is sent to one client before other clients are served (Redis's NET_MAX_WRITES_PER_EVENT).
 MAX_WRITE_BYTES: Final = 64 * 1024
+# A replica catches up only if it is sent more in one turn than all clients write in that turn.
+MAX_REPLICA_WRITE_BYTES: Final = 16 * 1024 * 1024
 MAX_SEPARATE_PARTS: Final = 6  # unsent reply parts beyond this number are joined
 # If a client's reply parts exceed this size in total, only the short ones are joined. Copying all
 # of them into one buffer would block other clients.
@@ -140,7 +142,9 @@ class ReplySender:
         """Send more of ``unsent``, because the socket is writable again."""
         unsent = connection.unsent
         session = connection.session
-        budget = MAX_WRITE_BYTES
+        budget = (
+            MAX_REPLICA_WRITE_BYTES if session.client_class == CLASS_REPLICA else MAX_WRITE_BYTES
+        )
         while unsent and budget > 0:
             data = unsent[0]
             try:

@@ -22,6 +22,7 @@ from sentrio.node.protocol.resp import Reply, encode_request
 from sentrio.node.server.connection import Connection
 from sentrio.node.server.event_loop import POLL_TIMEOUT_MS
 from sentrio.node.server.receiver import READ_SIZE
+from sentrio.node.server.sender import MAX_WRITE_BYTES
 from sentrio.testing import scale_timeout
 from tests.support.engine.inprocess import LocalServer
 from tests.support.engine.served import receive, serving
@@ -381,3 +382,25 @@ async def test_a_reply_that_is_released_just_before_the_input_ends_is_sent(tmp_p
             batch.fulfill(SUPPRESSED, b"")
             server.loop.read_now(connection)
             assert await receive(stream, 4) == b":1\r\n"
+
+
+@pytest.mark.parametrize(("kind", "left"), [(CLASS_NORMAL, 1), (CLASS_REPLICA, 0)])
+async def test_only_a_replica_gets_several_batches_in_one_turn(
+    tmp_path: Path, kind: int, left: int
+) -> None:
+    """Each turn adds a batch to the stream, so a replica that got only one would never catch up."""
+    with trio.fail_after(scale_timeout(30)):
+        async with (
+            serving(tmp_path / "log") as (server, port),
+            await trio.open_tcp_stream("127.0.0.1", port) as stream,
+        ):
+            await stream.send_all(b"PING\r\n")
+            await receive(stream, 7)
+            (connection,) = server.loop.connections.values()
+            connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * MAX_WRITE_BYTES)
+            session = connection.session
+            connection.unsent.extend([bytes(MAX_WRITE_BYTES)] * 2)
+            session.out_size, session.client_class = 2 * MAX_WRITE_BYTES, kind
+            server.loop.sender.send_unsent(connection)
+            session.client_class = CLASS_NORMAL
+            assert len(connection.unsent) == left
