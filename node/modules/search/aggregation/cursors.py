@@ -88,7 +88,7 @@ class CursorPage(Struct):
 @dataclass(slots=True)
 class _Cursor:
     index: bytes
-    total: int
+    total: int | None  # None if it is known only after the last row
     rows: list[bytes]  # the finished rows that are not read yet, in reverse order
     source: RowSource | None
     count: int
@@ -105,6 +105,10 @@ class _Cursor:
 
     def has_expired(self, now: float) -> bool:
         return now - self.used_at > self.max_idle_seconds
+
+    def make_page(self, rows: list[bytes]) -> Result:
+        """Return a page of rows. Without a total, it counts its own rows, as in Redis."""
+        return Result(len(rows) if self.total is None else self.total, rows)
 
 
 class Cursors:
@@ -134,8 +138,9 @@ class Cursors:
         """
         server, now = self._server, self._server.monotonic()
         self.check_count(index)
+        total = None if source is not None and source.is_filtered else result.total
         cursor = _Cursor(
-            index, result.total, [], None, options.count, options.max_idle_ms / 1000, now, now
+            index, total, [], None, options.count, options.max_idle_ms / 1000, now, now
         )
         self._refill(cursor, result.rows, source)
         cursor_id = server.random.randrange(1, MAX_ID)
@@ -183,7 +188,7 @@ class Cursors:
         cursor.count, cursor.used_at = request.count or cursor.count, now
         if request.token in cursor.tokens:
             if request.token == cursor.tokens[-1]:
-                return CursorPage(Result(cursor.total, cursor.last_rows))
+                return CursorPage(cursor.make_page(cursor.last_rows))
             self._close(request.cursor_id)  # the page of this read is gone
             return None
         # Ignore a batch if another reader has been faster, or if the call has been repeated.
@@ -198,7 +203,7 @@ class Cursors:
         if has_more and (wanted or now - cursor.refilled_at > cursor.max_idle_seconds):
             visited = cursor.visited if request.is_recovering else None
             return CursorPage(None, cursor.source, wanted, visited=visited)
-        result = Result(cursor.total, cursor.rows[-cursor.count :][::-1])
+        result = cursor.make_page(cursor.rows[-cursor.count :][::-1])
         del cursor.rows[-cursor.count :]
         freed = result.rows
         if request.token:

@@ -22,7 +22,7 @@ from pyroaring import BitMap
 
 from sentrio.node.module_api import Context, ReplyError
 from sentrio.node.modules.search import shard_functions
-from sentrio.node.modules.search.aggregation.clauses import LimitClause
+from sentrio.node.modules.search.aggregation.clauses import ExpressionClause, LimitClause
 from sentrio.node.modules.search.aggregation.execution import compute_result, list_fields
 from sentrio.node.modules.search.aggregation.plan import Plan
 from sentrio.node.modules.search.aggregation.request import AggregateRequest, CursorOptions
@@ -68,6 +68,12 @@ class RowSource(Struct):
     @property
     def is_exhausted(self) -> bool:
         return not (self.unread and self.count)
+
+    @property
+    def is_filtered(self) -> bool:
+        """Whether a FILTER may drop some of the matches."""
+        clauses = self.request.clauses
+        return any(isinstance(each, ExpressionClause) and each.name is None for each in clauses)
 
 
 class RowBatch(Struct):

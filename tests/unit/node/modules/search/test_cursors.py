@@ -65,7 +65,7 @@ def test_a_page_computes_no_later_rows(server: LocalServer) -> None:
     call(server, "HSET k6 other y")
     request = "FT.AGGREGATE i * LOAD 1 @other FILTER \"@other == 'x' || to_number(@other)\""
     (total, *rows), cursor = call(server, f"{request} WITHCURSOR COUNT 5")
-    assert (total, len(rows)) == (COUNT, 5)
+    assert (total, len(rows)) == (5, 5)
     assert b"cannot convert" in call(server, f"FT.CURSOR READ i {cursor}").text
     call(server, "HSET k6 other x")
     assert len(read_rest(server, cursor)) == COUNT - 5
@@ -150,3 +150,10 @@ def test_a_read_that_runs_out_of_time_returns_a_short_page(
     (_, *rows), cursor = call(server, "FT.AGGREGATE i * FILTER @n%10==0 WITHCURSOR COUNT 3")
     assert len(rows) == 1
     assert len(read_rest(server, cursor)) == 3
+
+
+def test_a_page_counts_no_row_that_a_filter_has_dropped(server: LocalServer) -> None:
+    (first, *_), cursor = call(server, "FT.AGGREGATE i * FILTER @n%10==0 WITHCURSOR COUNT 3")
+    (second, *_), _ = call(server, f"FT.CURSOR READ i {cursor}")
+    assert (first, second) == (3, 1)
+    assert call(server, "FT.AGGREGATE i * WITHCURSOR COUNT 3")[0][0] == COUNT
