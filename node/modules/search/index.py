@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from math import isfinite
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import numpy as np
 from pyroaring import BitMap
@@ -16,7 +16,6 @@ from sentrio.node.modules.search.fields.base import Container, FieldIndex
 from sentrio.node.modules.search.fields.columns import Column, to_bitmap, to_ids
 from sentrio.node.modules.search.fields.geo import GeoIndex
 from sentrio.node.modules.search.fields.numeric import NumericIndex
-from sentrio.node.modules.search.fields.shape import ShapeIndex
 from sentrio.node.modules.search.fields.sortable import SortKeys, StringColumn
 from sentrio.node.modules.search.fields.sounds import SoundIndex
 from sentrio.node.modules.search.fields.tag import TagIndex
@@ -31,6 +30,9 @@ from sentrio.node.modules.search.schema import Field, Schema
 from sentrio.node.modules.search.skipped_scans import SkippedScans
 from sentrio.node.modules.search.source import Source, read_source
 from sentrio.node.modules.search.words import LANGUAGES
+
+if TYPE_CHECKING:
+    from sentrio.node.modules.search.fields.shape import ShapeIndex
 
 # The overhead of a document: its entries in `ids` and `keys`, its ID, and the object header of its
 # key.
@@ -116,6 +118,9 @@ class Index:
         if field.type == "GEO":
             return self.points.setdefault(field.name, GeoIndex())
         if field.type == "GEOSHAPE":
+            # Shapely takes 4 MB, and few indexes have shapes.
+            from sentrio.node.modules.search.fields.shape import ShapeIndex
+
             return self.shapes.setdefault(field.name, ShapeIndex(field.is_flat))
         return self.numbers.setdefault(field.name, NumericIndex())
 

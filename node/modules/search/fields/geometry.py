@@ -16,7 +16,6 @@ from numpy.typing import NDArray
 Bounds: TypeAlias = tuple[float, float, float, float]  # left, bottom, right, top
 Vertices: TypeAlias = NDArray[np.float64]  # one row of x and y for each vertex
 
-RELATIONS: Final = (b"CONTAINS", b"WITHIN", b"DISJOINT", b"INTERSECTS")  # as FT.EXPLAIN counts them
 # These limits bound the time of validating a polygon, during which no client is served.
 MAX_WKT_BYTES: Final = 1 << 20
 MAX_VERTICES: Final = 16_384

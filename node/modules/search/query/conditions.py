@@ -8,10 +8,10 @@ from typing import Final
 
 from sentrio.node.module_api import ReplyError, parse_integer
 from sentrio.node.modules.search.fields.geo import MAX_LONGITUDE, METERS_PER_UNIT
-from sentrio.node.modules.search.fields.geometry import RELATIONS
 from sentrio.node.modules.search.query.attributes import set_attribute
 from sentrio.node.modules.search.query.lexer import Tokens, parse_bound
 from sentrio.node.modules.search.query.nodes import (
+    RELATIONS,
     Circle,
     Knn,
     Node,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from sentrio.node.modules.search.fields.geometry import RELATIONS
 from sentrio.node.modules.search.query.nodes import (
+    RELATIONS,
     Circle,
     Combination,
     Everything,

@@ -6,9 +6,11 @@ Nodes are plain classes, because mypyc creates and type-checks their instances f
 # Compiled by mypyc.
 from __future__ import annotations
 
-from typing import Literal, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 Scope: TypeAlias = tuple[bytes, ...] | None  # names of TEXT fields, or None for all of them
+
+RELATIONS: Final = (b"CONTAINS", b"WITHIN", b"DISJOINT", b"INTERSECTS")  # as FT.EXPLAIN counts them
 
 
 class Pattern:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from collections.abc import Iterator
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -12,8 +15,9 @@ import shapely
 from pyroaring import BitMap
 
 from sentrio.node.modules.search.fields import numeric, shape
-from sentrio.node.modules.search.fields.geometry import RELATIONS, parse_shape
+from sentrio.node.modules.search.fields.geometry import parse_shape
 from sentrio.node.modules.search.fields.shape import ShapeIndex
+from sentrio.node.modules.search.query.nodes import RELATIONS
 from sentrio.node.modules.search.records import RecordReader, encode_records
 from tests.support.clients.wire import OK
 from tests.support.engine.inprocess import LocalClient, LocalServer
@@ -167,3 +171,15 @@ def test_restored_shapes_are_not_parsed_again(monkeypatch: pytest.MonkeyPatch) -
     assert (parsed, list(encode_records(restored.save()))) == ([], records)
     with pytest.raises(ValueError, match="belongs to no document"):
         list(ShapeIndex(is_flat=True).restore(RecordReader(records), BitMap([0])))
+
+
+def test_an_index_without_shapes_does_not_load_shapely() -> None:
+    script = (
+        "import sys; from tests.support.engine.inprocess import LocalServer\n"
+        "with LocalServer() as server:\n"
+        "    server.connect()('FT.CREATE', 'i', 'SCHEMA', 't', 'TEXT')\n"
+        "    server.connect()('FT.SEARCH', 'i', 'tea')\n"
+        "print('numpy' in sys.modules, 'shapely' in sys.modules)"
+    )
+    checkout = Path(__file__).parents[5]
+    assert subprocess.check_output([sys.executable, "-c", script], cwd=checkout) == b"True False\n"
