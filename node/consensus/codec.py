@@ -16,7 +16,7 @@ import json
 from dataclasses import fields, is_dataclass
 from functools import cache, partial
 from types import UnionType
-from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
 
 T = TypeVar("T")
 Hints = dict[str, tuple[Any, Any]]
@@ -32,12 +32,15 @@ def encode(value: Any) -> bytes:
     >>> decode(Ballot, b'{"round":1,"run":"a"}')
     Ballot(round=1, run='a')
     """
-    return json.dumps(value, separators=(",", ":"), default=list_values).encode()
+    return _ENCODER.encode(value).encode()
 
 
 def list_values(value: Any) -> dict[str, object]:
     """Return the fields of a dataclass by name."""
     return {name: getattr(value, name) for name in value.__dataclass_fields__}
+
+
+_ENCODER: Final = json.JSONEncoder(separators=(",", ":"), default=list_values)
 
 
 def decode(kind: type[T], text: bytes | str) -> T:

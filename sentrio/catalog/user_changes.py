@@ -54,6 +54,7 @@ class UserDraft:
         self.lines = dict(lines)
         self.state = users.state
         self.changed: set[bytes] = set()  # the names whose lines are written
+        self.must_fit = False  # whether the change is refused if the catalog has no room for it
         self._users = users
         self._version = version
         self._histories: dict[bytes, UserHistory] = {}  # those that have changed

@@ -54,12 +54,14 @@ MAX_FREE_PASSWORDS: Final = 8
 RESTRICTIONS: Final = (b"-", b"reset", b"nocommands", b"clearselectors", b"db=")
 MAX_FREE_LINE_BYTES: Final = 2048
 SENSITIVE_ARGUMENTS: Final = {b"acl|setuser": slice(3, None), b"config|set": slice(3, None, 2)}
+PAUSE_SECONDS: Final = 0.001  # long enough for the event loop to serve the clients that wait
 
 
 class _Change(NamedTuple):
     """A command's draft and reply, and the generation of the definitions that they are based on."""
 
     draft: UserDraft
+    transaction: JointProposal
     reply: Reply
     generation: int
 
@@ -172,13 +174,10 @@ class UserCommands(TaskComponent):
                 passwords = parse_line(draft.lines[DEFAULT]).passwords
                 loaded[DEFAULT] = default._replace(passwords=passwords).encode()
             # The size limit applies only to a file with new users, so revoking always works.
-            is_growing = not loaded.keys() <= draft.lines.keys()
+            draft.must_fit = not loaded.keys() <= draft.lines.keys()
             draft.load(loaded)
             if loaded != lines:
                 draft.note_declared(lines)
-            if is_growing:
-                growth = measure_growth(self._shared.users.definitions, draft.make_transaction())
-                self._cluster.sharing.check_room(growth)
             return OK
 
         async def compare() -> None:
@@ -284,7 +283,10 @@ class UserCommands(TaskComponent):
                 each in users.operator.passwords for each in set(new.passwords) - set(old.passwords)
             ):
                 raise ReplyError(refusals.PASSWORD_IS_SECRET % name)
-        return _Change(draft, reply, shared.users.definitions.generation)
+        definitions, transaction = shared.users.definitions, draft.make_transaction()
+        if draft.must_fit:
+            self._cluster.sharing.check_room(measure_growth(definitions, transaction))
+        return _Change(draft, transaction, reply, definitions.generation)
 
     def _is_current(self, change: _Change) -> bool:
         """Return whether a new draft would be the same. Until the seeding, clients matter too."""
@@ -319,13 +321,17 @@ class UserCommands(TaskComponent):
 
         ``compare`` runs first, and may refuse the change. ``directives`` are stored with it.
         """
-        first = self._draft(edit)
+        early = self._draft(edit) if compare is None else None
         wait = self.engine.blocking.wait(ctx, argv, 0, NO_REPLY)
         wait.unblockable = False
         user = ctx.user
 
         async def change() -> None:
             try:
+                if early is None:
+                    # Whole lists are compared, and reading one has just held up the other clients.
+                    await trio.sleep(PAUSE_SECONDS)
+                first = early or self._draft(edit)
                 if compare is not None:
                     await compare()
                 reply = await self._commit(wait, user, edit, first, directives or {})
@@ -356,7 +362,7 @@ class UserCommands(TaskComponent):
                         raise ReplyError(b"NOPERM The user has lost the right to this command")
                     if not self._is_current(change):
                         change = self._draft(edit)
-                    version, contents, expected = change.draft.make_transaction()
+                    version, contents, expected = change.transaction
                     definitions.begin(JointProposal(version, {**contents, **directives}, expected))
                     self._cluster.settle()
                     await self._wait_until(lambda: definitions.transaction is None)
