@@ -36,6 +36,7 @@ class CatalogedMetadata:
         self._sharing = cluster.sharing
         self._metadata = metadata
         self._parsed = INITIAL
+        self._proposed = INITIAL  # this node's last proposal, which need not be parsed again
         self._sharing.followers.append(self._follow)
 
     @property
@@ -49,6 +50,8 @@ class CatalogedMetadata:
             return INITIAL
         if entry.version == self._metadata.revision.version:
             self._parsed = self._metadata.revision  # a version is never given to two revisions
+        elif entry.version == self._proposed.version:
+            self._parsed = self._proposed
         elif entry.version != self._parsed.version:
             try:
                 self._parsed = parse_revision(entry.content)
@@ -98,7 +101,7 @@ class CatalogedMetadata:
         A revision is a snapshot of the modules' metadata. Raises ShardUnavailable.
         """
         proposal = Proposal(KEY, revision.version, revision.encode(), revision.lineage[1])
-        definitions = self._sharing.definitions
+        definitions, self._proposed = self._sharing.definitions, revision
         if proposal not in definitions.proposals:
             self._sharing.propose([proposal])
         deadline = self._cluster.now() + CONFIRMATION_TIMEOUT_MS
