@@ -16,7 +16,7 @@ from sentrio.node.rdb.format import STREAM, STREAM_2, STREAM_4, STREAM_5
 from sentrio.node.rdb.input import RdbInput
 from sentrio.node.rdb.packed import decode_listpack
 from sentrio.node.structures.collection import Limits
-from sentrio.node.types.stream.consumer_group import Consumer, ConsumerGroup, PendingEntry
+from sentrio.node.types.stream.consumer_group import UNKNOWN, Consumer, ConsumerGroup, PendingEntry
 from sentrio.node.types.stream.entry_block import read_block
 from sentrio.node.types.stream.entry_id import MAX_ID, MAX_UINT64
 from sentrio.node.types.stream.value import Stream
@@ -146,7 +146,7 @@ class StreamReader(ValueReader):
         else:
             read = source.read_length()
             if read > MAX_UINT64 >> 1:
-                read -= MAX_UINT64 + 1
+                read = UNKNOWN  # which is saved as the largest number; no other is negative
             read = min(read, stream.entries_added)  # XSETID of Redis 8.8 can leave it greater
         left = source.read_length()
         if not stream.create_group(name, last, read):

@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from tests.support.clients.wire import Null
 from tests.support.engine.inprocess import LocalClient, LocalServer, follow_log, read_log
 
 
@@ -126,3 +127,11 @@ def test_xsetid_makes_no_lag_negative(server, client):
     group = read_about(client, "GROUPS")
     assert (group[b"entries-read"], group[b"lag"]) == (5, 0)
     assert [b"XGROUP", b"SETID", b"s", b"g", b"30-0", b"ENTRIESREAD", b"5"] in read_log(log)
+
+
+def test_an_impossible_count_of_read_entries_loads_as_unknown(server, client):
+    client("XADD", "s", 1, "n", 1)
+    client("XGROUP", "CREATE", "s", "g", 0)
+    server.engine.keyspace.databases[0].find(b"s").groups[b"g"].entries_read = -5
+    client("RESTORE", "s", 0, client("DUMP", "s"), "REPLACE")
+    assert isinstance(read_about(client, "GROUPS")[b"entries-read"], Null)
