@@ -36,9 +36,9 @@ locked keys
 Functions, logged states,        They are taken at the cut. A search index keeps references to its
 modules' caches                  parts, and copies its lists of keys and words and its graphs' links
 
-SWAPDB, FLUSHALL                 The snapshot follows the tables, not their numbers, and keeps a
-                                 flushed table until its end. It fails if that and the new keys
-                                 exceed its budget
+SWAPDB, FLUSHALL                 The snapshot follows the tables, not their numbers. It saves and
+                                 frees a flushed table first. That counts towards its budget as far
+                                 as new keys have taken its place
 
 The table shrinks                Keys may move behind the walk, which starts over until no key is
                                  marked

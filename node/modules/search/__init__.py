@@ -52,8 +52,9 @@ times out returns a short or empty page.
 
 With `SORTBY`, `GROUPBY` or `KNN`, the whole result is computed at the start, within one timeout.
 Otherwise rows are computed as you read, for the keys that matched at the start and still do. They
-may then show later changes, and the total ignores `FILTER`. Slot moves and failovers of other
-shards neither lose nor repeat rows, although keys that were added later may then appear.
+may then show later changes, and with `FILTER`, a page's total counts its own rows. Slot moves and
+failovers of other shards neither lose nor repeat rows, although keys that were added later may then
+appear.
 
 A cursor counts towards `maxmemory` on the node that received the query. Any node can read a
 master's cursors, but only a replica can read its own. You have to repeat the query if:
