@@ -73,6 +73,7 @@ class SnapshotJob:
         self._seconds_per_key = max(0, server.config.integer("rdb-key-save-delay")) / 1e6
         self._slept = 0.0
         self._executed = server.engine.statistics.executed  # as of the previous slice
+        self._has_clients = False  # whether requests ran before the previous slice
         snapshot.on_growth.append(self._notify)
 
     @property
@@ -109,10 +110,12 @@ class SnapshotJob:
 
     def _choose_intermission(self) -> float:
         before, self._executed = self._executed, self._server.engine.statistics.executed
+        # A lone request, such as a probe's PING, has been answered and needs no more time.
+        had_clients, self._has_clients = self._has_clients, before != self._executed
         if self._server.disk.is_blocking:
             return 0.0
-        has_clients = before != self._executed
-        return self.limits.busy_intermission if has_clients else self.limits.idle_intermission
+        is_busy = had_clients and self._has_clients
+        return self.limits.busy_intermission if is_busy else self.limits.idle_intermission
 
     def _has_output(self, size: int) -> bool:
         return self.snapshot.is_complete or self.snapshot.unread >= size

@@ -18,7 +18,7 @@ class SnapshotLimits:
         # A slice ends after this time, or after this many steps.
         self.slice_ns = 700_000
         self.steps_per_slice = 1024
-        # The seconds until the next slice, without and with requests since the last one. Clients
+        # The seconds until the next slice, without and with a steady flow of requests. Clients
         # that wait for each reply make short turns, and would otherwise get little of the thread.
         self.idle_intermission = 0.0
         self.busy_intermission = 0.001

@@ -249,6 +249,8 @@ def test_a_snapshot_leaves_time_to_clients_only_while_they_send_requests(node, m
     job = Taken(node).job
     assert job._choose_intermission() == 0
     node.client("PING")
+    assert job._choose_intermission() == 0
+    node.client("PING")
     assert job._choose_intermission() == job.limits.busy_intermission > 0
     assert job._choose_intermission() == 0
     job.close()
