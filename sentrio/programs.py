@@ -30,6 +30,7 @@ from sentrio.node.config.durability import REDIS_DEFAULTS
 from sentrio.node.config.syntax import SENTINEL_FLAG
 from sentrio.node.disk.files import Files, choose_files, watch_fsyncs
 from sentrio.node.engine.component import find_component
+from sentrio.node.persistence.aof_lock import lock_log
 from sentrio.node.persistence.privacy import protect_data
 from sentrio.node.replication.replication import Replication
 from sentrio.node.server import process
@@ -117,6 +118,7 @@ def use_redis_defaults(config: Config) -> None:
 def _compose_node(config: Config, log: Log, clock: Clock, network: Network, files: Files) -> Server:
     server = compose(config, log, clock, network, install_cluster, files)
     protect_data(config)  # only now, because a folder with a newer format must stay as it is
+    lock_log(config, files, log)
     return server
 
 

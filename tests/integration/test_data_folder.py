@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 from sentrio.node.client.errors import ErrorReply
-from sentrio.testing import wait_until
+from sentrio.testing import StartFailed, wait_until
 
 
 def rewrite(node):
@@ -109,3 +109,14 @@ def test_a_node_without_a_folder_says_what_its_shutdown_loses(start_node, tmp_pa
     shutil.rmtree(folder)
     node.terminate()
     assert "This node's data are lost" in node.log
+
+
+def test_a_second_node_cannot_use_the_log(start_node, tmp_path):
+    options = ("--appendonly", "yes", "--dir", str(tmp_path))
+    node = start_node(*options)
+    node.call("SET", "order", 1)
+    with pytest.raises(StartFailed, match="Another running node keeps its append-only file"):
+        start_node(*options)
+    assert start_node(*options, "--appenddirname", "other").call("DBSIZE") == 0
+    node.kill()
+    assert start_node(*options).call("DBSIZE") == 1
