@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
+import subprocess
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from sentrio.testing import free_port, free_port_range, wait_until
+from sentrio.testing import SENTRIO, free_port, free_port_range, wait_until
 from tests.support.operator.consoles import Visitor
-from tests.support.operator.local_clusters import read_tree, run
+from tests.support.operator.local_clusters import LIMIT, read_tree, run, up
 
 SMALL = ("--shards", "1", "--replicas", "0", "--sentinels", "1")
 FILES = ("--include", "sentrio-cluster/extra.conf", "--aclfile", "sentrio-cluster/users.acl")
@@ -94,3 +96,32 @@ def test_a_project_is_renamed_while_it_runs_and_after_it_has_stopped(project: Pa
     settings = run(moved, "cli", "CONFIG", "GET", "maxmemory", "timeout")
     assert {str(77 << 20), "777"} <= set(settings.split())
     assert list(project.parent.iterdir()) == [moved]
+
+
+@pytest.mark.long
+def test_folders_from_before_the_removal_of_shards_are_restored(project):
+    folder, port = project / "sentrio-cluster", free_port_range(6)
+    options = ("--port", str(port), "--router", str(free_port()), "--console", "no")
+    run(project, "up", "--wait", "--shards", "3", "--sentinels", "1", *options)
+    keys = [f"key{number}" for number in range(30)]
+    run(project, "cli", "MSET", *(word for key in keys for word in (key, "1")))
+    run(project, "down")
+    homes = [folder / str(each) for each in range(port, port + 6)]
+    for home in homes:
+        shutil.copytree(home, project / home.name)
+    run(project, "up", "--wait", "--shards", "1")
+    run(project, "down")
+    for home in homes:
+        shutil.rmtree(home, ignore_errors=True)
+        shutil.copytree(project / home.name, home)
+
+    def follow_status():
+        done = subprocess.run([*SENTRIO, "status"], cwd=project, capture_output=True, text=True)
+        for node in re.findall(r"-p (\d+) FAILOVER ACCEPT-LOSS", done.stdout):
+            subprocess.run([*SENTRIO, "cli", "-p", node, "FAILOVER", "ACCEPT-LOSS"], cwd=project)
+        return "All keys are served" in done.stdout and "3 shards, 30 keys" in done.stdout
+
+    with up(port, folder, "--shards", "3") as started:
+        started.wait_for("Nodes have returned with restored files")
+        wait_until(follow_status, "the shards' masters", LIMIT)
+        wait_until(lambda: run(project, "cli", "EXISTS", *keys).strip() == "30", "the keys")

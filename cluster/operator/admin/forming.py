@@ -308,6 +308,14 @@ class _Formation:
 
     async def _change(self, joining: Sequence[Member], replaced: Sequence[str]) -> None:
         pool, display = self._pool, self._display
+        topology = await pool.survey()
+        if restored := [each for each in joining if membership.is_restored_member(topology, each)]:
+            for member in restored:
+                await membership.add_node(pool, member.address, False, "", display)
+            raise Failed(
+                "Nodes have returned with restored files. Do what `sentrio status` says, and then "
+                "run this again."
+            )
         # Wait for a pending failover: a master that has restarted empty keeps its slots until a
         # replica has taken over.
         await membership.survey_healthy(pool, FAILOVER_TIMEOUT_SECONDS)

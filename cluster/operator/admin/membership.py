@@ -412,11 +412,12 @@ async def add_node(
     fewest replicas is chosen. Raises Declined, Failed, Refused, Unreachable.
     """
     topology = await pool.survey()
+    new = await pool.inspect(Address(await resolve_host(address.host), address.port))
+    if new.id not in topology.members and is_restored_member(topology, new):
+        return await _readmit(pool, topology, new, display)
     # A managed shard may need a replica in order to accept writes, even while another one is down.
     if not (topology.is_managed and (replica or master)):
         topology = await survey_healthy(pool)
-    address = Address(await resolve_host(address.host), address.port)
-    new = await pool.inspect(address)
     address = new.address
     _refuse_mixture([topology.members[topology.entry], new])
     member = topology.members.get(new.id)
@@ -476,6 +477,29 @@ async def add_node(
     )
     display.good(f"{new.name} is now {role}")
     return document
+
+
+def is_restored_member(topology: Topology, node: Member) -> bool:
+    """Return whether a node that is no member has keys from a time when it was one."""
+    return bool(node.keys and node.catalog == topology.members[topology.entry].catalog != "")
+
+
+async def _readmit(
+    pool: NodePool, topology: Topology, node: Member, display: Display
+) -> dict[str, Any]:
+    """Let a node rejoin with its role and its keys, which may be the only copy."""
+    display.say(f"{node.name} was a member, and will return with its {node.keys} keys")
+    if not display.dry_run:
+        display.confirm("Add it?")
+        await _join(pool, topology, node.address, node)
+        display.good(f"{node.name} has returned. `sentrio status` says what its shard needs.")
+    master = node.me.master or None
+    return {
+        "id": node.id,
+        "address": str(node.address),
+        "master": master,
+        "changed": not display.dry_run,
+    }
 
 
 async def _join(pool: NodePool, topology: Topology, address: Address, new: Member) -> None:

@@ -71,8 +71,8 @@ REMEDIES: Final = {
     ),
     CLUSTER_DOWN: "It sees slots without a master, or cannot reach most masters.",
     SAVING_FAILS: (
-        "Check its log, and the free space on its disk. If its folder was deleted, restart it "
-        "while the others have its data."
+        "Check its log, and the free space on its disk. If its folder was deleted, its memory "
+        "may have the only copy: create the folder again, and send it BGREWRITEAOF."
     ),
     TOO_MANY_CLIENTS: "It refuses new connections. Raise `maxclients`, or close some.",
     DISK_STALLED: "An fsync does not end. Check its disk.",

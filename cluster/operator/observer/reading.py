@@ -155,13 +155,14 @@ def list_sync_problems(
     reports = {str(node.address): read_sync_report(probes[node.address].info) for node in current}
     names = [str(node.address) for node in current if node.role is ServerRole.MASTER]
     masters = {name: reports.pop(name) for name in names}
-    if any(node.slots and not node.is_reachable for node in nodes):
-        # A replaced master has no slots, but may have the last copy if its successor is down.
-        reports |= {
-            str(node.address): read_sync_report(probes[node.address].info)
-            for node in nodes
-            if node.state == "deposed" and not node.guarantee
-        }
+    # A master without slots may have the last copy: if its successor is down, or if its files have
+    # been restored to a time before its slots moved.
+    lacks_master = any(node.slots and not node.is_reachable for node in nodes)
+    reports |= {
+        str(node.address): read_sync_report(probes[node.address].info)
+        for node in nodes
+        if node.state == "deposed" and not node.guarantee and (lacks_master or node.keys)
+    }
     return find_sync_problems(masters, reports)
 
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from sentrio.cluster.operator.admin import forming
 from sentrio.cluster.operator.cli.display import EventDisplay
-from sentrio.cluster.operator.model.errors import Failed
+from sentrio.cluster.operator.model.errors import EXPECTED_ERRORS, Failed
 from sentrio.cluster.operator.model.guarantees import UNAVAILABLE_STATES
 from sentrio.cluster.operator.model.local.plan import ClusterPlan
 from sentrio.cluster.operator.model.node_pool import NodePool, knows_all
@@ -54,6 +54,13 @@ async def form(pool: NodePool, plan: ClusterPlan, folder: Path, log: Callable[[s
                 "Not all nodes reported cluster_state:ok",
                 RESUME_TIMEOUT_SECONDS,
             )
+        return
+    if any(member.keys for member in members) and any(ids - running for ids in known):
+        # The nodes' files may be older than a resize. Their keys need an operator, and the cluster.
+        try:
+            await reconcile(pool, plan, folder, log)
+        except EXPECTED_ERRORS as error:
+            log(f"Warning: {error}")
         return
     await reconcile(pool, plan, folder, log)
 
