@@ -137,7 +137,7 @@ def migrate(source: Address, target: Address, folder: Path | None, **options: An
 
     SOURCE is a server, a sentinel or a cluster node, and its data is never changed. TARGET is a
     server, or a node or router of a cluster. Each is host:port, a port alone on this machine, or a
-    redis:// or rediss:// URL. The options for login and TLS without `source` apply to TARGET.
+    redis:// or rediss:// URL. Options for login and TLS apply to TARGET, unless they say `source`.
 
     The command copies all databases, functions and search indexes, follows the changes, and
     verifies the copy. When you type `cutover`, it pauses the source's writes until you confirm that
