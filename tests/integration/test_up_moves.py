@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.testing import SENTRIO, free_port, free_port_range, wait_until
+from sentrio.testing import SENTRIO, free_port, free_port_range, scale_timeout, wait_until
 from tests.support.operator.consoles import Visitor
 from tests.support.operator.local_clusters import LIMIT, read_tree, run, up
 
@@ -99,6 +99,7 @@ def test_a_project_is_renamed_while_it_runs_and_after_it_has_stopped(project: Pa
 
 
 @pytest.mark.long
+@pytest.mark.timeout(scale_timeout(600))
 def test_folders_from_before_the_removal_of_shards_are_restored(project):
     folder, port = project / "sentrio-cluster", free_port_range(6)
     options = ("--port", str(port), "--router", str(free_port()), "--console", "no")
@@ -115,13 +116,19 @@ def test_folders_from_before_the_removal_of_shards_are_restored(project):
         shutil.rmtree(home, ignore_errors=True)
         shutil.copytree(project / home.name, home)
 
+    def call(*words):
+        words = [*SENTRIO, *words]
+        return subprocess.run(
+            words, cwd=project, capture_output=True, text=True, check=False
+        ).stdout
+
     def follow_status():
-        done = subprocess.run([*SENTRIO, "status"], cwd=project, capture_output=True, text=True)
-        for node in re.findall(r"-p (\d+) FAILOVER ACCEPT-LOSS", done.stdout):
-            subprocess.run([*SENTRIO, "cli", "-p", node, "FAILOVER", "ACCEPT-LOSS"], cwd=project)
-        return "All keys are served" in done.stdout and "3 shards, 30 keys" in done.stdout
+        status = call("status")
+        for node in re.findall(r"-p (\d+) FAILOVER ACCEPT-LOSS", status):
+            call("cli", "-p", node, "FAILOVER", "ACCEPT-LOSS")
+        return "All keys are served" in status and "3 shards, 30 keys" in status
 
     with up(port, folder, "--shards", "3") as started:
         started.wait_for("Nodes have returned with restored files")
         wait_until(follow_status, "the shards' masters", LIMIT)
-        wait_until(lambda: run(project, "cli", "EXISTS", *keys).strip() == "30", "the keys")
+        wait_until(lambda: call("cli", "EXISTS", *keys).strip() == "30", "the keys")

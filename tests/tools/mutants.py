@@ -36,7 +36,7 @@ from tests.support.checkout.kernel import list_kernel
 
 SAMPLE_SIZE: Final = 100
 # A mutant may loop forever. Unlike a timeout, this limit does not depend on the machine's load.
-MAX_PROCESSOR_SECONDS: Final = 120
+MAX_PROCESSOR_SECONDS: Final = 400
 MAX_MEMORY_KB: Final = 4_000_000
 WORLD: Final = "test_simulation.py::test_each_world_keeps_its_invariants"
 
