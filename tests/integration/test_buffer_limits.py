@@ -11,6 +11,7 @@ from typing import Final
 
 import pytest
 
+from sentrio.node.protocol import refusals
 from sentrio.testing import Cluster, RouterProcess, ServerProcess, wait_until
 from tests.support.clients.wire import OK, Client, Error, call, encode, info
 from tests.support.deployments.clusters import make_managed_cluster
@@ -172,3 +173,55 @@ def test_the_replies_of_a_transaction_that_writes(cluster: Cluster, router: Rout
     assert isinstance(reply, Error)
     assert b"client-output-buffer-limit" in reply.text
     assert call(router, "EXISTS", "{a}refused", "{b}refused") == 0
+
+
+@pytest.mark.parametrize("count", [COUNT // 4, COUNT])
+@pytest.mark.parametrize("publish", ["PUBLISH", "SPUBLISH"])
+def test_a_script_across_shards_that_publishes_too_much(
+    cluster: Cluster, router: RouterProcess, publish: str, count: int
+) -> None:
+    script = (
+        "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2]) "
+        "for i = 1, ARGV[3] do redis.call(ARGV[1], 'c', ARGV[2]) end return 1"
+    )
+    keys = "{a}published", "{b}published"
+    with Client(router) as client:
+        client("DEL", *keys)
+        with stays_small(*cluster.nodes, router):
+            reply = client("EVAL", script, 2, *keys, publish, VALUE, count)
+        assert reply == Error(refusals.TOO_MUCH_PUBLISHED)
+        assert client("EXISTS", *keys) == 0
+        with stays_small(*cluster.nodes, router, allowed_mb=LINK_MB // 2):
+            assert client("EVAL", script, 2, *keys, publish, VALUE, 32) == 1
+
+
+@pytest.mark.parametrize(
+    "statement",
+    ["redis.call('SISMEMBER', KEYS[1], ARGV[1])", "redis.log(redis.LOG_DEBUG, ARGV[1])"],
+    ids=["commands", "log lines"],
+)
+def test_what_a_script_leaves_for_later_while_its_replies_are_predicted(
+    cluster: Cluster, router: RouterProcess, statement: str
+) -> None:
+    script = (
+        "redis.call('EXISTS', KEYS[1]) redis.call('EXISTS', KEYS[2]) "
+        f"for i = 1, ARGV[2] do {statement} end return 1"
+    )
+    with Client(router) as client:
+        assert client("EVAL", script, 2, "{a}none", "{b}none", "short", 2) == 1
+        # The router also records the calls, within a limit of its own.
+        with stays_small(*cluster.nodes), stays_small(router, allowed_mb=50):
+            count = 100 if "call" in statement else COUNT
+            assert client("EVAL", script, 2, "{a}none", "{b}none", 2 * VALUE, count) == 1
+
+
+def test_the_keys_of_a_script_that_the_router_samples(cluster: Cluster) -> None:
+    script = (
+        "redis.call('EXISTS', KEYS[1]) redis.call('EXISTS', KEYS[2]) "
+        "for i = 1, ARGV[2] do redis.call('EXISTS', ARGV[1]) end return 1"
+    )
+    library = f"#!lua name=keys\nredis.register_function('f', function(KEYS, ARGV) {script} end)"
+    with RouterProcess(cluster.nodes, *LIMITS) as router, Client(router) as client:
+        assert client("FUNCTION", "LOAD", library) == b"keys"
+        with stays_small(router):
+            assert client("FCALL", "f", 2, "a", "b", VALUE, COUNT) == 1

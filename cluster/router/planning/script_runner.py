@@ -35,6 +35,10 @@ if TYPE_CHECKING:
 
 TIME_SLICE_NS: Final = 5_000_000  # how long Lua runs before the router does other work
 MAX_COMPILED: Final = 1_000  # the limit for the compiled scripts and functions in one runner
+# The limit for the log lines that are buffered while a script runs on predicted replies, and so may
+# have to run again. Beyond the limit, its replies are no longer predicted.
+MAX_HELD_BYTES: Final = 64 * 1024
+HELD_LINE_BYTES: Final = 200  # what a buffered line takes besides its text
 STATUS: Final = 43  # "+", the first byte of a status reply
 INTEGER: Final = 58  # ":", the first byte of an integer reply
 BULK: Final = 36  # "$", the first byte of a bulk string
@@ -56,9 +60,9 @@ QUERY_RIGHTS).
 class ScriptRunner(Runner):
     """Runs one script at a time in a greenlet, which is suspended whenever it needs a reply.
 
-    If ``held_lines`` is a list, the script's log lines are buffered there, so that they are not
-    logged twice if the script is run again after a wrong prediction (:mod:`.speculation`). ``seed``
-    seeds ``math.random``. Without a seed, all runners would draw the same numbers.
+    After :meth:`hold_lines`, the script's log lines are buffered, so that they are not logged twice
+    if the script is run again after a wrong prediction (:mod:`.speculation`). ``seed`` seeds
+    ``math.random``. Without a seed, all runners would draw the same numbers.
     """
 
     def __init__(self, engine: Engine) -> None:
@@ -67,7 +71,8 @@ class ScriptRunner(Runner):
         self.seed = 0
         self.longest_ns = 0  # the longest time for which Lua has run without a pause
         self.result = b""  # the encoded reply of the last script
-        self.held_lines: list[tuple[Callable[[str], None], str]] | None = None
+        self._held_lines: list[tuple[Callable[[str], None], str]] | None = None
+        self._held_bytes = 0
         self._interpreter: Interpreter | None = None
         self._libraries = LibraryCompiler(self)
         # The key is (source text, function name). The name is empty for an EVAL script.
@@ -162,19 +167,32 @@ class ScriptRunner(Runner):
             self.end(refusals.SCRIPT_ABORTED)
             self.resume(encode_error(refusals.SCRIPT_ABORTED))
 
+    def hold_lines(self, is_holding: bool) -> None:
+        """Discard the buffered log lines, and choose whether to buffer the next ones."""
+        self._held_lines = [] if is_holding else None
+        self._held_bytes = 0
+
+    def holds_too_much(self) -> bool:
+        """Return whether the script has paused because its buffered log lines are too large."""
+        return self._held_bytes > MAX_HELD_BYTES
+
     def release_lines(self) -> None:
         """Write the script's buffered log lines to the log, and stop buffering them."""
-        lines, self.held_lines = self.held_lines, None
+        lines = self._held_lines
+        self.hold_lines(False)
         for write, text in lines or ():
             write(text)
 
     # Callbacks from Lua, which run in the greenlet.
 
     def log(self, write: Callable[[str], None], text: str) -> None:
-        if self.held_lines is None:
+        if self._held_lines is None:
             write(text)
-        else:
-            self.held_lines.append((write, text))
+            return
+        self._held_lines.append((write, text))
+        self._held_bytes += HELD_LINE_BYTES + len(text)
+        if self.holds_too_much():
+            self.pause()
 
     def pause(self) -> bytes | None:
         run = self.run

@@ -63,9 +63,8 @@ MAX_IDLE_RUNNERS: Final = 16
 # Once a script has this many commands that were not sent to the nodes yet, it waits for the real
 # replies instead of continuing with predicted ones.
 MAX_UNSENT_STEPS: Final = 256
-# The limit for the log lines that are buffered while a script runs on predicted replies, and so may
-# have to run again. Beyond the limit, its replies are no longer predicted.
-MAX_HELD_LINES: Final = 100
+# The limit for the keys that a sampled script adds to the statistics of key patterns.
+MAX_SAMPLED_BYTES: Final = 1024 * 1024
 # The difference between the random seeds of consecutive scripts in one MULTI. Seeds that are close
 # together would produce similar numbers.
 SEED_STEP: Final = 0x1E37_79B9
@@ -251,7 +250,7 @@ class ScriptPlans:
                 speculation = Speculation(
                     self._sites, script.name, context.user, source[1], confirm
                 )
-                runner.held_lines = []
+                runner.hold_lines(True)
             slots = yield from self._serve(execution, runner, run, speculation)
             self._stalls_ms.pop(hash(argv[1]), 0)
             owners = self._dispatcher.slots.owners
@@ -265,7 +264,7 @@ class ScriptPlans:
         finally:
             execution.context = context
             runner.abandon()
-            runner.held_lines = None
+            runner.hold_lines(False)
             self._note_stall(argv, runner.longest_ns // 1_000_000)
             del self._running[runner]
             if len(self._idle) < MAX_IDLE_RUNNERS:
@@ -363,6 +362,7 @@ class ScriptPlans:
         The result contains -1 if a call concerned all keys.
         """
         slots: set[int] = set()
+        sampled_bytes = 0
         protocol = execution.context.protocol
         watch = ScriptWatch(execution, runner, run, hash(run.argv[1]) in self._stalls_ms)
         if watch.is_due():
@@ -372,9 +372,8 @@ class ScriptPlans:
         while True:
             if speculation is not None:
                 # Stop speculating if the script has used up a time slice, since a wrong prediction
-                # may have sent it into a loop.
-                is_busy = call is None and runner.run is not None
-                is_last = is_busy or len(runner.held_lines or ()) > MAX_HELD_LINES
+                # may have sent it into a loop, or if it has paused for its log lines.
+                is_last = call is None and runner.run is not None
                 if is_last or not _may_run_ahead(call) or speculation.is_due():
                     call = yield from _verify(
                         execution, runner, run, call, speculation, watch, protocol
@@ -390,6 +389,11 @@ class ScriptPlans:
                 yield pause()
             else:
                 positions = self._begin_call(execution, runner, call, slots)
+                if execution.used_keys is not None:
+                    for at in positions:
+                        sampled_bytes += len(call[1][at]) + 1
+                    if sampled_bytes > MAX_SAMPLED_BYTES:
+                        execution.used_keys = None
                 if speculation is None:
                     reply = yield from self._call(execution, call, positions)
                 else:
@@ -443,7 +447,7 @@ class ScriptPlans:
                 execution.defer(step)
         try:
             finish = yield from self.planner.plan(execution, command, argv)
-            if reply and len(execution.deferred) < MAX_UNSENT_STEPS:
+            if reply and len(execution.deferred) < MAX_UNSENT_STEPS and speculation.may_defer():
                 execution.stop_awaiting()
                 speculation.end_call(recorded, reply, finish)
             else:
@@ -610,7 +614,7 @@ def _verify(
     had_ended = runner.run is None
     runner.abandon()
     run.stop = b""
-    runner.held_lines = []
+    runner.hold_lines(True)
     runner.begin(run, protocol)
     call = runner.resume(b"")
     for at, recorded in enumerate(speculation.calls):
@@ -618,7 +622,7 @@ def _verify(
             yield pause()
             if watch.is_due():
                 yield from watch.check()
-        while call is None and runner.run is not None:
+        while call is None and runner.run is not None and not runner.holds_too_much():
             yield pause()
             if watch.is_due():
                 yield from watch.check()

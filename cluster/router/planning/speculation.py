@@ -27,6 +27,9 @@ FIRST_VERIFICATION: Final = 256  # the number of calls after which predictions a
 # round trip, which delays all requests that need the script's locks. The limit is enough for a job
 # queue's script to move 50,000 due jobs of 1 kB.
 MAX_RECORD_BYTES: Final = 256 * 1024 * 1024
+# Once the calls since the last real reply take so many bytes, the script waits for a real one. They
+# go to a shard in one request, which both sides hold several times before the shard can refuse it.
+MAX_UNSENT_BYTES: Final = 1024 * 1024
 BYTES_PER_CALL_TIME: Final = 1_024  # replaying this many bytes costs about as much as one call
 CALL_BYTES: Final = 256  # the memory overhead of a recorded call, besides its arguments and reply
 # After a wrong prediction has misled a script, the call site is not predicted for PENALTY calls. A
@@ -100,6 +103,7 @@ class Speculation:
         "_has_predictions",
         "_replayed",
         "_size",
+        "_sent_size",
         "_max_size",
         "_next_verification",
     )
@@ -122,6 +126,7 @@ class Speculation:
         self._has_predictions = confirm is not None
         self._replayed = 0  # the total number of calls in all replays so far
         self._size = 0
+        self._sent_size = 0  # `_size` when the last real reply arrived
         self._max_size = min(memory_limit // 2, MAX_RECORD_BYTES)
         self._next_verification = FIRST_VERIFICATION  # in calls since the start of the script's run
 
@@ -144,13 +149,18 @@ class Speculation:
         """Record a call's reply. If it is a prediction, ``finish`` later returns the real one."""
         call.reply = reply
         call.finish = finish
-        if finish is None:
-            call.site.observe(reply)
-        else:
-            self._has_predictions = True
         self._size += CALL_BYTES + len(reply)
         for word in call.argv:
             self._size += len(word)
+        if finish is None:
+            call.site.observe(reply)
+            self._sent_size = self._size
+        else:
+            self._has_predictions = True
+
+    def may_defer(self) -> bool:
+        """Return whether the calls that have not been sent are small enough for one more."""
+        return self._size - self._sent_size < MAX_UNSENT_BYTES
 
     def has_predictions(self) -> bool:
         """Return whether the script has got a predicted reply that has not been verified yet."""
@@ -189,6 +199,7 @@ class Speculation:
                 call.reply = reply
                 call.finish = None
         self._verified = len(self.calls)
+        self._sent_size = self._size
         self._next_verification = max(
             2 * self._verified, FIRST_VERIFICATION, self._size // BYTES_PER_CALL_TIME
         )

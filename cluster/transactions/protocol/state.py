@@ -22,6 +22,7 @@ class TransactionPart:
     changes   what the commit executes. Only the driver interprets them
     ranks     the rank of each step, by the index of its first change
     size      the bytes of memory that the changes take
+    published the bytes of memory that its messages take on their way through the log
     slots     a slot of each participant, this shard's first. Empty until the part is prepared
     unknown   those of ``slots`` whose shards have not said that they are prepared
     serial    counts the prepared parts whose clients may already have a reply; otherwise 0
@@ -30,7 +31,7 @@ class TransactionPart:
     __slots__ = (
         *("txid", "link", "since", "heard", "is_started", "is_released"),
         *("needs_commit", "time", "changes", "ranks", "size", "slots", "unknown", "serial"),
-        *("script", "script_since", "grace_ms", "is_killed", "needs_sync"),
+        *("script", "script_since", "grace_ms", "is_killed", "needs_sync", "published"),
     )
 
     def __init__(self, txid: bytes, link: int, since: int) -> None:
@@ -50,7 +51,7 @@ class TransactionPart:
         self.time = 0
         self.changes: list[list[bytes]] = []
         self.ranks: dict[int, int] = {}
-        self.size = 0
+        self.size = self.published = 0
         self.slots: list[int] = []
         self.unknown: list[int] = []
         self.serial = 0

@@ -18,7 +18,7 @@ from sentrio.cluster.transactions.protocol.messages import (
 )
 from sentrio.cluster.transactions.protocol.state import TransactionPart
 from sentrio.cluster.transactions.shard.events import decode_events, encode_event
-from sentrio.cluster.transactions.shard.in_place import EFFECT, PUBLICATION, add_change, add_event
+from sentrio.cluster.transactions.shard.in_place import EFFECT, add_change, add_event, add_message
 from sentrio.cluster.transactions.shard.module_values import check_readable, check_storable
 from sentrio.cluster.transactions.shard.scratch import ScratchEngine
 from sentrio.cluster.transactions.shard.serialization import (
@@ -156,7 +156,7 @@ class GatheredCommands:
                 elif event.key not in self.given and command.flags & WRITE:
                     self._add_event(part, event, results.get(event.key, b""))
             for message in scratch.messages:
-                add_change(part, PUBLICATION, 0, 2, message)
+                add_message(part, message)
             return [encode(reply, session.protocol), *exports.values()]
         finally:
             self._clear(scratch)

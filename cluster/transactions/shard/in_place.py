@@ -24,6 +24,7 @@ from sentrio.node.engine.command_log import FILE_ONLY, MESSAGE, REPLICAS_ONLY
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.engine.strategy import Strategy
+from sentrio.node.engine.tentative import HELD_MESSAGE_BYTES
 from sentrio.node.engine.undo import keep_written_keys
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM, Database
 from sentrio.node.keyspace.observer import KeyspaceEvent
@@ -43,6 +44,9 @@ BOUNDARY: Final = b"boundary"  # a marker between two requests, where blocked cl
 WAITS: Final = b"waits"  # the last marker, with the IDs of the waits that the part has data for
 
 WORD_BYTES: Final = 48  # the memory overhead of each argument
+# A prepared part's messages are logged, so that a successor can publish them. At the peak, they are
+# in the part, its record, the log's buffers and the replicas' buffers: so many times in all.
+MESSAGE_COPIES: Final = 8
 # If applying a part's changes again has taken more than MIN_REDO_NS, the part may run undisturbed
 # for PROGRESS_FACTOR times as long. So reads such as SCAN slow it down by only a constant factor.
 MIN_REDO_NS: Final = 1_000_000
@@ -58,6 +62,20 @@ def add_change(
     if kind not in (EFFECT, EVENT, BOUNDARY, WAITS):
         part.needs_commit = True
     part.changes.append([kind, b"%d" % db if db else b"0", b"3" if protocol == 3 else b"2", *words])
+
+
+def add_message(part: TransactionPart, argv: list[bytes]) -> None:
+    """Append a PUBLISH or SPUBLISH to a part, and count it in ``published``.
+
+    The first message counts without its text, so that one message of any size may be published.
+    """
+    _, channel, text = argv
+    if part.published:
+        part.published += MESSAGE_COPIES * (len(channel) + len(text))
+        last = part.changes[-1][-1]
+        text = last if text == last else text  # a script often sends one text to many channels
+    part.published += HELD_MESSAGE_BYTES
+    add_change(part, PUBLICATION, 0, 2, [argv[0], channel, text])
 
 
 def add_event(part: TransactionPart, event: KeyspaceEvent) -> None:
@@ -144,7 +162,7 @@ class InPlaceWrites:
             for earlier, _, message in engine.tentative.messages:
                 for held in earlier:
                     add_event(part, held)
-                add_change(part, PUBLICATION, 0, 2, message)
+                add_message(part, message)
             engine.tentative.messages = []
         for held in applied.undo.take_events():
             add_event(part, held)

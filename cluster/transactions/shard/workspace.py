@@ -99,7 +99,7 @@ StepHandler = Callable[[TransactionPart, Session, list[bytes]], Reply]
 LOG_NAME: Final = b"sentrio-transactions"
 
 # The limit for all replies to one request. The connection's own limit applies to each step in the
-# request, and to the replies of its commands together.
+# request, to the replies of its commands together, and to the messages that a part holds back.
 MAX_REPLY_BYTES: Final = 1 << 30
 NO_DATABASE: Final = b"ERR DB index is out of range"
 
@@ -196,6 +196,8 @@ class Workspace:
                 self._execute_step(part, kind, words, replies, has_deferred)
                 for observer in self.observers:
                     observer.after_step(part, self._session.db, words, replies)
+                if part.published > self._reply_limit:
+                    raise _refuse(refusals.TOO_MUCH_PUBLISHED)
         finally:
             keyspace.now = now
             self._act_as(self._operator, b"")
