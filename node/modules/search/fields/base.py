@@ -54,12 +54,23 @@ class FieldIndex(ABC):
         return iter([])
 
 
+class ValueDigest:
+    """A hash of a growing list of values."""
+
+    def __init__(self) -> None:
+        self._state = blake2b(digest_size=8)
+
+    def extend(self, values: list[bytes]) -> float:
+        """Add values, and return :func:`compute_digest` of all values so far."""
+        state = self._state
+        for value in values:
+            state.update(b"%d:%b" % (len(value), value))
+        return float((int.from_bytes(state.digest(), "little") >> 11) + 1)
+
+
 def compute_digest(values: list[bytes]) -> float:
     """Return a positive hash of 53 bits, which is the same in every process."""
-    state = blake2b(digest_size=8)
-    for value in values:
-        state.update(b"%d:%b" % (len(value), value))
-    return float((int.from_bytes(state.digest(), "little") >> 11) + 1)
+    return ValueDigest().extend(values)
 
 
 def require_string(value: object) -> bytes:

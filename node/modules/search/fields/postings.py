@@ -155,6 +155,16 @@ class CountingPostings(Postings):
                 if (count - 1) >> bit & 1:
                     self._slices[bit].change(term, doc, is_added)
 
+    def find_counts(self, doc: int, terms: list[bytes], term_ids: list[int]) -> dict[int, int]:
+        """Return the counts of those of ``term_ids`` that a document has."""
+        counts: dict[int, int] = {}
+        for term_id in term_ids:
+            term = terms[term_id]
+            if doc in self.find(term):
+                bits = [1 << bit for bit, each in enumerate(self._slices) if doc in each.find(term)]
+                counts[term_id] = 1 + sum(bits)
+        return counts
+
     def add_counts(
         self, terms: list[bytes], term_ids: Ids, docs: Ids, counts: NDArray[np.intp]
     ) -> Iterator[None]:

@@ -27,11 +27,14 @@ class SoundIndex(FieldIndex):
 
     def put(self, doc: int, values: list[Any]) -> None:
         words = {word for value in values for word in split_words(require_string(value))}
-        new = {word for word in words if len(word) >= MIN_PHONETIC_BYTES and find_sound(word)}
         old: set[bytes] = set()
         if record := self._records.pop(doc, b""):
             old.update(record.split(_DELIMITER))
             self._memory -= DOCUMENT_BYTES + len(record)
+        new = words & old
+        new |= {
+            word for word in words - old if len(word) >= MIN_PHONETIC_BYTES and find_sound(word)
+        }
         if record := _DELIMITER.join(new):
             self._records[doc] = record
             self._memory += DOCUMENT_BYTES + len(record)

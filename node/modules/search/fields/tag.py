@@ -3,6 +3,7 @@
 # Compiled by mypyc.
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 from sentrio.node.modules.search.fields.base import Container, FieldIndex, require_string
@@ -31,22 +32,27 @@ class TagIndex(FieldIndex):
             return
         if len(new) == 1:
             new = self._share(new)
-        for tag in old:
+        removed, added = _find_changes(old, new)
+        for tag in removed:
             self.postings.remove(tag, doc)
-        for tag in new:
+        for tag in added:
             self.postings.add(tag, doc)
         self._tags.put(doc, new)
         self._list_bytes += _measure(new) - _measure(old)
 
     def _split(self, values: list[Any]) -> tuple[bytes, ...]:
         flags, separator = self._field.flags, self._field.separator
-        tags: dict[bytes, None] = {}
-        for value in values:
-            text = require_string(str(value).lower() if type(value) is bool else value)
-            for tag in map(bytes.strip, text.split(separator)) if separator else (text,):
-                if tag or b"INDEXEMPTY" in flags:
-                    tags[tag if b"CASESENSITIVE" in flags else fold_case(tag)] = None
-        return tuple(tags)
+        tags = [
+            require_string(str(each).lower() if type(each) is bool else each) for each in values
+        ]
+        if separator:
+            tags = [tag.strip() for text in tags for tag in text.split(separator)]
+        if b"CASESENSITIVE" not in flags:
+            tags = [fold_case(tag) for tag in tags]
+        distinct = dict.fromkeys(tags)
+        if b"INDEXEMPTY" not in flags:
+            distinct.pop(b"", None)
+        return tuple(distinct)
 
     def _share(self, tags: tuple[bytes, ...]) -> tuple[bytes, ...]:
         """Return an equal tuple from another document if that is easy to find, to save memory."""
@@ -61,6 +67,16 @@ class TagIndex(FieldIndex):
     def memory(self) -> int:
         shared = TUPLE_BYTES * len(self.postings.terms)
         return self.postings.memory + self._tags.memory + shared + self._list_bytes
+
+
+def _find_changes(
+    old: tuple[bytes, ...], new: tuple[bytes, ...]
+) -> tuple[Sequence[bytes], Sequence[bytes]]:
+    """Return the tags that a document has lost, and those that it has gained."""
+    if new[: len(old)] == old:
+        return (), new[len(old) :]
+    kept = set(old).intersection(new)
+    return [tag for tag in old if tag not in kept], [tag for tag in new if tag not in kept]
 
 
 def _measure(tags: tuple[bytes, ...]) -> int:

@@ -1,4 +1,8 @@
-"""TEXT fields: words, their stems, and what scoring needs to know about them."""
+"""TEXT fields: words, their stems, and what scoring needs to know about them.
+
+If strings are appended to a JSON array, only those are split into words and posted. The earlier
+ones are recognized by their digest. Any other edit indexes the whole field again.
+"""
 
 # Compiled by mypyc.
 from __future__ import annotations
@@ -16,7 +20,7 @@ from sentrio.node.modules.search.chinese import CHINESE, cut_token
 from sentrio.node.modules.search.fields.base import (
     Container,
     FieldIndex,
-    compute_digest,
+    ValueDigest,
     require_string,
 )
 from sentrio.node.modules.search.fields.columns import (
@@ -72,24 +76,46 @@ class TextIndex(FieldIndex):
         self._words = ObjectColumn(b"")
         self._word_bytes = 0
         self._digests = Column(0)  # of the language and the text; 0 for a document without text
+        self._text_counts = Column(1)  # the number of strings that each digest covers, at least 1
         self._batch = BitMap()  # the documents that are not in the postings yet
         self._batch_words = 0
 
     def put(self, doc: int, values: list[Any]) -> None:
         texts = [require_string(value) for value in values]
-        digest = compute_digest([self.language, *texts]) if texts else 0.0
+        count, state = int(self._text_counts.get(doc)), ValueDigest()
+        head_digest = state.extend([self.language, *texts[:count]]) if texts else 0.0
+        digest = state.extend(texts[count:]) if len(texts) > count else head_digest
+        self._text_counts.put(doc, max(len(texts), 1))  # a restored index learns it here
         if digest == self._digests.get(doc):
             return
-        old = array("I", self._words.get(doc))
         if doc in self._batch:
             self._batch.remove(doc)
-            self._post(doc, old)
-        vocabulary = self._vocabulary
+            self._post(doc, array("I", self._words.get(doc)))
+        if head_digest == self._digests.get(doc):
+            self._append(doc, texts[count:], digest)
+        else:
+            self._replace(doc, texts, digest)
+
+    def _append(self, doc: int, texts: list[bytes], digest: float) -> None:
+        vocabulary, old = self._vocabulary, self._words.get(doc)
+        words = self._encode(texts, follows_words=len(old) > 0)
+        length = int(self.lengths.get(doc)) + len(words) - words.count(NO_TERM)
+        self._store(doc, old + array("I", words).tobytes(), length, digest)
+        counts = vocabulary.count(words)
+        before = self.postings.find_counts(doc, vocabulary.terms, list(counts))
+        self.postings.update(doc, vocabulary.terms, before, is_added=False)
+        vocabulary.retain({each: count for each, count in counts.items() if each not in before})
+        for term_id, count in before.items():
+            counts[term_id] += count
+        self.postings.update(doc, vocabulary.terms, counts, is_added=True)
+
+    def _replace(self, doc: int, texts: list[bytes], digest: float) -> None:
+        vocabulary, old = self._vocabulary, array("I", self._words.get(doc))
         if old:
             counts = vocabulary.count(old)
             self.postings.update(doc, vocabulary.terms, counts, is_added=False)
             vocabulary.release(counts)
-        words = self._encode(texts)
+        words = self._encode(texts, follows_words=False)
         self._store(doc, array("I", words).tobytes(), len(words) - words.count(NO_TERM), digest)
         if self.is_batching and words:
             self._batch.add(doc)
@@ -118,11 +144,11 @@ class TextIndex(FieldIndex):
         self._batch, self._batch_words = BitMap(), 0
         self._vocabulary.sweep()
 
-    def _encode(self, texts: list[bytes]) -> list[int]:
+    def _encode(self, texts: list[bytes], follows_words: bool) -> list[int]:
         stopwords = self._stopwords
         term_ids: list[int] = []
         for text in texts:
-            if term_ids:
+            if term_ids or follows_words:
                 term_ids += _GAP
             tokens = split_words(text)
             if self.language == CHINESE:
@@ -227,6 +253,7 @@ class TextIndex(FieldIndex):
     @property
     def memory(self) -> int:
         columns = self.lengths.memory + self._words.memory + self._digests.memory
+        columns += self._text_counts.memory
         return self.postings.memory + self._vocabulary.memory + columns + self._word_bytes
 
 
