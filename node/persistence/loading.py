@@ -34,7 +34,7 @@ from sentrio.node.persistence.leftovers import remove_leftovers
 from sentrio.node.persistence.snapshots import Snapshots
 from sentrio.node.persistence.unsupported import SKIP_DIRECTIVE, UnsupportedData
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError
-from sentrio.node.rdb.format import HashTemplateError, RdbError
+from sentrio.node.rdb.format import RdbError, UnsupportedFormat
 from sentrio.node.rdb.module_record import ModuleRecord
 from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.rdb.reader import RdbReader, RdbRecord
@@ -257,7 +257,7 @@ class Loading(Component):
         if isinstance(error, OSError):
             is_unreadable = error.errno == errno.EIO
             return DamagedFile(path, reader.offset, str(error.strerror)) if is_unreadable else None
-        is_unsupported = isinstance(error, (UnsupportedData, HashTemplateError))
+        is_unsupported = isinstance(error, (UnsupportedData, UnsupportedFormat))
         if is_unsupported or await self._disk.call(is_intact_snapshot, self._files, path):
             return None
         may_be_setting = isinstance(error, DatasetError) or "module" in error.message.lower()
@@ -441,7 +441,7 @@ class Loading(Component):
     def log_load_error(self, path: str, error: RdbError | DatasetError | OSError) -> None:
         """Log why the file cannot be loaded, and how to examine it."""
         name = self._config.path("dbfilename") if path == self._config.text("dbfilename") else path
-        if isinstance(error, RdbError) and not isinstance(error, HashTemplateError):
+        if isinstance(error, RdbError) and not isinstance(error, UnsupportedFormat):
             self._log.warning(
                 f"Bad file format reading the RDB file {name} at offset {error.offset}: "
                 f"{error.message}"

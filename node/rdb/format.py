@@ -56,6 +56,7 @@ SET: Final = 2
 ZSET: Final = 3
 HASH: Final = 4
 ZSET_2: Final = 5  # scores as binary doubles
+MODULE_PRE_GA: Final = 6  # only in release candidates of Redis 4.0
 MODULE: Final = 7
 HASH_ZIPMAP: Final = 9
 LIST_ZIPLIST: Final = 10
@@ -121,8 +122,24 @@ class RdbError(Exception):
         self.offset = offset
 
 
-class HashTemplateError(RdbError):
-    """A file or payload that is not damaged, but uses the hash templates of Redis 8.10."""
+class UnsupportedFormat(RdbError):
+    """A file or payload that is not damaged, but has data that can be neither read nor skipped."""
+
+
+class PreReleaseModuleError(UnsupportedFormat):
+    """A value of the type MODULE_PRE_GA. Without tags, only its module can find its end."""
+
+    def __init__(self, key: bytes, type_name: str, offset: int) -> None:
+        super().__init__(
+            f"The key {key!r} has the module type {type_name} in the format of a pre-release of "
+            "Redis 4.0, which is not supported and cannot be skipped. Load the file into Redis 4.0 "
+            "to 6.2 with that module, run SAVE there, and use the new file",
+            offset,
+        )
+
+
+class HashTemplateError(UnsupportedFormat):
+    """A file or payload that uses the hash templates of Redis 8.10."""
 
     def __init__(self, offset: int) -> None:
         message = f"The hash templates of Redis 8.10 are not supported. {TEMPLATE_REMEDY}"

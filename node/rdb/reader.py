@@ -38,6 +38,7 @@ from sentrio.node.rdb.format import (
     CHECKSUM_FIELD,
     DEADLINE_MS,
     DEADLINE_SECONDS,
+    DEFAULT_VERSION,
     END,
     FIRST_OPCODE,
     FREQUENCY,
@@ -50,6 +51,7 @@ from sentrio.node.rdb.format import (
     MIN_CHECKSUM_VERSION,
     MODULE,
     MODULE_AUX,
+    MODULE_PRE_GA,
     RESIZE,
     SELECT,
     SLOT_INFO,
@@ -57,6 +59,7 @@ from sentrio.node.rdb.format import (
     VALKEY_MAGIC,
     VALKEY_VERSION,
     HashTemplateError,
+    PreReleaseModuleError,
     RdbError,
     is_template,
     module_name,
@@ -262,6 +265,8 @@ class RdbReader:
                 self._in_value = True
                 if code in (MODULE, ARRAY) and self._skip_unknown_type(code):
                     continue
+                if code == MODULE_PRE_GA:
+                    self._refuse_pre_release_module()
                 value = self._codecs.load(source, code, self._limits)
                 if isinstance(value, ValueReader):
                     self._value_reader = value
@@ -273,6 +278,14 @@ class RdbReader:
                 return True
             else:
                 self._read_opcode(code)
+
+    def _refuse_pre_release_module(self) -> None:
+        """Raise PreReleaseModuleError, unless the type MODULE_PRE_GA must be due to damage."""
+        # Neither Redis 7.0 nor Sentrio writes this type, and a module's ID takes more than 32 bits.
+        if self.version < DEFAULT_VERSION:
+            type_id = self._input.read_length()
+            if type_id >> 32:
+                raise PreReleaseModuleError(self._key, module_name(type_id), self.offset)
 
     def _skip_unknown_type(self, rdb_type: int) -> bool:
         """Begin to skip an array, or a module's value that has no codec. Otherwise return False."""

@@ -125,6 +125,37 @@ def test_old_values_of_modules_and_optional_metadata_can_be_skipped(folder, reco
     made.close()
 
 
+def refuse_type_6(folder: Path, version: int, rest: bytes, *options: str) -> str:
+    """Return the log of a node that refuses a file without a checksum, and leaves it as it is."""
+    data = rdb_files.file(version, rdb_files.SELECT_0, rdb_files.entry(6, b"doc", rest))
+    data = data[:-8] + bytes(8)
+    (folder / "dump.rdb").write_bytes(data)
+    made = LoggedNode("--appendonly", "no", *options, load=False)
+    with pytest.raises(LoadFailed):
+        made.load()
+    made.close()
+    assert (folder / "dump.rdb").read_bytes() == data
+    return made.log
+
+
+PRE_RELEASE_VALUE = rdb_files.length(module_id("ReJSON-RL", 0)) + rdb_files.string(b"{}")
+
+
+@pytest.mark.parametrize("lenient", ["yes", "no"])
+def test_a_pre_release_value_of_a_module_is_unsupported(folder, lenient):
+    options = "--skip-unsupported-data", lenient, "--accept-damaged-files", lenient
+    log = refuse_type_6(folder, 9, PRE_RELEASE_VALUE, *options)
+    texts = ["'doc'", "ReJSON-RL", "not supported and cannot be skipped", "SAVE"]
+    assert [text for text in texts if text not in log] == []
+    assert "damaged" not in log
+    assert "Bad file format" not in log
+
+
+@pytest.mark.parametrize(("version", "rest"), [(10, PRE_RELEASE_VALUE), (9, b"\x01x")])
+def test_damage_is_not_mistaken_for_a_pre_release_value(folder, version, rest):
+    assert "--accept-damaged-files" in refuse_type_6(folder, version, rest)
+
+
 def test_metadata_that_a_key_needs_are_never_skipped(folder):
     made = load_snapshot(folder, make_metadata(0), "yes")
     with pytest.raises(LoadFailed):
