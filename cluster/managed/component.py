@@ -107,6 +107,7 @@ class ManagedCluster(ClusterMode):
             ("cluster_catalog_nodes", len(catalog.view.topology.nodes)),
             ("cluster_catalog_slots", catalog.view.topology.slots.bit_count()),
             ("cluster_catalog_definition_bytes", catalog.definitions.size),
+            ("cluster_catalog_deleted_user_bytes", catalog.definitions.orphan_bytes),
             ("cluster_catalog_sharing", self.sharing.scope),
             ("cluster_catalog_pending", int(self.sharing.is_pending)),
             ("cluster_users_version", UserList(catalog.definitions).version),

@@ -29,7 +29,8 @@ PROPOSER_BITS: Final = 32
 ENTRY_OVERHEAD_BYTES: Final = 64
 MAX_DEFINITION_BYTES: Final = 5 * 1024 * 1024
 """The limit for the total size of all definitions. A sentinel writes them all to disk each time it
-votes, so a higher limit would delay failovers.
+votes, so a higher limit would delay failovers. Deleted users do not count, since no command could
+free their room. They have a limit of their own (:mod:`.user_changes`).
 """
 # How many entries for deleted users and libraries are kept. The oldest are dropped first.
 MAX_TOMBSTONES: Final = 1_000
@@ -96,11 +97,12 @@ class Definitions:
         self.transaction: JointProposal | None = None
         self.entries: dict[Key, Definition] = {}
         self.proposals: list[Proposal] = []
-        self.size = 0  # the bytes of all entries
+        self.size = 0  # the bytes of all entries, except those of deleted users
         self.generation = 0
         self._by_kind: dict[str, dict[Key, Definition]] = {kind: {} for kind in KINDS}
         self._tombstones: dict[Key, int] = {}  # the versions of deleted users and libraries
-        self.orphans: dict[bytes, None] = {}  # the names that have a history, and no user
+        self.orphans: dict[bytes, int] = {}  # the bytes of each history that has no user, by name
+        self.orphan_bytes = 0  # their sum
         self._watchers: list[set[Key]] = []
 
     def watch(self) -> set[Key]:
@@ -165,13 +167,19 @@ class Definitions:
             if not entry.content and key[0] in (USER, LIBRARY):
                 self._tombstones[key] = entry.version
         if key[0] in (USER, HISTORY):
-            name = key[1]
-            if (HISTORY, name) in self.entries and not self.find_content((USER, name)):
-                self.orphans[name] = None
-            else:
-                self.orphans.pop(name, None)
+            self._review_orphan(key[1])
         for changed in self._watchers:
             changed.add(key)
+
+    def _review_orphan(self, name: bytes) -> None:
+        size = _measure_orphan(
+            name, self.find_content((USER, name)), self.find_content((HISTORY, name))
+        )
+        growth = size - self.orphans.pop(name, 0)
+        if size:
+            self.orphans[name] = size
+        self.orphan_bytes += growth
+        self.size -= growth
 
     def clear(self) -> None:
         """Forget all entries and proposals."""
@@ -203,15 +211,24 @@ class Definitions:
 
 
 def measure(key: Key, content: bytes) -> int:
-    """Return the bytes that an entry counts towards :data:`MAX_DEFINITION_BYTES`."""
-    return ENTRY_OVERHEAD_BYTES + len(key[1]) + len(content)
+    """Return the bytes that an entry counts for. The empty line of a deleted user has none."""
+    return ENTRY_OVERHEAD_BYTES + len(key[1]) + len(content) if content or key[0] != USER else 0
+
+
+def _measure_orphan(name: bytes, line: bytes | None, history: bytes | None) -> int:
+    return measure((HISTORY, name), history) if history and not line else 0
 
 
 def measure_growth(definitions: Definitions, transaction: JointProposal) -> int:
-    """Return the bytes that a transaction would add to the definitions. It may be negative."""
+    """Return the bytes that a transaction would add to ``size``. It may be negative."""
     contents, entries = transaction.contents, definitions.entries
     added = sum(measure(key, each) for key, each in contents.items() if each is not None)
-    return added - sum(measure(key, entries[key].content) for key in contents if key in entries)
+    removed = sum(measure(key, entries[key].content) for key in contents if key in entries)
+    for name in {name for kind, name in contents if kind in (USER, HISTORY)}:
+        line = contents.get((USER, name), definitions.find_content((USER, name)))
+        history = contents.get((HISTORY, name), definitions.find_content((HISTORY, name)))
+        removed += _measure_orphan(name, line, history) - definitions.orphans.get(name, 0)
+    return added - removed
 
 
 def format_changes(transaction: JointProposal) -> Changes:

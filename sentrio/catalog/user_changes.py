@@ -12,6 +12,12 @@ may be outdated, as after `helm rollback`, so it has less authority:
    start together does a changed password *replace* the old one. That one is not revoked, so that
    the next start can correct a typo.
 
+Rule 2 needs the history of each deleted user, which takes about 140 bytes. These histories take no
+room from other definitions, but have MAX_DELETED_BYTES to themselves, enough for about 14,000. At
+most MAX_TOMBSTONES of them are of users that no declaration has named. Beyond either limit, a
+change forgets the oldest, and a declaration that names such a user creates it anew. A user that the
+last declaration names is never forgotten, since the current files would bring it back.
+
 A cluster is seeded once. A new one takes the users of the node that creates it. In a running one,
 every node reports its users, and the list gets only what all of them allow.
 """
@@ -22,12 +28,13 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from sentrio.catalog.definitions import HISTORY, MAX_TOMBSTONES, USER, JointProposal, Key
+from sentrio.catalog.definitions import HISTORY, MAX_TOMBSTONES, USER, JointProposal, Key, measure
 from sentrio.catalog.user_lines import DEFAULT, NOPASS, UserLine, make_fingerprint, parse_line
 from sentrio.catalog.users import LIST_KEY, UserHistory, UserList
 from sentrio.node.consensus.codec import encode
 
 MAX_REVOKED_PASSWORDS: Final = 256  # of each user; the oldest are forgotten
+MAX_DELETED_BYTES: Final = 2 * 1024 * 1024
 MAX_RECENT_VERSIONS: Final = 32
 BLANK: Final = UserHistory()
 
@@ -63,21 +70,43 @@ class UserDraft:
         """Return the changes of the definitions."""
         recent = (*self.state.recent, self._version)[-MAX_RECENT_VERSIONS:]
         contents: dict[Key, bytes | None] = {LIST_KEY: encode(replace(self.state, recent=recent))}
-        if not self.changed <= self.lines.keys():
-            contents |= {(HISTORY, name): None for name in self._list_deleted()[:-MAX_TOMBSTONES]}
         contents |= {(USER, name): self.lines.get(name, b"") for name in sorted(self.changed)}
         for name, history in self._histories.items():
             contents[HISTORY, name] = history.encode()
+        for name in self._list_forgotten(contents):
+            contents[HISTORY, name] = None
+            if self.state.is_seeded:  # until then, the empty line hides a configured user
+                contents[USER, name] = None
         expected = {key: self._users.definitions.find_version(key) for key in contents}
         return JointProposal(self._version, contents, expected)
 
-    def _list_deleted(self) -> list[bytes]:
-        """Return the deleted users that no declaration has ever named, oldest first."""
-        return [
-            name
-            for name in self._users.list_deleted()
-            if name not in self.lines and self._users.find_history(name).declared is None
-        ]
+    def _list_forgotten(self, contents: Mapping[Key, bytes | None]) -> list[bytes]:
+        """Return the deleted users that exceed the limits once ``contents`` are stored."""
+        definitions = self._users.definitions
+        latest = sorted(
+            name for name in self.changed | self._histories.keys() if name not in self.lines
+        )
+        if not latest and definitions.orphan_bytes <= MAX_DELETED_BYTES:
+            return []
+        room, undeclared = MAX_DELETED_BYTES, 0
+        candidates: list[tuple[bytes, int, bool]] = []  # the newest first
+        for name in dict.fromkeys([*latest, *reversed(self._users.list_deleted())]):
+            key, history = (HISTORY, name), self._find_history(name)
+            content = contents.get(key, definitions.find_content(key))
+            if name in self.lines or not content:
+                continue
+            if history.declared or history.surveyed:
+                room -= measure(key, content)
+            else:
+                candidates.append((name, measure(key, content), history.declared is None))
+        forgotten = []
+        for name, size, is_undeclared in candidates:
+            undeclared += is_undeclared
+            if size > room or (is_undeclared and undeclared > MAX_TOMBSTONES):
+                forgotten.append(name)
+            else:
+                room -= size
+        return forgotten
 
     def _find_history(self, name: bytes) -> UserHistory:
         return self._histories.get(name) or self._users.find_history(name)
@@ -97,6 +126,7 @@ class UserDraft:
             self.lines[name] = line
         else:
             self.lines.pop(name, None)
+            self._note(name, replace(self._find_history(name), identity=0))  # it only takes room
 
     # Commands.
 

@@ -33,8 +33,8 @@ T = TypeVar("T")
 class UserHistory:
     """What the list remembers about a name. The strings are fingerprints, except ``surveyed``.
 
-    identity           The version in which the user was created, or 0 if it was configured. It
-                       tells the user from earlier ones with the same name.
+    identity           The version in which the user was created, or 0 if it was configured or is
+                       deleted. It tells the user from earlier ones with the same name.
     is_revoked         A command has deleted or disabled the user.
     is_detached        A command has created the user under the name of a declared one that is gone.
     revoked_passwords  The passwords that commands have removed, oldest first.

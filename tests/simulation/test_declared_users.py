@@ -373,3 +373,17 @@ def test_a_file_with_more_users_than_fit_is_refused_but_can_still_revoke():
         assert not await works(scene, "bob", "bob")
 
     play(scenario)
+
+
+def test_users_that_have_come_and_gone_never_fill_the_catalog():
+    async def scenario(scene):
+        with patch("sentrio.cluster.managed.sharing.component.MAX_DEFINITION_BYTES", 10_000):
+            for prefix in "abcde":
+                scene.write_acl_file(*(f"{prefix}{n} on >p{n}" for n in range(20)))
+                assert await scene.send(scene.router, "ACL", "LOAD") == b"OK"
+            assert await scene.send(scene.router, "CONFIG", "SET", "maxclients", 999) == b"OK"
+        scene.write_acl_file(ANN)
+        await declare(scene)
+        assert not await works(scene, "ann", "ann")
+
+    play(scenario)
