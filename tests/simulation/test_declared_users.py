@@ -12,6 +12,7 @@ from sentrio.catalog.users import UserList
 from sentrio.cluster.operator.model.users import OPENING
 from sentrio.node.acl.user import digest_password
 from sentrio.node.client.codec import Reply, parse_pairs
+from sentrio.node.services.access.commands import AccessControl
 from tests.simulation import secured
 from tests.simulation.routed import KEY
 from tests.simulation.secured import ACL_FILE, ALL, SECRET, SecuredScene
@@ -385,5 +386,15 @@ def test_users_that_have_come_and_gone_never_fill_the_catalog():
         scene.write_acl_file(ANN)
         await declare(scene)
         assert not await works(scene, "ann", "ann")
+
+    play(scenario)
+
+
+def test_a_file_with_far_too_many_users_is_refused_without_being_parsed():
+    async def scenario(scene):
+        scene.write_acl_file(*(f"u{n} on" for n in range(30_000)))
+        with patch.object(AccessControl, "parse_file", return_value=[]) as parse:
+            assert "would exceed 5 MB" in str(await scene.send(scene.router, "ACL", "LOAD"))
+        assert not parse.called
 
     play(scenario)

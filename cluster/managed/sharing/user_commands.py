@@ -10,6 +10,7 @@ it (:mod:`.user_peers`).
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -53,6 +54,9 @@ MAX_FREE_PASSWORDS: Final = 8
 # With a rule that has such a prefix, a line may therefore grow to this size without room.
 RESTRICTIONS: Final = (b"-", b"reset", b"nocommands", b"clearselectors", b"db=")
 MAX_FREE_LINE_BYTES: Final = 2048
+# The least that a user of a file takes in the catalog, with its shortest line and history.
+MIN_USER_BYTES: Final = 190
+USER_LINE: Final = re.compile(rb"^[ \t]*user[ \t]", re.MULTILINE)
 SENSITIVE_ARGUMENTS: Final = {b"acl|setuser": slice(3, None), b"config|set": slice(3, None, 2)}
 PAUSE_SECONDS: Final = 0.001  # long enough for the event loop to serve the clients that wait
 
@@ -164,6 +168,10 @@ class UserCommands(TaskComponent):
 
     def _load(self, handler: Handler, ctx: Session, argv: list[bytes]) -> Reply:
         content = self._access.read_content()
+        # Parsing holds up all clients, so a file that cannot possibly fit is refused before that.
+        if (count := len(USER_LINE.findall(content))) > len(self._shared.lines):
+            sharing = self._cluster.sharing
+            sharing.check_room(count * MIN_USER_BYTES - sharing.definitions.size)
         lines = {user.name: user.describe() for user in self._access.parse_file(content)}
         has_password = bool(self.engine.config.text("requirepass"))
 
