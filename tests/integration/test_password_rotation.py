@@ -167,11 +167,14 @@ def test_refusals_and_the_folder_of_a_deployment(tmp_path: Path) -> None:
         sentinel = cluster.describe()["sentinels"][0]
         os.kill(sentinel["process_id"], signal.SIGKILL)
         assert sentinel["address"] in refuse(*ADD, "--secret")
-        cluster.run(*RETIRE)
+        assert "Only the last password is valid" in cluster.run(*RETIRE)
         cluster.run("up", "--start", str(sentinel["port"]))
         wait_until(lambda: not accepts(sentinel["port"], OLD), "the sentinel to catch up")
         assert list_accepted(cluster, OLD, new) == {(new,)}
         assert not json.loads(cluster.run(*RETIRE, "--json"))["changed"]
+        repeated = cluster.run(*RETIRE)
+        assert "Nothing was changed" in repeated
+        assert "OK  " not in repeated
         assert new not in cluster.output
 
         # An `add` that was interrupted has left a password that the folder lacks.

@@ -140,9 +140,15 @@ async def _retire(
     if is_changing:
         display.confirm("Retire the old password?")
     await _change_users(pool, "CLUSTER", "RETIRE-PASSWORDS", hashes[-1])
-    display.good(
-        "Only the last password is valid. All servers that answer have closed the other logins."
-    )
+    if is_changing:
+        display.good(
+            "Only the last password is valid. All servers that answer have closed the other logins."
+        )
+    else:
+        display.warn(
+            "Nothing was changed, because the cluster has only one password, which stays valid. "
+            "To replace it, first run `sentrio cluster password add`."
+        )
     return is_changing
 
 
