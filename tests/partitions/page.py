@@ -93,7 +93,7 @@ def format_page(results: Sequence[TrialResult], command: str, build: str) -> str
             "to find a live router or the new master."
         ),
         _wrap(
-            f"The figures are from {dt.datetime.now(dt.UTC):%Y-%m-%d}, with {build}. All clusters "
+            f"Measured on {dt.datetime.now(dt.UTC):%Y-%m-%d}, with {build}. All clusters "
             f"ran at the same time on {os.cpu_count()} cores ({platform.system()}, "
             f"{platform.machine()}). To repeat the test, run `{command}` as root."
         ),
