@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from sentrio.sentinel.monitor.election import JITTER_MS, LeaderElection
+from sentrio.sentinel.monitor.election import JITTER_MS
 from sentrio.sentinel.monitor.state import S_DOWN
 from sentrio.sentinel.monitor.timing import Timings
 from tests.unit.sentinel.monitor.stage import IP, MASTER, ME, Stage, run_id
@@ -20,10 +20,6 @@ def draw_stage(seed):
     stage = Stage(1001, peers=voters - 1, quorum=quorum, seed=seed)
     majority = next(count for count in range(voters + 1) if 2 * count > voters)
     return draw, stage, list(range(2000, 2000 + voters - 1)), max(majority, quorum)
-
-
-def get_election(stage):
-    return next(each for each in vars(stage.machine).values() if isinstance(each, LeaderElection))
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -53,7 +49,7 @@ def test_a_sentinel_votes_once_in_each_epoch_and_saves_that_first(seed):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_only_this_epochs_votes_of_a_majority_and_the_quorum_make_a_leader(seed):
     draw, stage, ports, needed = draw_stage(seed)
-    election, master = get_election(stage), stage.master
+    election, master = stage.machine.election, stage.master
     epoch = master.failover_epoch = draw.choice([5, 1000])
     for _ in range(60):
         share, votes, possible, refusals = draw.random(), 0, 0, 0
@@ -107,10 +103,10 @@ def test_the_reachable_sentinels_have_different_turns(seed):
     for peer in draw.sample(peers, draw.randint(0, len(peers))):
         peer.flags |= S_DOWN
     reachable = [peer for peer in peers if not peer.has(S_DOWN)]
-    delays = [get_election(stage)._delay(stage.master)]
+    delays = [stage.machine.election._delay(stage.master)]
     for peer in reachable:
         state.my_id, peer.run_id = peer.run_id, state.my_id  # the view of another sentinel
-        delays.append(get_election(stage)._delay(stage.master))
+        delays.append(stage.machine.election._delay(stage.master))
     assert [delay // turn for delay in sorted(delays)] == list(range(len(delays)))
     assert min(delays) == 0
     assert all(delay % turn < JITTER_MS for delay in delays)
