@@ -412,12 +412,12 @@ async def add_node(
     fewest replicas is chosen. Raises Declined, Failed, Refused, Unreachable.
     """
     topology = await pool.survey()
-    new = await pool.inspect(Address(await resolve_host(address.host), address.port))
-    if new.id not in topology.members and is_restored_member(topology, new):
-        return await _readmit(pool, topology, new, display)
+    if restored := await _find_restored(pool, topology, address):
+        return await _readmit(pool, topology, restored, display)
     # A managed shard may need a replica in order to accept writes, even while another one is down.
     if not (topology.is_managed and (replica or master)):
         topology = await survey_healthy(pool)
+    new = await pool.inspect(Address(await resolve_host(address.host), address.port))
     address = new.address
     _refuse_mixture([topology.members[topology.entry], new])
     member = topology.members.get(new.id)
@@ -482,6 +482,15 @@ async def add_node(
 def is_restored_member(topology: Topology, node: Member) -> bool:
     """Return whether a node that is no member has keys from a time when it was one."""
     return bool(node.keys and node.catalog == topology.members[topology.entry].catalog != "")
+
+
+async def _find_restored(pool: NodePool, topology: Topology, address: Address) -> Member | None:
+    """Return the node at an address if it is a former member with keys, or else None."""
+    try:
+        node = await pool.inspect(Address(await resolve_host(address.host), address.port))
+    except Unreachable:
+        return None  # the cluster's own problems are reported first
+    return node if node.id not in topology.members and is_restored_member(topology, node) else None
 
 
 async def _readmit(
