@@ -43,6 +43,8 @@ def install_isolated(cache: Path, requirements: Path = REQUIREMENTS) -> Path:
     create = [base, "-m", "venv", "--without-pip", "venv"]
     pip = [sys.executable, "-m", "pip", "--python", python]
     install = [*pip, "install", "--no-compile", "--only-binary=:all:", "-r", requirements.name]
+    # langchain-redis declares an upper bound of Python 3.13, but works with later versions.
+    install.append("--ignore-requires-python")
     return _install(cache, [requirements], create, install) / python
 
 
