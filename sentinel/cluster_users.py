@@ -46,15 +46,15 @@ class _Guests:
     def __init__(self, source: UserList) -> None:
         self.users: dict[bytes, User] = {}
         self.source = source
-        self._changed = source.definitions.watch()
+        self._changed = source.definitions.watch(USER, HISTORY)
 
     def take_changed(self, source: UserList) -> list[bytes]:
         """Return the names in ``users`` that may have changed since the last call."""
         names: set[bytes] = set()
         if source is not self.source:
-            self.source, self._changed = source, source.definitions.watch()
+            self.source, self._changed = source, source.definitions.watch(USER, HISTORY)
             names.update(self.users)
-        names.update(name for kind, name in self._changed if kind in (USER, HISTORY))
+        names.update(self._changed)
         self._changed.clear()
         return sorted(names & self.users.keys())
 

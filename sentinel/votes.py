@@ -14,7 +14,7 @@ from sentrio.catalog.acceptor import CatalogAcceptor
 from sentrio.catalog.messages import CatalogRequest, CatalogResponse
 from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET, SERVERS
 from sentrio.node.config.syntax import decode as decode_text
-from sentrio.node.consensus.codec import decode, encode
+from sentrio.node.consensus.codec import CachingEncoder, decode, encode
 from sentrio.node.engine.arguments import SYNTAX_ERROR, integer
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import Component
@@ -44,6 +44,7 @@ class VoteCommands(Component):
         # SYNC-CATALOG.
         self.runs: dict[int, str] = {}
         self.nodes: dict[int, str] = {}
+        self._encoder = CachingEncoder()
 
     def groups(self) -> Sequence[Group]:
         return (GROUP,)
@@ -183,7 +184,7 @@ class VoteCommands(Component):
         response = CatalogResponse(
             request.catalog, voter, vote, down, reports, is_open, request.unverified, has_secret
         )
-        return driver.reply_when_saved(ctx, encode(response))
+        return driver.reply_when_saved(ctx, self._encoder.encode(response))
 
     @GROUP.command(
         "sentinel|sync-sets",

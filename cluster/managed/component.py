@@ -59,7 +59,7 @@ class ManagedCluster(ClusterMode):
         self.messages = HeldMessages(server, self)
         self.transactions = ShardTransactions(server, self, self.slot_migration, node)
         self.on_slots_moved.append(self.transactions.note_new_slots)
-        self.sharing = Sharing(server, self, self.changes, self.transactions)
+        self.sharing: Sharing = Sharing(server, self, self.changes, self.transactions)
         self.shard_log.on_catalog_response += [self.sharing.review, self.changes.review]
 
     def check_slot_source(self, session: Session) -> None:

@@ -7,7 +7,7 @@ The error messages are those of ``ACLLoadFromFile`` and ``ACLSetUser`` (acl.c) i
 from __future__ import annotations
 
 import io
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.control import CONTROL, FAILOVER_COMMANDS, NOTHING_RESERVED
@@ -199,8 +199,12 @@ class Users:
 
     def read(self, content: bytes, origin: bytes) -> list[User]:
         """Return the users that a file defines. Raises UsersFileError with all errors."""
+        return list(self.iterate(content, origin))
+
+    def iterate(self, content: bytes, origin: bytes) -> Iterator[User]:
+        """Like :meth:`read`, but parse one line at a time, and raise the error at the end."""
         errors: list[bytes] = []
-        found: dict[bytes, User] = {}
+        found: set[bytes] = set()
         try:
             lines = list(read_lines(io.BytesIO(content)))
         except EncodingError as error:
@@ -225,11 +229,12 @@ class Users:
                 text = b"WARNING: Duplicate user '%b' found on line %d. "
                 errors.append(text % (name, index + 1))
                 continue
-            user = found[name] = User(name, self.all_channels)
+            found.add(name)
+            user = User(name, self.all_channels)
             errors += [b"%b: %b. " % (location, text) for text in self._define(user, words[2:])]
+            yield user
         if errors:
             raise UsersFileError(b"".join(errors) + UNCHANGED)
-        return list(found.values())
 
     def read_known_rules(self, name: bytes, line: bytes) -> tuple[User, list[bytes]]:
         """Return the user of another server's line, and an error for each rule that is left out."""

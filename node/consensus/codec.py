@@ -3,8 +3,6 @@
 Unknown fields are ignored and missing ones get their defaults. So a new field that is saved needs a
 higher format version (:mod:`sentrio.node.protocol.folder_format`), or an earlier build drops it.
 
-A tuple of named tuples is encoded as arrays, and may be decoded from objects too.
-
 A dataclass whose fields depend on each other has a method ``validate``, which raises ValueError.
 Decoding calls it, so the protocols may assert what it has checked.
 """
@@ -14,7 +12,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import fields, is_dataclass
-from functools import cache, partial
+from functools import cache
 from types import UnionType
 from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
 
@@ -33,6 +31,19 @@ def encode(value: Any) -> bytes:
     Ballot(round=1, run='a')
     """
     return _ENCODER.encode(value).encode()
+
+
+class CachingEncoder:
+    """Encodes a value only if it differs from the last. Several servers get the same large one."""
+
+    def __init__(self) -> None:
+        self._value: object = None
+        self._text = b"null"
+
+    def encode(self, value: object) -> bytes:
+        if value != self._value:
+            self._value, self._text = value, encode(value)
+        return self._text
 
 
 def list_values(value: Any) -> dict[str, object]:
@@ -60,22 +71,17 @@ def _convert(kind: Any, value: object, name: str) -> Any:
     if origin is UnionType or origin is Union:  # the only unions in use are X | None
         return None if value is None else _convert(inner, value, name)
     if origin is tuple and isinstance(value, list):
-        origin, _, hints = _inspect(inner)
-        if hints and issubclass(origin, tuple):
-            return tuple(_build_rows(origin, hints, value, name))
         return tuple([_convert(inner, item, name) for item in value])
+    if origin is dict and isinstance(value, dict) and _is_text(value):
+        return value
     return _build(origin, hints, value, name)
 
 
-def _build_rows(origin: Any, hints: Hints, rows: list[Any], name: str) -> list[Any]:
-    """Return named tuples. Their values are checked by column, since there may be thousands."""
-    if any([type(row) is not list or len(row) != len(hints) for row in rows]):  # noqa: C419
-        return [_build(origin, hints, row, name) for row in rows]
-    columns: list[Any] = []
-    for (key, (hint, plain)), column in zip(hints.items(), zip(*rows, strict=True), strict=False):
-        is_text = plain is str and set(map(type, column)) == {str} and "".join(column).isprintable()
-        columns.append(column if is_text else [_convert(hint, item, key) for item in column])
-    return list(map(partial(tuple.__new__, origin), zip(*columns, strict=True)))
+def _is_text(table: dict[str, Any]) -> bool:
+    """Return whether a table fits ``dict[str, str | None]``, the only kind of dict in use."""
+    if not set(map(type, table.values())) <= {str, type(None)}:
+        return False
+    return "".join(table).isprintable() and "".join(filter(None, table.values())).isprintable()
 
 
 def _build(origin: Any, hints: Hints, value: object, name: str) -> Any:
@@ -100,7 +106,7 @@ def _build(origin: Any, hints: Hints, value: object, name: str) -> Any:
 def _inspect(kind: Any) -> tuple[Any, Any, Hints]:
     """Return a type's origin, its first parameter or None, and its fields if it is a dataclass."""
     origin, parameters = get_origin(kind) or kind, get_args(kind)
-    hints = _list_fields(kind) if is_dataclass(origin) or hasattr(origin, "_fields") else {}
+    hints = _list_fields(kind) if is_dataclass(origin) else {}
     return origin, parameters[0] if parameters else None, hints
 
 
@@ -114,8 +120,7 @@ def _list_fields(kind: Any) -> Hints:
     for name, hint in hints.items():
         if getattr(hint, "__parameters__", ()):
             hints[name] = hint[get_args(kind)]
-    names = [each.name for each in fields(origin)] if is_dataclass(origin) else origin._fields
-    return {name: (hints[name], _drop_none(hints[name])) for name in names}
+    return {each.name: (hints[each.name], _drop_none(hints[each.name])) for each in fields(origin)}
 
 
 def _drop_none(hint: Any) -> Any:

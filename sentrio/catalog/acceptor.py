@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 from zlib import crc32
 
-from sentrio.catalog.contents import Batch, Catalog, Change, Changes
+from sentrio.catalog.contents import Batch, Catalog, Changes
 from sentrio.catalog.definitions import USER_KINDS, Definitions
 from sentrio.catalog.messages import CatalogRequest, NodeReport
 from sentrio.catalog.topology import CatalogTopology
@@ -16,6 +16,22 @@ from sentrio.node.consensus.votes import Vote, cast_vote, check_vote
 
 REPORT_VALIDITY_MS: Final = 5_000
 BUCKETS: Final = 64  # a dump spreads the catalog's entries over this many lines
+
+
+@dataclass(frozen=True, slots=True)
+class _SavedChange:
+    key: str
+    value: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class _SavedBatch:
+    """A batch as the file has it, where each change is an object with named fields."""
+
+    since: int
+    epoch: int
+    voters: tuple[str, ...]
+    changes: tuple[_SavedChange, ...] = ()
 
 
 class CatalogAcceptor:
@@ -39,9 +55,9 @@ class CatalogAcceptor:
 
     def load(self, line: str) -> None:
         """Restore one line that :meth:`dump` has returned. Raises ValueError if it is malformed."""
-        vote = decode(Vote[Batch], line)
+        vote = _parse(line)
         record = vote.record or Batch(0, 0, ())
-        changes: Changes = {change.key: change.value for change in record.changes}
+        changes = record.changes
         self.catalog.entries.update((k, v) for k, v in changes.items() if v is not None)
         self._note_changes(changes)
         if record.epoch or not changes:
@@ -80,7 +96,7 @@ class CatalogAcceptor:
             self._head = _format(replace(self._vote, record=catalog.describe(catalog.epoch)))
         for bucket, keys in enumerate(self._keys):
             if keys and bucket not in self._dumps:
-                changes = tuple(Change(key, catalog.entries[key]) for key in keys)
+                changes: Changes = {key: catalog.entries[key] for key in keys}
                 self._dumps[bucket] = _format(Vote(Batch(0, 0, (), changes)))
         return [self._head, *(line for _, line in sorted(self._dumps.items()))]
 
@@ -107,11 +123,26 @@ class CatalogAcceptor:
         self.unsaved = True
 
 
+def _parse(line: str) -> Vote[Batch]:
+    """Return the vote in a line of the file. Raises ValueError if it is malformed."""
+    vote = decode(Vote[_SavedBatch], line)
+    return Vote(_restore(vote.record), vote.promised, vote.accepted, _restore(vote.proposal))
+
+
+def _restore(saved: _SavedBatch | None) -> Batch | None:
+    if saved is None:
+        return None
+    changes = {each.key: each.value for each in saved.changes}
+    batch = Batch(saved.since, saved.epoch, saved.voters, changes)
+    batch.validate()
+    return batch
+
+
 def _format(vote: Vote[Batch]) -> str:
-    """Return a vote's line for the file, in which each change is an object with named fields."""
+    """Return a vote's line for the file, which :func:`_parse` reads."""
     fields = list_values(vote)
     for name, batch in (("record", vote.record), ("proposal", vote.proposal)):
         if batch is not None:
-            changes = [{"key": key, "value": value} for key, value in batch.changes]
+            changes = [{"key": key, "value": value} for key, value in batch.changes.items()]
             fields[name] = list_values(batch) | {"changes": changes}
     return encode(fields).decode()

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Final, NamedTuple
+from dataclasses import dataclass, field
+from typing import Final
 
 from sentrio.node.system.assertions import fatal
 
@@ -19,27 +19,18 @@ Changes = dict[str, str | None]
 """New values by key. None deletes the key."""
 
 
-class Change(NamedTuple):
-    """The new value of one key. None deletes the key.
-
-    A batch may have thousands, and tuples are the fastest to encode and to compare.
-    """
-
-    key: str
-    value: str | None
-
-
 @dataclass(frozen=True, slots=True)
 class Batch:
     """The changes from the epoch ``since`` to ``epoch``. If ``since`` is 0, a full snapshot.
 
     ``voters`` are the IDs of the sentinels that vote on the next epoch. A majority of them decides.
+    ``changes`` may have thousands of entries. Batches share them, so nothing may modify them.
     """
 
     since: int
     epoch: int
     voters: tuple[str, ...]
-    changes: tuple[Change, ...] = ()
+    changes: Changes = field(default_factory=dict)
 
     def validate(self) -> None:
         """Raise ValueError if the epochs are out of order, or nobody could decide the next one."""
@@ -71,20 +62,22 @@ class Catalog:
 
     def draft(self, changes: Mapping[str, str | None], voters: tuple[str, ...]) -> Batch:
         """Return the batch that would make these changes in the next epoch."""
-        return Batch(self.epoch, self.epoch + 1, voters, _pack(changes))
+        return Batch(self.epoch, self.epoch + 1, voters, dict(changes))
 
     def describe(self, since: int) -> Batch:
         """Return the batch that brings a copy from the epoch ``since`` to this copy's epoch."""
         if since >= self.epoch:
             return Batch(self.epoch, self.epoch, self.voters)
         if not self._recent or since < self._recent[0].since:
-            return Batch(0, self.epoch, self.voters, _pack(self.entries))
+            return Batch(0, self.epoch, self.voters, dict(self.entries))
         assert self._recent[-1].epoch == self.epoch, fatal("the recent batches have a gap")
         known = self._described
         if known is None or (known.since, known.epoch) != (since, self.epoch):
-            batches = [batch for batch in self._recent if batch.epoch > since]
-            changes = {change.key: change for batch in batches for change in batch.changes}
-            known = self._described = Batch(since, self.epoch, self.voters, (*changes.values(),))
+            changes: Changes = {}
+            for batch in self._recent:
+                if batch.epoch > since:
+                    changes |= batch.changes
+            known = self._described = Batch(since, self.epoch, self.voters, changes)
         return known
 
     def apply(self, batch: Batch) -> Changes:
@@ -122,15 +115,9 @@ class Catalog:
         return first == second or self._find_effect(first) == self._find_effect(second)
 
     def _find_effect(self, batch: Batch) -> Changes:
-        changes: Changes = dict(batch.changes)
-        if not batch.since:
-            changes = dict.fromkeys(self.entries) | changes
+        changes = batch.changes if batch.since else dict.fromkeys(self.entries) | batch.changes
         return {key: value for key, value in changes.items() if self.entries.get(key) != value}
 
 
 def _measure(batch: Batch) -> int:
-    return sum([len(change.value or "") for change in batch.changes])
-
-
-def _pack(changes: Mapping[str, str | None]) -> tuple[Change, ...]:
-    return tuple(Change(key, value) for key, value in changes.items())
+    return sum(map(len, filter(None, batch.changes.values())))

@@ -6,12 +6,13 @@ when a change was made. Its low 32 bits identify the proposer, and its high bits
 milliseconds.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from base64 import b64encode
 from binascii import a2b_base64
 from collections.abc import Iterable, Mapping
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, final
 
 from sentrio.catalog.contents import Changes
 
@@ -39,11 +40,15 @@ Key = tuple[str, bytes]
 """The kind and the name of a definition."""
 
 
-class Definition(NamedTuple):
+@final
+class Definition:
     """The value of a definition's entry in the catalog."""
 
-    version: int
-    content: bytes
+    __slots__ = ("content", "version")
+
+    def __init__(self, version: int, content: bytes) -> None:
+        self.version = version
+        self.content = content
 
     @property
     def time_ms(self) -> int:
@@ -88,41 +93,48 @@ class Definitions:
     >>> changes
     {'user/YXBw': '7 b24='}
     >>> definitions.apply(changes)
-    >>> definitions.entries, definitions.proposals
-    ({('user', b'app'): Definition(version=7, content=b'on')}, [])
+    >>> definitions.find_content((USER, b"app")), definitions.proposals
+    (b'on', [])
     """
 
     def __init__(self, kinds: tuple[str, ...] = KINDS) -> None:
         self._kinds = kinds
         self.transaction: JointProposal | None = None
-        self.entries: dict[Key, Definition] = {}
         self.proposals: list[Proposal] = []
         self.size = 0  # the bytes of all entries, except those of deleted users
         self.generation = 0
-        self._by_kind: dict[str, dict[Key, Definition]] = {kind: {} for kind in KINDS}
+        self._by_kind: dict[str, dict[bytes, Definition]] = {kind: {} for kind in KINDS}
         self._tombstones: dict[Key, int] = {}  # the versions of deleted users and libraries
         self.orphans: dict[bytes, int] = {}  # the bytes of each history that has no user, by name
         self.orphan_bytes = 0  # their sum
-        self._watchers: list[set[Key]] = []
+        self._watchers: dict[str, list[set[bytes]]] = {kind: [] for kind in KINDS}
 
-    def watch(self) -> set[Key]:
-        """Return a set to which each key is added whenever its entry changes."""
-        self._watchers.append(set(self.entries))
-        return self._watchers[-1]
+    def watch(self, *kinds: str) -> set[bytes]:
+        """Return a set of names, to which each entry of these kinds is added when it changes."""
+        names = {name for _, name in self.select(*kinds)}
+        for kind in kinds:
+            self._watchers[kind].append(names)
+        return names
+
+    def find(self, key: Key) -> Definition | None:
+        """Return an entry, or None if it is missing."""
+        return self._by_kind[key[0]].get(key[1])
 
     def find_version(self, key: Key) -> int:
         """Return an entry's version, which identifies its last change, or 0 if it is missing."""
-        entry = self.entries.get(key)
+        entry = self.find(key)
         return 0 if entry is None else entry.version
 
     def find_content(self, key: Key) -> bytes:
         """Return an entry's content, or b"" if it is missing."""
-        entry = self.entries.get(key)
+        entry = self.find(key)
         return b"" if entry is None else entry.content
 
     def select(self, *kinds: str) -> dict[Key, Definition]:
         """Return the entries of these kinds."""
-        return {key: entry for kind in kinds for key, entry in self._by_kind[kind].items()}
+        return {
+            (kind, name): entry for kind in kinds for name, entry in self._by_kind[kind].items()
+        }
 
     def propose(self, proposals: Iterable[Proposal]) -> None:
         """Add proposals. Each stays pending until the catalog accepts it or it becomes obsolete.
@@ -157,19 +169,20 @@ class Definitions:
                 self.transaction = None
 
     def _store(self, key: Key, entry: Definition | None) -> None:
-        if old := self.entries.pop(key, None):
+        kind, name = key
+        entries = self._by_kind[kind]
+        if (old := entries.pop(name, None)) is not None:
             self.size -= measure(key, old.content)
-            del self._by_kind[key[0]][key]
             self._tombstones.pop(key, None)
         if entry is not None:
-            self.entries[key] = self._by_kind[key[0]][key] = entry
+            entries[name] = entry
             self.size += measure(key, entry.content)
-            if not entry.content and key[0] in (USER, LIBRARY):
+            if not entry.content and kind in (USER, LIBRARY):
                 self._tombstones[key] = entry.version
-        if key[0] in (USER, HISTORY):
-            self._review_orphan(key[1])
-        for changed in self._watchers:
-            changed.add(key)
+        if kind in (USER, HISTORY):
+            self._review_orphan(name)
+        for changed in self._watchers[kind]:
+            changed.add(name)
 
     def _review_orphan(self, name: bytes) -> None:
         size = _measure_orphan(
@@ -183,7 +196,7 @@ class Definitions:
 
     def clear(self) -> None:
         """Forget all entries and proposals."""
-        for key in list(self.entries):
+        for key in self.select(*KINDS):
             self._store(key, None)
         self.proposals, self.transaction = [], None
         self.generation += 1
@@ -203,7 +216,7 @@ class Definitions:
         return changes if self.transaction is None else changes | format_changes(self.transaction)
 
     def _is_open(self, proposal: Proposal) -> bool:
-        entry = self.entries.get(proposal.key)
+        entry = self.find(proposal.key)
         if entry is None:
             return proposal.content is not None
         is_decided = entry.version == proposal.version and proposal.content is not None
@@ -221,9 +234,9 @@ def _measure_orphan(name: bytes, line: bytes | None, history: bytes | None) -> i
 
 def measure_growth(definitions: Definitions, transaction: JointProposal) -> int:
     """Return the bytes that a transaction would add to ``size``. It may be negative."""
-    contents, entries = transaction.contents, definitions.entries
+    contents = transaction.contents
     added = sum(measure(key, each) for key, each in contents.items() if each is not None)
-    removed = sum(measure(key, entries[key].content) for key in contents if key in entries)
+    removed = sum(measure(key, old.content) for key in contents if (old := definitions.find(key)))
     for name in {name for kind, name in contents if kind in (USER, HISTORY)}:
         line = contents.get((USER, name), definitions.find_content((USER, name)))
         history = contents.get((HISTORY, name), definitions.find_content((HISTORY, name)))

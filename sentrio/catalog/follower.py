@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import Final
 
-from sentrio.catalog.contents import Batch, Catalog, Change, Changes
+from sentrio.catalog.contents import Batch, Catalog, Changes
 from sentrio.catalog.messages import (
     CatalogRequest,
     CatalogResponse,
@@ -291,7 +291,7 @@ class CatalogFollower:
         draft = TopologyDraft(topology)
         draft.shards = {name: entry._replace(fence=epoch) for name, entry in shards.items()}
         entries = self.catalog.entries | draft.list_changes() | users
-        changes = tuple(Change(key, value) for key, value in entries.items() if value is not None)
+        changes: Changes = {key: value for key, value in entries.items() if value is not None}
         return Batch(0, epoch, voters, changes)
 
     def _list_voters(self, since: int) -> dict[str, CatalogResponse]:

@@ -244,7 +244,7 @@ class TopologyDraft:
 def validate_shards(batch: Batch) -> None:
     """Raise ValueError if a batch gives a slot to two shards, or has a fence from a later epoch."""
     topology = CatalogTopology()
-    topology.apply({each.key: each.value for each in batch.changes if each.key.startswith(SHARD)})
+    topology.apply({key: value for key, value in batch.changes.items() if key.startswith(SHARD)})
     if _find_shared_slots(topology.shards):
         raise ValueError("a batch gives a slot to two shards")
     if any(entry.fence > batch.epoch for entry in topology.shards.values()):

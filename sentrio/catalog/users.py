@@ -16,6 +16,7 @@ of its own configuration.
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, fields
 from functools import lru_cache
 from typing import Final, TypeVar
@@ -25,6 +26,8 @@ from sentrio.node.consensus.codec import decode, encode
 
 LIST_KEY: Final = USER_LIST, b""
 MAX_CACHED_HISTORIES: Final = 16_384
+# The identity is a history's first field, and is left out if it is 0.
+_IDENTITY: Final = re.compile(rb'\{"identity":(\d{1,40})[,}]')
 
 T = TypeVar("T")
 
@@ -145,3 +148,9 @@ def _decode_state(content: bytes) -> ListState:
 def decode_history(content: bytes) -> UserHistory:
     """Return the history in an entry's content. It is blank if that is empty or malformed."""
     return _decode(UserHistory, content)
+
+
+def decode_identity(content: bytes) -> int:
+    """Return only the identity of :func:`decode_history`. Routers ask for those of all users."""
+    found = _IDENTITY.match(content)
+    return int(found[1]) if found else 0

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from unittest.mock import patch
 
 import trio
 
+from sentrio.catalog.user_changes import UserDraft
 from sentrio.catalog.users import UserList
+from sentrio.cluster.managed.sharing.user_commands import USERS_PER_TURN
 from sentrio.cluster.operator.model.users import OPENING
 from sentrio.node.acl.user import digest_password
 from sentrio.node.client.codec import Reply, parse_pairs
@@ -396,5 +399,33 @@ def test_a_file_with_far_too_many_users_is_refused_without_being_parsed():
         with patch.object(AccessControl, "parse_file", return_value=[]) as parse:
             assert "would exceed 5 MB" in str(await scene.send(scene.router, "ACL", "LOAD"))
         assert not parse.called
+
+    play(scenario)
+
+
+def test_a_file_whose_lines_cannot_fit_is_refused_without_being_drafted():
+    async def scenario(scene):
+        scene.write_acl_file(*(f"u{n} on ~{'k' * 10_000}" for n in range(600)))
+        with patch.object(UserDraft, "load") as load:
+            assert "would exceed 5 MB" in str(await scene.send(scene.router, "ACL", "LOAD"))
+        assert not load.called
+
+    play(scenario)
+
+
+def test_a_node_serves_clients_while_it_parses_a_long_file():
+    async def scenario(scene):
+        times = []
+        parse = AccessControl.parse_file
+
+        def note_times(access, content):
+            for user in parse(access, content):
+                times.append(trio.current_time())
+                yield user
+
+        scene.write_acl_file(*(f"u{n} on" for n in range(3 * USERS_PER_TURN)))
+        with patch.object(AccessControl, "parse_file", note_times):
+            assert await scene.send(scene.router, "ACL", "LOAD") == b"OK"
+        assert max(Counter(times).values()) == USERS_PER_TURN
 
     play(scenario)

@@ -13,7 +13,7 @@ from typing import Final
 import pytest
 import trio
 
-from sentrio.catalog.definitions import MODULES
+from sentrio.catalog.definitions import KINDS, MODULES
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable
@@ -84,7 +84,7 @@ def test_all_nodes_have_a_change_when_it_is_acknowledged(kind: str) -> None:
         assert trio.current_time() - began < 0.5
         for node in scene.cluster.nodes:
             assert await has(scene, node, kind)
-            assert get_machine(node).catalog.definitions.entries or kind == "index"
+            assert get_machine(node).catalog.definitions.select(*KINDS) or kind == "index"
 
     play(scenario, SPARSE)
 
@@ -343,8 +343,7 @@ def test_the_catalog_decides_on_indexes_even_if_it_is_not_trusted_with_users() -
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.call(*CHANGES["index"][0])
         assert b"sharing:no\r" in await scene.cluster.call(scene.master, "CLUSTER", "INFO")
-        entries = get_machine(scene.master).catalog.definitions.entries
-        assert (MODULES, b"") in entries
+        assert get_machine(scene.master).catalog.definitions.find((MODULES, b""))
 
     play(
         scenario,

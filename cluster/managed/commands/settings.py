@@ -46,7 +46,7 @@ class SettingsCommand(ManagedFamily):
             return self._list_for_routers()
         sharing = self._mode.sharing
         definitions = sharing.definitions
-        entries = sorted(definitions.select(DIRECTIVE, LIBRARY).items(), key=lambda e: e[1])
+        entries = sorted(definitions.select(DIRECTIVE, LIBRARY).items(), key=lambda e: e[1].version)
         if len(argv) == 2:
             return [[kind.encode(), name, entry.time_ms] for (kind, name), entry in entries]
         if len(argv) > 3 or argv[2].lower() != b"forget":

@@ -45,7 +45,7 @@ class CatalogedMetadata:
 
         A revision is a snapshot of the modules' metadata. The sentinels store the catalog.
         """
-        entry = self._sharing.definitions.entries.get(KEY)
+        entry = self._sharing.definitions.find(KEY)
         if entry is None:
             return INITIAL
         if entry.version == self._metadata.revision.version:

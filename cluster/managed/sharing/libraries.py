@@ -64,7 +64,7 @@ class SharedLibraries(Component):
         self._states: dict[bytes, LibraryState] = {}
         self._code: dict[bytes, bytes] = {}  # by name, as of the last `_update_code`
         self._texts: dict[int, bytes] = {}  # the keyspace's libraries at that time, by identity
-        self._changed = sharing.definitions.watch()
+        self._changed = sharing.definitions.watch(LIBRARY)
         # The names whose state is not ADOPTED, or may differ from the catalog's.
         self._unsettled: set[bytes] = set()
         self._sharing.followers.append(self._follow)
@@ -102,7 +102,7 @@ class SharedLibraries(Component):
         changes: StateChanges = {}
         for name in self._update_code():
             key, code = (LIBRARY, name), self._code.get(name, b"")
-            entry = sharing.definitions.entries.get(key)
+            entry = sharing.definitions.find(key)
             if is_shared:
                 changes[name] = sharing.make_version(key), CHANGED
             elif name in self._states if entry is None else entry.content != code:
@@ -128,7 +128,7 @@ class SharedLibraries(Component):
         sharing = self._sharing
         if not sharing.check_trust():
             return False
-        self._unsettled.update(name for kind, name in self._changed if kind == LIBRARY)
+        self._unsettled.update(self._changed)
         self._changed.clear()
         wanted = {name: self._merge(name) for name in sorted(self._unsettled)}
         changes = {name: each for name, each in wanted.items() if each != self._states.get(name)}
@@ -145,7 +145,7 @@ class SharedLibraries(Component):
 
     def _merge(self, name: bytes) -> LibraryState | None:
         """Return the state that the catalog gives a library, or that of a newer local change."""
-        entry, own = self._sharing.definitions.entries.get((LIBRARY, name)), self._states.get(name)
+        entry, own = self._sharing.definitions.find((LIBRARY, name)), self._states.get(name)
         if entry is None:
             return own if own is not None and own[1] == CHANGED else None
         return own if own is not None and own[0] > entry.version else (entry.version, ADOPTED)

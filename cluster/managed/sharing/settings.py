@@ -93,7 +93,7 @@ class SharedSettings(Component):
         # The entry of a directive that is no longer shared is removed. Otherwise a restart would
         # restore the old value.
         for key in values:
-            if key in shared or key in sharing.definitions.entries:
+            if key in shared or sharing.definitions.find(key):
                 version = self._versions[key] = sharing.make_version(key)
                 proposals.append(Proposal(key, version, shared.get(key), version))
         if proposals:

@@ -54,11 +54,13 @@ MAX_FREE_PASSWORDS: Final = 8
 # With a rule that has such a prefix, a line may therefore grow to this size without room.
 RESTRICTIONS: Final = (b"-", b"reset", b"nocommands", b"clearselectors", b"db=")
 MAX_FREE_LINE_BYTES: Final = 2048
-# The least that a user of a file takes in the catalog, with its shortest line and history.
-MIN_USER_BYTES: Final = 190
+# The least that a user of a file takes in the catalog besides its line, and the shortest line.
+MIN_USER_BYTES: Final = 159
+MIN_LINE_BYTES: Final = 40
 USER_LINE: Final = re.compile(rb"^[ \t]*user[ \t]", re.MULTILINE)
 SENSITIVE_ARGUMENTS: Final = {b"acl|setuser": slice(3, None), b"config|set": slice(3, None, 2)}
 PAUSE_SECONDS: Final = 0.001  # long enough for the event loop to serve the clients that wait
+USERS_PER_TURN: Final = 250  # of a file that is being parsed
 
 
 class _Change(NamedTuple):
@@ -168,11 +170,9 @@ class UserCommands(TaskComponent):
 
     def _load(self, handler: Handler, ctx: Session, argv: list[bytes]) -> Reply:
         content = self._access.read_content()
-        # Parsing holds up all clients, so a file that cannot possibly fit is refused before that.
-        if (count := len(USER_LINE.findall(content))) > len(self._shared.lines):
-            sharing = self._cluster.sharing
-            sharing.check_room(count * MIN_USER_BYTES - sharing.definitions.size)
-        lines = {user.name: user.describe() for user in self._access.parse_file(content)}
+        count = len(USER_LINE.findall(content))
+        self._check_file_size(count, count * MIN_LINE_BYTES)
+        lines: dict[bytes, bytes] = {}
         has_password = bool(self.engine.config.text("requirepass"))
 
         def edit(draft: UserDraft) -> Reply:
@@ -188,12 +188,23 @@ class UserCommands(TaskComponent):
                 draft.note_declared(lines)
             return OK
 
-        async def compare() -> None:
+        async def prepare() -> None:
+            for user in self._access.parse_file(content):
+                lines[user.name] = user.describe()
+                if len(lines) % USERS_PER_TURN == 0:
+                    await trio.sleep(PAUSE_SECONDS)
+            self._check_file_size(len(lines), sum(map(len, lines.values())))
             # Parsing a large file would stall all nodes at once, and equal bytes need no parsing.
             if not await self._peers.have_file(make_fingerprint(content)):
                 await self._peers.compare("file", Declaration(lines).fingerprint)
 
-        return self._begin(ctx, argv, edit, compare)
+        return self._begin(ctx, argv, edit, prepare)
+
+    def _check_file_size(self, users: int, line_bytes: int) -> None:
+        """Raise ReplyError if a file cannot possibly fit. That saves parsing or drafting it."""
+        if users > len(self._shared.lines):
+            sharing = self._cluster.sharing
+            sharing.check_room(users * MIN_USER_BYTES + line_bytes - sharing.definitions.size)
 
     def _save(self, handler: Handler, ctx: Session, argv: list[bytes]) -> Reply:
         """Write the file, and record that it declares nothing new."""
@@ -321,27 +332,26 @@ class UserCommands(TaskComponent):
         ctx: Session,
         argv: list[bytes],
         edit: Edit,
-        compare: Callable[[], Awaitable[None]] | None = None,
+        prepare: Callable[[], Awaitable[None]] | None = None,
         directives: dict[Key, bytes] | None = None,
         is_confirmed: bool = True,
     ) -> Reply:
         """Block the client until its change has been made. Raises ReplyError.
 
-        ``compare`` runs first, and may refuse the change. ``directives`` are stored with it.
+        ``prepare`` runs first, and may refuse the change. ``directives`` are stored with it.
         """
-        early = self._draft(edit) if compare is None else None
+        early = self._draft(edit) if prepare is None else None
         wait = self.engine.blocking.wait(ctx, argv, 0, NO_REPLY)
         wait.unblockable = False
         user = ctx.user
 
         async def change() -> None:
             try:
-                if early is None:
-                    # Whole lists are compared, and reading one has just held up the other clients.
-                    await trio.sleep(PAUSE_SECONDS)
+                if prepare is not None:
+                    await prepare()
                 first = early or self._draft(edit)
-                if compare is not None:
-                    await compare()
+                if early is None:
+                    await trio.sleep(PAUSE_SECONDS)  # drafting a whole list has held up the clients
                 reply = await self._commit(wait, user, edit, first, directives or {})
                 if is_confirmed:
                     await self._confirm()

@@ -8,6 +8,7 @@
    last users, but it is not promoted while they are outdated.
 """
 
+# Compiled by mypyc.
 from __future__ import annotations
 
 from collections import deque
@@ -17,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.catalog.definitions import HISTORY, USER, format_changes
 from sentrio.catalog.user_changes import Declaration, UserDraft
 from sentrio.catalog.user_lines import ALL_RIGHTS, DEFAULT, UserLine, make_fingerprint
-from sentrio.catalog.users import LIST_KEY, UserList, decode_history
+from sentrio.catalog.users import LIST_KEY, UserList, decode_identity
 from sentrio.node.acl.proofs import format_identity, split_proof
 from sentrio.node.acl.user import User, digest_password
 from sentrio.node.config import ConfigError
@@ -72,9 +73,9 @@ class SharedUsers(Component):
         self._catalog_id = ""
         self._min_epoch = 0  # of the catalog, to end the waiting
         self._reviewed = -1  # the generation of the definitions that has been applied
-        # The versions of each user's line and history, as last applied.
-        self._applied: dict[bytes, tuple[int, int]] = {}
-        self._changed = self.users.definitions.watch()  # the entries that may not be applied yet
+        # For each user that has been parsed, its line's version and its history, as last applied.
+        self._applied: dict[bytes, tuple[int, bytes]] = {}
+        self._changed = self.users.definitions.watch(USER, HISTORY)  # may not be applied yet
         # The last changes without a gap, as the version before each, and the names in it.
         self._recent: deque[tuple[int, list[bytes]]] = deque(maxlen=MAX_RECENT_CHANGES)
         self._was_seeded = False  # when the users were last applied
@@ -214,6 +215,7 @@ class SharedUsers(Component):
         lines = self._list_changed(is_seeded)
         entries = {} if is_seeded else definitions.select(USER)
         self._settings.baseline.record(USER, {key: each.version for key, each in entries.items()})
+        read = self._read_user
         changed: list[User] = []
         deleted: list[User] = []
         for name, line in lines.items():
@@ -224,16 +226,16 @@ class SharedUsers(Component):
                 users.unread.pop(name, None)
                 deleted += [known] if known else []
                 continue
-            history = HISTORY, name
-            versions = definitions.find_version((USER, name)), definitions.find_version(history)
-            if versions == self._applied.get(name) and line == self.lines.get(name):
-                continue
-            self._applied[name], self.lines[name] = versions, line
-            read = partial(self._read_user, name, line, definitions.find_content(history))
+            history = definitions.find_content((HISTORY, name))
             if known is None:
-                users.unread[name] = read
+                self._applied.pop(name, None)
+                self.lines[name], users.unread[name] = line, partial(read, name, line, history)
                 continue
-            changed.append(user := read())
+            applied = definitions.find_version((USER, name)), history
+            if applied == self._applied.get(name) and line == self.lines.get(name):
+                continue
+            self._applied[name], self.lines[name] = applied, line
+            changed.append(user := read(name, line, history))
             if self.is_waiting:
                 known.identity = user.identity  # `check_logins` decides on its clients
             elif known.identity != user.identity:
@@ -248,14 +250,14 @@ class SharedUsers(Component):
 
     def _list_changed(self, is_seeded: bool) -> dict[bytes, bytes]:
         """Return the lines of the users that may have changed. That of a deleted user is empty."""
-        names = {name for kind, name in self._changed if kind in (USER, HISTORY)}
+        names = sorted(self._changed)
         self._changed.clear()
         if is_seeded and self._was_seeded and self._applied:
-            lines = {name: self.users.find_line(name) for name in sorted(names)}
+            lines = {name: self.users.find_line(name) for name in names}
             if len(names) > MAX_RECENT_NAMES:
                 self._recent.clear()
             elif names or self.version != self.users.version:
-                self._recent.append((self.version, [*names]))
+                self._recent.append((self.version, names))
         else:
             self._recent.clear()
             lines = dict.fromkeys([*self.lines, *self.engine.users.list_names()], b"")
@@ -270,7 +272,7 @@ class SharedUsers(Component):
         for error in errors:
             self.engine.log.warning(f"The user '{decode(name)}' lacks a rule here: {decode(error)}")
         if name != DEFAULT:
-            user.identity = format_identity(decode_history(history).identity)
+            user.identity = format_identity(decode_identity(history))
         return user
 
     def _describe_users(self) -> dict[bytes, bytes]:
@@ -292,7 +294,9 @@ class SharedUsers(Component):
         users = self.engine.users
         if name in users.named:
             return split_proof(users.named[name].identity)[1]
-        return self.users.find_history(name).identity if name in users.unread else None
+        if name not in users.unread:
+            return None
+        return decode_identity(self.users.definitions.find_content((HISTORY, name)))
 
     def _overlay(self) -> dict[bytes, bytes]:
         """Return the users of a node whose catalog is not seeded: its own, changed by the catalog.

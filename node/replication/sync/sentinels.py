@@ -17,7 +17,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.login import Credentials
 from sentrio.node.config.logins import find_sentinel_login
-from sentrio.node.consensus.codec import decode, encode
+from sentrio.node.consensus.codec import CachingEncoder, decode
 from sentrio.node.consensus.corroboration import Response
 from sentrio.node.protocol.scram import EXCEPT
 from sentrio.node.replication.sync.protocol.timing import RESPONSE_TIMEOUT_MS
@@ -65,9 +65,8 @@ class SentinelConnections(Generic[R]):
         self._response_type = response_type
         self._on_response = on_response
         self._mailboxes: dict[str, _Mailbox] = {}  # by address
-        # The last request, which is encoded only once for all sentinels.
-        self._request: object = None
-        self._encoded = b""
+        # A request is encoded when its turn comes, since a large one is often replaced before that.
+        self._encoder = CachingEncoder()
         self._large_turn = trio.StrictFIFOLock()
         self._nursery: trio.Nursery | None = None
 
@@ -90,12 +89,6 @@ class SentinelConnections(Generic[R]):
                 self._nursery.start_soon(self._serve, sentinel, mailbox)
         mailbox.request = request
         mailbox.is_filled.set()
-
-    def _encode(self, request: object) -> bytes:
-        """Encode a request when its turn comes. A large one is often replaced before that."""
-        if request != self._request:
-            self._request, self._encoded = request, encode(request)
-        return self._encoded
 
     async def _decode(self, text: bytes | str) -> R:
         """Decode a response. Several sentinels send a large one at once, so these take turns."""
@@ -145,7 +138,7 @@ class SentinelConnections(Generic[R]):
                     reply = await connection.call(
                         "SENTINEL",
                         self._subcommand,
-                        self._encode(mailbox.request),
+                        self._encoder.encode(mailbox.request),
                         extra_timeout=max(extra, slack),
                     )
                     if last is None or last[0] != reply:

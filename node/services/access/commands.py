@@ -9,7 +9,7 @@ of a user with restricted permissions. Behaviour and texts follow ``aclCommand``
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.acl.control import NEEDS_CLUSTER_SECRET, find_level
@@ -293,13 +293,13 @@ class AccessControl(Component):
 
     def read_file(self) -> list[User]:
         """Return the users that the ACL file names. Raises ReplyError."""
-        return self.parse_file(self.read_content())
+        return list(self.parse_file(self.read_content()))
 
-    def parse_file(self, content: bytes) -> list[User]:
-        """Return the users that this content of the ACL file names. Raises ReplyError."""
+    def parse_file(self, content: bytes) -> Iterator[User]:
+        """Yield the users that this content of the ACL file names. Raises ReplyError at the end."""
         path = self._config.path("aclfile").encode(errors="surrogateescape")
         try:
-            return self.users.read(content, path)
+            yield from self.users.iterate(content, path)
         except UsersFileError as error:
             raise ReplyError(b"ERR " + error.text) from None
 

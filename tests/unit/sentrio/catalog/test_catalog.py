@@ -9,7 +9,7 @@ from typing import Final
 import pytest
 
 from sentrio.catalog.acceptor import CatalogAcceptor
-from sentrio.catalog.contents import MAX_RECENT_BATCHES, MAX_RECENT_BYTES, Catalog
+from sentrio.catalog.contents import MAX_RECENT_BATCHES, MAX_RECENT_BYTES, Batch, Catalog
 from sentrio.catalog.follower import BACKOFF_MS_PER_NODE, CatalogFollower
 from sentrio.catalog.messages import CatalogRequest, CatalogResponse
 from sentrio.catalog.topology import (
@@ -43,6 +43,14 @@ def test_only_a_few_large_batches_are_kept() -> None:
     for digit in "12345":
         source.apply(source.draft({"large": digit * (MAX_RECENT_BYTES // 2)}, VOTERS))
     assert [source.describe(since).since for since in (1, 2, 3, 4)] == [0, 2, 3, 4]
+
+
+@pytest.mark.parametrize("changes", ['{"a":1}', '{"a":["b"]}', r'{"a":"\n"}', r'{"\n":null}', "[]"])
+def test_a_batch_has_only_printable_text(changes):
+    text = '{"since":0,"epoch":1,"voters":["v"],"changes":%s}'
+    assert decode(Batch, text % '{"a":"b","c":null}').changes == {"a": "b", "c": None}
+    with pytest.raises(ValueError, match="'changes' has an invalid value"):
+        decode(Batch, text % changes)
 
 
 def test_a_batch_that_leaves_a_gap_is_ignored() -> None:

@@ -18,7 +18,7 @@ from sentrio.catalog.definitions import (
 )
 from sentrio.catalog.user_changes import Declaration, UserDraft
 from sentrio.catalog.user_lines import UserLine
-from sentrio.catalog.users import UserHistory, UserList
+from sentrio.catalog.users import UserHistory, UserList, decode_history, decode_identity
 
 ROOM = 2_000  # for the histories of about 14 users
 
@@ -130,3 +130,10 @@ def test_a_catalog_that_is_full_of_deleted_users_opens_whole_and_has_room(users:
     assert users.definitions.size < 1_000
     change(users, lambda draft: draft.set(b"new", UserLine(b"new").encode()))
     assert 2_000_000 < measure_histories(users) < 2_100_000
+
+
+@pytest.mark.parametrize("identity", [0, 7, 1 << 72])
+@pytest.mark.parametrize("declared", [None, "abc"])
+def test_the_identity_is_read_without_the_rest_of_the_history(identity, declared):
+    content = UserHistory(identity, declared=declared).encode() or b""
+    assert decode_identity(content) == decode_history(content).identity == identity
