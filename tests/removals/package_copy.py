@@ -45,10 +45,13 @@ class PackageCopy:
         report = self._folder / "report.xml"
         report.unlink(missing_ok=True)
         options = ["-qx", "--tb=short", "-p", "no:cacheprovider", f"--junit-xml={report}"]
+        environment = os.environ | {"PYTHONPATH": str(self._folder), "PYTHONHASHSEED": "0"}
+        # Compiling the copy anew for each rule would take longer than most tests.
+        environment.pop("PYTHONDONTWRITEBYTECODE", None)
         done = subprocess.run(
             [sys.executable, "-P", "-m", "pytest", *options, *tests],
             cwd=ROOT,
-            env=os.environ | {"PYTHONPATH": str(self._folder), "PYTHONHASHSEED": "0"},
+            env=environment,
             capture_output=True,
             text=True,
             check=False,
