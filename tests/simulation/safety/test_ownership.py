@@ -158,7 +158,8 @@ def test_a_sentinel_remembers_who_has_taken_the_slot() -> None:
         await trio.sleep(5)
         await ledger.read(source)
 
-    play_move(scenario)
+    # Otherwise the source would refuse all reads, once the other shard is marked as failed.
+    play_move(scenario, "cluster-require-full-coverage no")
 
 
 def test_a_sentinel_that_is_behind_skips_no_change() -> None:
