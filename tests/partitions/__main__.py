@@ -10,10 +10,17 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
-from sentrio.cluster.operator.chaos.schedule import MASTER, Victim, generate_schedule
+from sentrio.cluster.operator.chaos.schedule import MASTER, Fault, Victim, generate_schedule
 from sentrio.testing import SENTRIO
-from tests.partitions.page import format_page, format_totals
-from tests.partitions.systems import HOST_FAULTS, HOSTS, SERVER_FAULTS, SIZES, find_systems
+from tests.partitions.page import MIN_TIMED_FAULT_SECONDS, format_page, format_totals
+from tests.partitions.systems import (
+    HOST_FAULTS,
+    HOSTS,
+    LOST_HOST,
+    SERVER_FAULTS,
+    SIZES,
+    find_systems,
+)
 from tests.partitions.trial import Trial, make_settings, run_trials
 from tests.support.machines.hosts import find_obstacle
 from tests.tools.oracles import use_fetched
@@ -43,6 +50,15 @@ def parse_arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
+def adapt_to_hosts(fault: Fault) -> Fault:
+    """Let a fault hit one master's host, since two at once would take away the majority."""
+    fault = replace(fault, places=(Victim(MASTER, fault.places[0].shard),))
+    if fault.kind == LOST_HOST:
+        # Redis 8.8 never replaces a master that returns with another ID before its failover.
+        return replace(fault, length=max(fault.length, MIN_TIMED_FAULT_SECONDS))
+    return fault
+
+
 def plan_trials(options: argparse.Namespace) -> list[Trial]:
     systems = find_systems()
     if missing := [name for name in options.systems if name not in systems]:
@@ -62,8 +78,7 @@ def plan_trials(options: argparse.Namespace) -> list[Trial]:
             length=tuple(options.length),
         )
         if layout == HOSTS:
-            # Two faults at once would take away the majority. Each one hits the host of a master.
-            faults = [replace(f, places=(Victim(MASTER, f.places[0].shard),)) for f in faults]
+            faults = [adapt_to_hosts(fault) for fault in faults]
         trials += [
             Trial(systems[name], layout, settings, faults, options.output)
             for name in options.systems

@@ -85,7 +85,8 @@ def format_page(results: Sequence[TrialResult], command: str, build: str) -> str
         ),
         _wrap(
             "Each fault hits the host of a master, and begins when the cluster has recovered from "
-            "the previous one. A host that loses power closes no connection, and its append-only "
+            "the previous one. A lost host stays away until the clusters have had time to fail "
+            "over. A host that loses power closes no connection, and its append-only "
             "files lose all that was not synced. Other files are left as they are. The clients "
             f"send up to {settings.rate:g} requests per second, and never repeat one. Outages are "
             f"measured on the side of the majority, with a write every "
