@@ -10,7 +10,7 @@ import pytest
 
 from sentrio.catalog.acceptor import CatalogAcceptor
 from sentrio.catalog.contents import MAX_RECENT_BATCHES, MAX_RECENT_BYTES, Batch, Catalog
-from sentrio.catalog.follower import BACKOFF_MS_PER_NODE, CatalogFollower
+from sentrio.catalog.follower import BACKOFF_MS_PER_NODE, RESPONSE_VALIDITY_MS, CatalogFollower
 from sentrio.catalog.messages import CatalogRequest, CatalogResponse
 from sentrio.catalog.topology import (
     CatalogTopology,
@@ -239,3 +239,25 @@ def test_each_contender_lengthens_the_backoff() -> None:
         follower.advance(None, 1000, 0)
         limits.append(follower._proposer.backoff)
     assert limits[1] - limits[0] == 100 * BACKOFF_MS_PER_NODE
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_only_a_recent_majority_of_the_voters_counts(seed):
+    draw, now = Random(seed), 1_000_000
+    voters = tuple(f"s{number}" for number in range(draw.randint(1, 5)))
+    follower = CatalogFollower("id", A, lambda *_: None, draw)
+    follower.sentinels = (*voters, "new")
+    follower.catalog.apply(follower.catalog.draft({}, voters))
+    vote, answers = Vote(follower.catalog.describe(1)), {}
+    for _ in range(50):
+        now += draw.choice([1, RESPONSE_VALIDITY_MS // 3, RESPONSE_VALIDITY_MS])
+        name, down = draw.choice(follower.sentinels), draw.choice([(), (B,), (B,)])
+        follower.receive(name, CatalogResponse("id", name, vote, down), now)
+        answers[name] = now, down
+        since = now - RESPONSE_VALIDITY_MS
+        recent = [answers[each][1] for each in answers.keys() & voters if answers[each][0] >= since]
+        has_quorum = len(recent) > len(voters) / 2
+        failed = {B} if recent.count((B,)) > len(voters) / 2 else set()
+        assert follower.has_quorum(since) == has_quorum
+        assert follower.list_down(now) == (failed if has_quorum else None)
+        assert follower.reaches(voters) == (len(answers.keys() & voters) > len(voters) / 2)
