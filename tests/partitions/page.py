@@ -54,6 +54,7 @@ ROWS: Final[dict[str, Callable[[ChaosReport], str]]] = {
 def format_page(results: Sequence[TrialResult], command: str, build: str) -> str:
     """Return the page. ``command`` has produced the results with this ``build`` of Sentrio."""
     settings = results[0].trial.settings
+    lengths = [fault.length for fault in results[0].trial.faults]
     blocks = [
         "# Partitions, lost hosts and power cuts",
         _wrap(
@@ -84,9 +85,9 @@ def format_page(results: Sequence[TrialResult], command: str, build: str) -> str
             "clusters are formed, and take back a lost host, with `sentrio cluster form`."
         ),
         _wrap(
-            "Each fault hits the host of a master, and begins when the cluster has recovered from "
-            "the previous one. A lost host stays away until the clusters have had time to fail "
-            "over. A host that loses power closes no connection, and its append-only "
+            f"Each fault hits the host of a master for {min(lengths):.0f} to {max(lengths):.0f} "
+            "seconds, and begins when the cluster has recovered from the previous one. "
+            "A host that loses power closes no connection, and its append-only "
             "files lose all that was not synced. Other files are left as they are. The clients "
             f"send up to {settings.rate:g} requests per second, and never repeat one. Outages are "
             f"measured on the side of the majority, with a write every "
