@@ -190,13 +190,15 @@ def test_a_read_through_the_router(case: str) -> None:
     play_routed(scenario)
 
 
-def test_a_transaction_that_commits_on_one_shard_without_a_prepare() -> None:
+@pytest.mark.parametrize("runs", range(4, 10))
+def test_a_transaction_that_commits_on_one_shard_without_a_prepare(runs: int) -> None:
     """Its write is executed in one batch, and logged only in a later one."""
     script = "return(redis.call('APPEND','b','er')+redis.call('STRLEN','c'))"
 
     async def scenario(scene: Scene, _client: AsyncConnection) -> None:
-        # A script without keys starts at a shard that depends on the client's ID.
-        for _ in range(8):
+        # A script without keys starts at a shard that depends on the client's ID, and only one of
+        # the shards lets it skip the prepare.
+        for _ in range(runs):
             assert await ask(scene.router, f"EVAL {script} 0")  # shows which shard only reads
         await trio.sleep(1.5)  # until the commits are on all disks
         stall_disks(*scene.cluster.first)
