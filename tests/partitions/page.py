@@ -72,6 +72,13 @@ def format_page(results: Sequence[TrialResult], command: str, build: str) -> str
             "seconds or more. After a power cut of all hosts, it counts from the return of power."
         ),
         _format_kinds(results),
+        _wrap(
+            "The three clusters share one busy machine, so a killed master costs more here than "
+            "in [Performance](performance.md#failover). After a power cut of all hosts, Sentrio's "
+            "twelve servers must also start on that machine at once. A master of Redis or Valkey "
+            "that is cut off goes on acknowledging writes for a while. That shortens the outage, "
+            "but those writes are lost."
+        ),
         "## Method",
         _wrap(
             "Sentrio runs the commands and config files that `sentrio deploy --no-tls` writes. Its "
