@@ -48,7 +48,10 @@ class RelatedTests(NamedTuple):
     simulation: str
 
 
-SYNC: Final = RelatedTests("node/replication/sync", f"{WORLD}[sync] test_sync_scenarios.py")
+SYNC: Final = RelatedTests(
+    "node/replication/sync node/replication/test_link_machine.py",
+    f"{WORLD}[sync] test_sync_scenarios.py",
+)
 LOGS: Final = RelatedTests(
     "node/replication/test_link_machine.py node/replication/test_history.py "
     "node/replication/test_link.py node/replication/test_restart.py",

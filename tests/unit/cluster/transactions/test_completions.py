@@ -57,6 +57,11 @@ def test_a_stream_over_its_limit_raises_its_floor() -> None:
     assert table.size <= MAX_STREAM_BYTES
 
 
+def test_a_reply_over_the_limit_is_known_to_be_forgotten():
+    table = make_table(record(b"1-a", 3, b"x" * MAX_STREAM_BYTES))
+    assert table.find(EPOCH, b"1-a") == (4, {})
+
+
 def test_a_missing_stream_is_unknown_unless_it_is_newer_than_all_that_were_dropped() -> None:
     table = make_table(encode_open(b"2-b"), encode_drop(b"2-b"))
     assert table.find(EPOCH, b"1-a") == table.find(EPOCH, b"3-c") == (0, {})

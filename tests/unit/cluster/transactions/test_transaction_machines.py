@@ -21,7 +21,7 @@ from sentrio.cluster.transactions.protocol.locks import (
     intention_lock,
     key_lock,
 )
-from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS, MAX_OPEN_MS
+from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS, IN_DOUBT_MS, MAX_OPEN_MS
 from sentrio.cluster.transactions.protocol.steps import Round
 from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import encode_request
@@ -132,6 +132,21 @@ def test_only_a_prepared_part_survives(world: CrossSlotWorld, event: str) -> Non
     assert shard.lists[0] == (b"t",)
 
 
+@pytest.mark.parametrize("began", [1, 8191, 86_400_000])
+@pytest.mark.parametrize("is_prepared", [False, True])
+def test_the_timeouts_of_a_part_count_from_its_request(world, began, is_prepared):
+    participant = world.owners[0].participant
+    ending, slots = (m.PREPARE, [0, 1]) if is_prepared else (m.KEEP, [])
+    argv = m.make_request(b"t", m.TRY, {0: True}, ending, slots, True)
+    m.add_step(argv, m.TOKEN, [b"%d" % participant.token])
+    m.add_step(argv, m.WRITE, [b"RPUSH", b"0", b"t"])
+    assert participant.receive(m.TransactionRequest(argv), 1, began, []) == m.DONE
+    for age in (1, IN_DOUBT_MS - 1, IN_DOUBT_MS, MAX_OPEN_MS - 1, MAX_OPEN_MS):
+        participant.tick(began + age)
+        assert bool(participant.list_in_doubt(began + age)) == (is_prepared and age >= IN_DOUBT_MS)
+        assert (b"t" in participant.parts) == (is_prepared or age < MAX_OPEN_MS)
+
+
 def test_a_part_outlives_the_connections_of_other_coordinators(world: CrossSlotWorld) -> None:
     shard = world.owners[0]
     send(shard, m.TRY, m.KEEP, link=2)
@@ -178,6 +193,7 @@ def test_an_outcome_pins_its_slot_until_all_commits_are_durable(
     for slot, state in (*answers, (last, m.IS_COMMITTING), (last, m.IS_COMMITTED)):
         assert shard.participant.answer(0, b"t") == m.IS_COMMITTED
         assert shard.participant.is_using(1)
+        assert not shard.participant.is_using(0b1110)
         shard.participant.learn(slot, b"t", state, 0)
     assert not shard.participant.is_using(1)
 

@@ -20,6 +20,7 @@ from sentrio.catalog.topology import (
 )
 from sentrio.node.consensus.codec import decode, encode
 from sentrio.node.consensus.votes import Vote
+from sentrio.node.replication.sync.protocol.timing import FAST_POLL_MS
 
 VOTERS: Final = ("s1", "s2", "s3")
 A, B = "a" * 40, "b" * 40
@@ -51,6 +52,13 @@ def test_a_batch_has_only_printable_text(changes):
     assert decode(Batch, text % '{"a":"b","c":null}').changes == {"a": "b", "c": None}
     with pytest.raises(ValueError, match="'changes' has an invalid value"):
         decode(Batch, text % changes)
+
+
+def test_a_current_copy_is_sent_no_entries():
+    source, copy = Catalog(), Catalog()
+    source.apply(source.draft({"a": "1"}, VOTERS))
+    copy.apply(source.describe(0))
+    assert copy.describe(1) == Batch(1, 1, VOTERS)
 
 
 def test_a_batch_that_leaves_a_gap_is_ignored() -> None:
@@ -231,6 +239,19 @@ def test_a_catalog_is_lost_only_with_its_voters(answering: tuple[str, ...], is_l
     answer(VOTERS, 1_000)
     answer(answering, 10_000)
     assert follower.is_lost == is_lost
+
+
+@pytest.mark.parametrize("contenders", [1, 100])
+def test_a_lost_request_for_a_change_is_soon_repeated(contenders):
+    sent, now = [], 1_000_000
+    follower = CatalogFollower("id", A, lambda name, _: sent.append(name), Random(1))
+    follower.sentinels, follower.contenders = VOTERS, contenders
+    for _ in range(3):
+        follower.advance(follower.catalog.draft({"key": ""}, VOTERS), 10_000, now)
+        assert follower.deadline - now == FAST_POLL_MS + contenders * BACKOFF_MS_PER_NODE
+        follower.advance(follower.catalog.draft({"key": ""}, VOTERS), 10_000, now + 1)
+        now = follower.deadline
+    assert sent == [*VOTERS] * 3
 
 
 def test_each_contender_lengthens_the_backoff() -> None:

@@ -34,6 +34,7 @@ def change(draw, table):
 def test_a_replica_has_its_masters_table_after_each_entry(seed):
     draw = Random(seed)
     table = SlotTable("shard")
+    assert not any(getattr(table, name) for name in (*SLOT_SETS, *MAPS))
     assert apply_entry(None, change(draw, table).encode_changes(table)) is None
     copy = apply_entry(None, table.encode())
     for _ in range(60):

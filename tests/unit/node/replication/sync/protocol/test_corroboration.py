@@ -6,6 +6,8 @@ import operator
 from dataclasses import replace
 from random import Random
 
+import pytest
+
 from sentrio.catalog.contents import Catalog
 from sentrio.catalog.follower import CatalogFollower
 from sentrio.catalog.messages import CatalogResponse
@@ -42,6 +44,17 @@ def test_only_answers_after_a_claim_refute_it() -> None:
     assert (node.claims.unverified, node.claims.refuted) == (2, "")
     assert node.hear("2", Vote(BASE), 2) is node.hear("3", Vote(BASE), 2) is None
     assert (node.claims.unverified, node.claims.refuted) == (0, "v1")
+
+
+@pytest.mark.parametrize("epoch", [2, 1000])
+@pytest.mark.parametrize("behind", [0, 1])
+def test_sentinels_that_know_no_more_than_the_node_refute_a_claim(epoch, behind):
+    node = Node()
+    node.claims = Corroboration(replace(BASE, epoch=epoch), operator.eq)
+    assert node.hear("1", Vote(replace(NEXT, epoch=epoch + 1))) is None
+    for name in "23":
+        assert node.hear(name, Vote(replace(BASE, epoch=epoch - behind)), epoch + 1) is None
+    assert node.claims.refuted == "v1"
 
 
 def test_unverified_claim_is_accepted_after_a_timeout() -> None:
