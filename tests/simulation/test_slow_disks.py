@@ -102,6 +102,18 @@ def test_requests_for_other_keys_wait_for_no_disk(routers: int) -> None:
     play(scenario, 0.05, routers)
 
 
+def test_a_read_that_waits_for_a_replica_does_not_wait_for_a_disk():
+    async def scenario(_scene, shop):
+        async with shop.running(), trio.open_nursery() as nursery:
+            for key in ("{c}k", "{c}k", "{d}k"):
+                nursery.start_soon(shop.repeat, f"SET {key} 2", 0.002)
+            waits = {text: await shop.measure(text, 12) for text in NEEDING_COLD_KEYS[2:5]}
+            nursery.cancel_scope.cancel()
+        assert {text: wait for text, wait in waits.items() if wait.seconds > MAX_COLD_SECONDS} == {}
+
+    play(scenario, 0.05)
+
+
 def test_a_read_does_not_wait_for_a_lock_that_another_in_its_batch_needs() -> None:
     async def scenario(scene: Scene, shop: Checkouts) -> None:
         async def read(client: AsyncConnection, text: str) -> None:
