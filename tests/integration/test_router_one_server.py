@@ -605,7 +605,7 @@ def test_routers_and_scripts_outlast_restarts(pair: Cluster) -> None:
     assert finding["severity"] == "error"
     assert f"CLUSTER ROUTERS FORGET {router.endpoint}" in finding["text"]
     survey = read_json("top", master.endpoint)
-    assert survey["state"] == "Degraded"
+    assert survey["state"] == "Down"
     assert [each["state"] for each in survey["nodes"] if each["role"] == "router"] == ["down"]
 
     # Scripts and MONITOR outlast a failover.
