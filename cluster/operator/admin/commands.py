@@ -417,7 +417,7 @@ def nodes(entry: Address | None, **options: Any) -> None:
     exit_codes=EXIT_CODES,
     examples={
         "sentrio cluster memory 7001": "Show which prefixes and keys take the most memory.",
-        "sentrio cluster memory --db 3 --top 50 --json": "List more of them, for a program.",
+        "sentrio cluster memory 7001 --top 50 --json": "List more of them, for a program.",
     },
 )
 @click.argument("entry", type=ADDRESS)
