@@ -64,6 +64,8 @@ def test_a_target_with_a_full_disk(shards: Cluster) -> None:
     # The log fails first, unless the whole import arrives before its first write.
     assert reason.startswith((b"Errors writing to the AOF", b"Could not save the cluster's state"))
     free_disk(shards[1].pid)
+    # Until the log has the changes, the node disconnects the clients that would see them.
+    shards.wait_until(lambda: shards[1].info()["aof_last_write_status"] == "ok", "the log's repair")
     check_failed(shards, before)
 
 

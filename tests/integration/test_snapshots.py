@@ -340,7 +340,7 @@ def test_a_full_disk(start_node: StartServer, small_disk: Path) -> None:
         assert client("SET", "big", os.urandom(2_000_000)) == OK
         assert client("BGSAVE") == Simple(b"Background saving started")
         wait_until(lambda: info(client)["rdb_last_bgsave_status"] == "err")
-        assert "Write error while saving DB to the disk(rdbSaveRio): No space left" in node.log
+        assert f"in {small_disk}): No space left on device" in node.log
         refusal = client("SET", "key", "value")
         assert isinstance(refusal, Error)
         assert refusal.text.startswith(b"MISCONF Redis is configured to save RDB snapshots")

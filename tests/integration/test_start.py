@@ -101,7 +101,7 @@ def directives(port: int) -> Sequence[str]:
         (
             "port 0\n\n# fine\nfoo bar\n",
             4,
-            "foo bar",
+            "foo (redacted)",
             "Bad directive or wrong number of arguments",
         ),
         ("maxmemory lots", 1, "maxmemory lots", "argument must be a memory value"),
