@@ -15,7 +15,7 @@ from tests.support.clients.wire import Client
 from tests.support.deployments.replicas import Traffic, connections_lost, wait_for_equality
 
 CUTS = 15
-HANDSHAKE = 300  # bytes; a master sends no more than these before the stream begins
+HANDSHAKE = 8_000  # bytes; a master sends no more than these, with INFO, before the stream begins
 
 
 @pytest.mark.long_except("kinds0-101")

@@ -148,7 +148,7 @@ def passing_members() -> Requests:
 
 MIXES: Final[dict[str, Callable[[], Requests]]] = {
     "small strings": lambda: strings(200_000, 3, 10),
-    "strings": lambda: strings(100_000, 1, 500),
+    "strings": lambda: strings(300_000, 1, 500),
     "large strings": lambda: large_strings(make_noise),
     "compressed strings": lambda: large_strings(make_page),
     "overwritten": overwritten,

@@ -790,7 +790,9 @@ def test_the_target_may_be_a_router_with_its_own_tls_and_the_password_of_applica
     """The URL is like the one that `sentrio deploy` prints."""
     with (
         Server(password="old", tls=True) as source,
-        Cluster(shards=2, replicas=0, sentinels=1, password="new", tls=True) as target,
+        Cluster(
+            shards=2, replicas=0, sentinels=1, password="new", secret="the-cluster-secret", tls=True
+        ) as target,
     ):
         for node in target.nodes:
             node.call("CONFIG", "SET", "protected-control", "yes")

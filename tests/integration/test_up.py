@@ -424,7 +424,7 @@ def test_up_runs_in_the_background(background: Callable[..., Any], tmp_path: Pat
     os.kill(found["sentinels"][0]["process_id"], signal.SIGKILL)
     wait_until(lambda: where(folder)["sentinels"][0]["ended"], "its end", LIMIT)
     text = config.read_text()
-    config.write_text("nonsense\n")
+    config.write_text(text + "nonsense\n")
     failed = sentrio(*up_here, f"{found['sentinels'][0]['port']}")
     assert failed.returncode == 1
     assert "did not start: exited with code 1. The end of its log:" in failed.stdout

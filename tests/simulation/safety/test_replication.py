@@ -627,19 +627,21 @@ def test_an_asynchronous_master_acknowledges_no_write_once_a_failover_has_begun(
     play(scenario, sentinels=0)
 
 
-def test_a_sentinel_leaves_a_foreign_master_at_a_replicas_address_alone() -> None:
+@pytest.mark.parametrize("has_keys", [True, False])
+def test_a_sentinel_leaves_a_foreign_master_at_a_replicas_address_alone(has_keys: bool) -> None:
     async def scenario(shard: OneShard, a: Node, b: Node) -> None:
         sentinel = await monitor(shard, a)
         separate([b], [a, sentinel])
         lose_data(b)
         b.start()
         await shard.promote(b)
-        await shard.order(b, "SET", "foreign", 1)
+        if has_keys:
+            await shard.order(b, "SET", "foreign", 1)
         replica = shard.add_node("c", f"replicaof {b.host} {shard.simulation.port}")
         await shard.wait_for(replica, "master_link_status", "up")
         shard.simulation.heal()
         await trio.sleep(25)
-        assert await shard.order(b, "GET", "foreign") == b"1"
+        assert await attempt(b, ("INCR", "foreign"), seconds=1) == [has_keys + 1]
 
     play(scenario, sentinels=0)
 
