@@ -14,7 +14,7 @@ from sentrio.node.protocol.redaction import redact_urls
 
 REDACTED: Final = "(redacted)"
 _NAME: Final = re.compile(r"[\w.-]*", re.ASCII)
-_WORD: Final = re.compile(r""""(?:\\.|[^"\\])*"|'[^']*'|\S+""")
+_WORD: Final = re.compile(r""""(?:[^"\\]++|\\.)*+"|'[^']*'|\S+""")
 _PRECEDES_SECRET: Final = re.compile(r"pas|auth|secret|^#", re.IGNORECASE)
 # For each statement, the number of leading arguments that are no passwords.
 _HARMLESS_ARGUMENTS: Final = {
