@@ -12,6 +12,7 @@ import trio
 from sentrio.catalog.user_changes import UserDraft
 from sentrio.catalog.users import UserList
 from sentrio.cluster.managed.sharing.user_commands import USERS_PER_TURN
+from sentrio.cluster.managed.sharing.user_peers import UserPeers
 from sentrio.cluster.operator.model.users import OPENING
 from sentrio.node.acl.user import digest_password
 from sentrio.node.client.codec import Reply, parse_pairs
@@ -427,5 +428,35 @@ def test_a_node_serves_clients_while_it_parses_a_long_file():
         with patch.object(AccessControl, "parse_file", note_times):
             assert await scene.send(scene.router, "ACL", "LOAD") == b"OK"
         assert max(Counter(times).values()) == USERS_PER_TURN
+
+    play(scenario)
+
+
+def test_a_long_file_is_not_applied_after_the_short_one_that_replaced_it():
+    async def scenario(scene):
+        async def load():
+            await scene.send(scene.cluster.first[0], "ACL", "LOAD")
+
+        scene.write_acl_file(ANN, *(f"u{n} on" for n in range(3 * USERS_PER_TURN)))
+        is_parsing = trio.Event()
+        parse = AccessControl.parse_file
+
+        def note_start(access, content):
+            is_parsing.set()
+            return parse(access, content)
+
+        with (
+            patch.object(AccessControl, "parse_file", note_start),
+            # A node that answers would notice that its file differs.
+            patch.object(UserPeers, "have_file", return_value=True),
+            patch("sentrio.cluster.managed.sharing.user_commands.PAUSE_SECONDS", 0.1),
+        ):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(load)
+                await is_parsing.wait()
+                scene.write_acl_file(BOB)
+                await load()
+        assert await works(scene, "bob", "bob")
+        assert not await works(scene, "ann", "ann")
 
     play(scenario)

@@ -90,6 +90,7 @@ class UserCommands(TaskComponent):
         self._shared = shared
         self._peers = peers
         self._lock = trio.StrictFIFOLock()  # a node proposes one transaction at a time
+        self._file_lock = trio.StrictFIFOLock()
         self._answered = trio.Event()  # set when a sentinel has answered
         self._handlers = {
             b"acl|setuser": self._set_user,
@@ -345,14 +346,20 @@ class UserCommands(TaskComponent):
         wait.unblockable = False
         user = ctx.user
 
+        async def commit() -> Reply:
+            if early is not None:
+                return await self._commit(wait, user, edit, early, directives or {})
+            assert prepare is not None
+            # A long file must not take effect after a short one that has replaced it.
+            async with self._file_lock:
+                await prepare()
+                first = self._draft(edit)
+                await trio.sleep(PAUSE_SECONDS)  # drafting a whole list has held up the clients
+                return await self._commit(wait, user, edit, first, directives or {})
+
         async def change() -> None:
             try:
-                if prepare is not None:
-                    await prepare()
-                first = early or self._draft(edit)
-                if early is None:
-                    await trio.sleep(PAUSE_SECONDS)  # drafting a whole list has held up the clients
-                reply = await self._commit(wait, user, edit, first, directives or {})
+                reply = await commit()
                 if is_confirmed:
                     await self._confirm()
             except ReplyError as error:
