@@ -12,6 +12,8 @@ from sentrio.catalog.topology import CatalogTopology, InventoryEntry, ShardEntry
 from sentrio.cluster.managed.protocol.driver import DataContinuity
 from sentrio.cluster.managed.protocol.inventory import Inventories
 from sentrio.cluster.managed.protocol.retention import SlotRetention
+from sentrio.cluster.managed.protocol.shard_slots import ShardSlots
+from sentrio.cluster.managed.protocol.slot_table import SlotTable
 from sentrio.cluster.protocol.state import MASTER, MYSELF, ClusterNode, State, slot_bits
 from sentrio.node.protocol.slots import iterate_slots
 
@@ -54,6 +56,7 @@ class Master:
             incomplete=some(),
             released=some(0.15),
             retained_targets={},
+            ensure_peer=lambda name: self.peers[name[0]],
             driver=SimpleNamespace(
                 shard_id=lambda: "a",
                 is_cache=lambda: False,
@@ -78,7 +81,8 @@ class Master:
             **dict.fromkeys(("save", "recheck_state", "log"), lambda *_: None),
         )
         self.inventories = Inventories(self.state, self.shard, self.view)
-        self.retention = SlotRetention(machine, self.shard, self.view, self.moves, self.inventories)
+        parts = machine, self.shard, self.view, self.moves, self.inventories
+        self.retention, self.slots = SlotRetention(*parts), ShardSlots(*parts)
 
     def list_awaited(self):
         missing = [*iterate_slots(self.shard.missing)]
@@ -175,3 +179,28 @@ def test_keys_are_deleted_only_if_the_owner_has_imported_their_slot(seed):
             assert has(deleted, slot) == (has(complete, slot) or (is_incomplete and not has_keys))
             if is_incomplete and has_keys:
                 assert master.state.importing[slot] is owner
+
+
+@seeds
+def test_giving_up_slots_ends_the_migrations_of_no_others(seed):
+    for master in draw_masters(seed):
+        state = master.state
+        lost = slot_bits(state.myself.slots) & ~master.entry.slots
+        kept = {slot: node for slot, node in state.migrating.items() if not has(lost, slot)}
+        master.slots._give_up(lost, None)
+        assert state.migrating == kept
+        assert not slot_bits(state.myself.slots) & lost
+
+
+@seeds
+def test_a_successor_continues_the_migrations_of_its_own_and_its_retained_slots(seed):
+    for master in draw_masters(seed):
+        state, shard = master.state, master.shard
+        table = SlotTable("a", migrating={str(slot): n.name for slot, n in state.migrating.items()})
+        state.migrating.clear()
+        master.slots._restore_open_slots(table)
+        for slot in SLOTS:
+            is_open, is_mine = str(slot) in table.migrating, state.owners[slot] is state.myself
+            assert (slot in state.migrating) == (is_open and is_mine)
+            is_retained = has(shard.retained, slot) and not is_mine
+            assert (str(slot) in shard.retained_targets) == (is_open and is_retained)
