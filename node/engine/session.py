@@ -368,6 +368,8 @@ class Session:
             self._unchecked = 0
             self.engine.output_limits.check_messages(self)
         if self.killed:
+            if self.wake is not None:
+                self.wake()  # only the end of the connection tells the client of the gap
             return
         if self.running is not None or self.defers_messages:
             self.deferred.append(wire)

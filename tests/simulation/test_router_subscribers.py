@@ -17,6 +17,7 @@ from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.login import Credentials
 from sentrio.node.engine.component import find_component
+from sentrio.node.engine.session import CLASS_PUBSUB
 from sentrio.node.server.barriers import BARRIER_SUBSCRIPTIONS
 from tests.simulation.everything import Helper, Node
 from tests.simulation.two_shards import BUSY_KEY, TwoShards, is_recorded, run_scenario
@@ -220,6 +221,18 @@ def test_a_frozen_router_harms_only_its_own_subscribers() -> None:
                 assert await healthy.read() == [b"message", b"news", text]
         scene.far.freeze(False)
         await expect_disconnection(frozen, 5)
+
+    play(scenario)
+
+
+def test_a_feed_that_is_given_up_is_closed_instead_of_losing_messages():
+    async def scenario(scene):
+        subscriber = await scene.connect(scene.far, ("SUBSCRIBE", "news"))
+        for session in scene.master.engine.sessions.values():
+            session.killed |= session.client_class == CLASS_PUBSUB and session.modes.is_link
+        await scene.cluster.call(scene.master, "PUBLISH", "news", "missed")
+        assert await scene.cluster.call(scene.master, "PUBSUB", "NUMSUB", "news") == [b"news", 0]
+        await expect_disconnection(subscriber, 5)
 
     play(scenario)
 
