@@ -60,6 +60,7 @@ def test_every_truncation_is_cut_off_or_refused(folder: Path) -> None:
         assert made.digest() == expected_digest(valid)
         assert content(folder, "appendonly.aof.2.incr.aof") == whole[:valid], size
         # The next commands are appended to the valid part.
+        made.sync()  # a write would wait for the sync of the loaded file
         made.batch("SET after 1")
         digest = made.digest()
         made.close()
