@@ -430,6 +430,22 @@ def test_a_master_with_a_full_disk_acknowledges_nothing_with_appendfsync_always(
     play(scenario, "appendfsync always")
 
 
+def test_a_read_waits_for_the_masters_disk_with_appendfsync_always():
+    async def scenario(shard, a, b):
+        separate(shard.nodes, shard.sentinels)
+        stall_disks(a)
+        assert not await shard.write(a)
+        await shard.read(a)
+        cut_power(a)
+        lose_data(b)
+        shard.simulation.heal()
+        a.start()
+        b.start()
+        await shard.verify(a)
+
+    play(scenario, "appendfsync always")
+
+
 def test_a_replica_joins_only_once_its_log_is_written() -> None:
     async def scenario(shard: OneShard, _a: Node, b: Node) -> None:
         lose_data(b)

@@ -21,7 +21,11 @@ from sentrio.cluster.transactions.protocol.locks import (
     intention_lock,
     key_lock,
 )
-from sentrio.cluster.transactions.protocol.participant import COORDINATOR_TIMEOUT_MS, IN_DOUBT_MS, MAX_OPEN_MS
+from sentrio.cluster.transactions.protocol.participant import (
+    COORDINATOR_TIMEOUT_MS,
+    IN_DOUBT_MS,
+    MAX_OPEN_MS,
+)
 from sentrio.cluster.transactions.protocol.steps import Round
 from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import encode_request
