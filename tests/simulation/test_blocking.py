@@ -135,16 +135,19 @@ def test_a_client_keeps_its_place_if_its_element_is_taken_away() -> None:
 
 
 @pytest.mark.parametrize("keys", [["{b}jobs"], ["{b}jobs", "{a}low"]], ids=["delegated", "attempt"])
-def test_unblocking_a_client_loses_no_element_that_is_on_its_way(keys: list[str]) -> None:
+@pytest.mark.parametrize("role", ["master", "replica"])
+def test_unblocking_a_client_loses_no_element_that_is_on_its_way(keys, role):
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
+        frozen = getattr(scene, role)
+
         async def unblock(client_id: int) -> None:
             await trio.sleep(SETTLE_SECONDS)
             await client.call("CLIENT", "UNBLOCK", client_id)
-            scene.master.freeze(False)
+            frozen.freeze(False)
 
         with scene.connect() as worker:
             client_id, _ = await worker.pipeline([["CLIENT", "ID"], PUSH.split()])
-            scene.master.freeze(True)
+            frozen.freeze(True)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(unblock, client_id)
                 assert await worker.call("BRPOP", *keys, 0) == [b"{b}jobs", b"job"]
