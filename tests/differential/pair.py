@@ -39,6 +39,11 @@ _UNBALANCED: Final = (
 ERRORS_REWORDED: Final = {
     # A timeout too large for 64 bits.
     (b"ERR timeout is negative", b"ERR timeout is out of range"),
+    # An ID such as `5-*`, after the highest sequence number of that millisecond.
+    (
+        b"ERR Elements are too large to be stored",
+        b"ERR The ID specified in XADD is equal or smaller than the target stream top item",
+    ),
     (_UNBALANCED % (b"XREAD", b" or '$'"), _UNBALANCED % (b"'xread'", b", '+', or '$'")),
     (_UNBALANCED % (b"XREAD", b" or '$'"), _UNBALANCED % (b"'xreadgroup'", b" or '>'")),
 }
