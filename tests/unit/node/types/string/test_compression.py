@@ -282,6 +282,20 @@ async def test_a_start_without_compression_refuses_data_that_need_it(
             assert restarted.keyspace.count == 200
 
 
+@pytest.mark.slow
+async def test_a_start_without_compression_ends_before_the_host_is_full(node, folder, monkeypatch):
+    client, page = node.connect(), make_page(10_000, 0)
+    for number in range(300):
+        client("SET", number, page)
+    client("SAVE")
+    monkeypatch.setattr("sentrio.node.persistence.capacity.total_memory", lambda: 2_000_000)
+    with LocalServer(*OPTIONS, *OFF) as restarted:
+        restarted.server.log.path = str(folder / "log")
+        with pytest.raises(LoadFailed):
+            await restarted.server.load()
+    assert "do not fit into the 2000000 bytes of memory" in (folder / "log").read_text()
+
+
 @pytest.mark.parametrize("ending", ["kept", "flushed", "deleted", "expired"])
 async def test_only_the_data_at_the_end_of_the_log_must_fit(folder: Path, ending: str) -> None:
     deadline = [b"PXAT", b"1"] if ending == "expired" else []
