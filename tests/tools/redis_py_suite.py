@@ -32,6 +32,7 @@ DIRECTIVES: Final = ("--enable-debug-command", "yes")
 # By test: why it cannot pass through a router.
 EXPECTED: Final[dict[str, str]] = {
     "test_replicaof": "REPLICAOF concerns one node",
+    "test_info_with_non_utf8_errorstat": "INFO escapes the bytes that are not UTF-8",
     "test_xgroup_setid": "the nodes limit ENTRIESREAD to the entries added, as newer Redis does",
     "test_lua_script": "in MONITOR, a node's line may come after a later line of the router",
 }
