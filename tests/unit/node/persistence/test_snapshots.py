@@ -55,7 +55,7 @@ def fixture(folder: Path) -> Iterator[Fixture]:
 def fill(client: LocalClient) -> None:
     """Set so much data that a snapshot takes several writes."""
     for number in range(30):
-        assert client("SET", f"key:{number}", "x" * 10_000) == OK
+        assert client("SET", f"key:{number}", "x" * 30_000) == OK
 
 
 def names(folder: Path) -> list[str]:
@@ -124,7 +124,7 @@ def test_writes_are_refused_until_the_disk_recovers(fixture: Fixture) -> None:
     fixture.settle()
     assert client("SET", "key", "value") == Error(MISCONF)
     assert client("PING") == Error(MISCONF)
-    assert client("GET", "key:1") == b"x" * 10_000
+    assert client("GET", "key:1") == b"x" * 30_000
     assert client("DEL", "key:1") == Error(MISCONF)
     assert client("MULTI") == OK
     assert client("SET", "key", "value") == Error(MISCONF)
