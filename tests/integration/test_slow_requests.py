@@ -145,7 +145,7 @@ def test_the_shops_traffic_has_no_cause(cluster: SlowCluster) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="preloads a library")
 def test_a_slow_disk(tmp_path: Path) -> None:
-    metrics_port = free_port_range(5)
+    metrics_port = free_port_range(8)  # for the nodes, the router, the sentinel and the console
     words = ["--console", str(free_port()), "--metrics-port", str(metrics_port)]
     waits: list[float] = []
 
