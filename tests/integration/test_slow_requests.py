@@ -219,13 +219,15 @@ def test_a_slow_script(cluster: SlowCluster) -> None:
 
 
 def test_an_overloaded_router(cluster: SlowCluster) -> None:
-    count = 500
-    pipeline = b"".join(encode(["EXISTS", f"missing{number}"]) for number in range(count))
+    # The router answers PING itself, so the nodes leave it the processor even on a small machine.
+    pings = encode(["PING"]) * 8
+    pipeline = b"".join(encode(["EXISTS", f"missing{number}"]) + pings for number in range(500))
+    expected = (b":0\r\n" + b"+PONG\r\n" * 8) * 500
 
     def read(client: Client) -> None:
         client.send_raw(pipeline)
-        for _ in range(count):
-            client.read()
+        with client.socket.makefile("rb") as replies:
+            assert replies.read(len(expected)) == expected
 
     with cluster.clients(16, read):
         cluster.wait_for_cause(rf"the router {HOST}:{cluster.router[1]} is overloaded.*")
