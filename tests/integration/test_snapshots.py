@@ -345,7 +345,7 @@ def test_a_full_disk(start_node: StartServer, small_disk: Path) -> None:
         assert isinstance(refusal, Error)
         assert refusal.text.startswith(b"MISCONF Redis is configured to save RDB snapshots")
         assert client("GET", "key") == b"new"
-        assert {path.name for path in small_disk.iterdir()} == {"dump.rdb", "sentrio-format"}
+        assert {path.name for path in small_disk.iterdir()} == {"dump.rdb"}
         assert (small_disk / "dump.rdb").stat().st_size < 1000
         remount(small_disk, "size=8m")
         assert client("BGSAVE") == Simple(b"Background saving started")
