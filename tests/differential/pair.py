@@ -39,13 +39,14 @@ _UNBALANCED: Final = (
 ERRORS_REWORDED: Final = {
     # A timeout too large for 64 bits.
     (b"ERR timeout is negative", b"ERR timeout is out of range"),
-    # An ID such as `5-*`, after the highest sequence number of that millisecond.
+    (_UNBALANCED % (b"XREAD", b" or '$'"), _UNBALANCED % (b"'xread'", b", '+', or '$'")),
+    (_UNBALANCED % (b"XREAD", b" or '$'"), _UNBALANCED % (b"'xreadgroup'", b" or '>'")),
+    # XADD with the ID `5-*` fails if millisecond 5 has used up its sequence numbers. Redis 7.0
+    # wrongly blames the size of the elements.
     (
         b"ERR Elements are too large to be stored",
         b"ERR The ID specified in XADD is equal or smaller than the target stream top item",
     ),
-    (_UNBALANCED % (b"XREAD", b" or '$'"), _UNBALANCED % (b"'xread'", b", '+', or '$'")),
-    (_UNBALANCED % (b"XREAD", b" or '$'"), _UNBALANCED % (b"'xreadgroup'", b" or '>'")),
 }
 # The same for what a user may not do, as patterns in our text and their words.
 _IN_SCRIPT: Final = rb"ACL failure in script: "

@@ -145,7 +145,7 @@ def test_the_shops_traffic_has_no_cause(cluster: SlowCluster) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="preloads a library")
 def test_a_slow_disk(tmp_path: Path) -> None:
-    metrics_port = free_port_range(8)  # for the nodes, the router, the sentinel and the console
+    metrics_port = free_port_range(8)  # each process takes the next port for its metrics
     words = ["--console", str(free_port()), "--metrics-port", str(metrics_port)]
     waits: list[float] = []
 
@@ -219,7 +219,8 @@ def test_a_slow_script(cluster: SlowCluster) -> None:
 
 
 def test_an_overloaded_router(cluster: SlowCluster) -> None:
-    # The router answers PING itself, so the nodes leave it the processor even on a small machine.
+    # Most requests are PINGs, which the router answers itself. With forwarded requests alone, the
+    # nodes would use so much of a two-core machine that the router could not become overloaded.
     pings = encode(["PING"]) * 8
     pipeline = b"".join(encode(["EXISTS", f"missing{number}"]) + pings for number in range(500))
     expected = (b":0\r\n" + b"+PONG\r\n" * 8) * 500
