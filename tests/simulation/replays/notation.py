@@ -97,7 +97,7 @@ def _summarize(fields: dict[str, Any]) -> str:
         case {"members": members}:
             return f"members({', '.join(member['name'] for member in members)})"
         case {"changes": changes}:
-            shards = [each for each in changes if each[0].startswith("shard/")]
+            shards = [each for each in changes.items() if each[0].startswith("shard/")]
             return " ".join(sorted(map(_summarize_shard, shards))) or "no change of a shard"
         case {"member": member}:
             return str(member["name"])
@@ -116,7 +116,7 @@ def _summarize_vote(vote: dict[str, Any]) -> str:
     return f"accepted: {_summarize(vote['proposal'])}" if vote["accepted"] else "promised"
 
 
-def _summarize_shard(change: list[str]) -> str:
+def _summarize_shard(change: tuple[str, str]) -> str:
     key, value = change
     master, _, fence, _, slots = value.split(" ")
     return f"{key.removeprefix('shard/')}(master {master}, fence {fence}, slots {slots})"
