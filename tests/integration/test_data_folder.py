@@ -7,12 +7,16 @@ import shutil
 import pytest
 
 from sentrio.node.client.errors import ErrorReply
-from sentrio.testing import StartFailed, wait_until
+from sentrio.testing import StartFailed, free_port, wait_until
 
 
 def rewrite(node):
-    node.call("BGREWRITEAOF")
-    wait_until(lambda: node.info("persistence")["aof_rewrite_in_progress"] == "0", "the rewrite")
+    def is_over():
+        info = node.info("persistence")
+        return info["aof_rewrite_in_progress"] == info["aof_rewrite_scheduled"] == "0"
+
+    wait_until(lambda: try_rewrite(node), "the start of the rewrite")
+    wait_until(is_over, "the rewrite")
     assert node.info("persistence")["aof_last_bgrewrite_status"] == "ok"
 
 
@@ -36,7 +40,9 @@ def try_write(node):
 def test_a_renamed_folder_gets_all_files(start_node, tmp_path, is_replaced):
     old, new = tmp_path / "old", tmp_path / "new"
     old.mkdir()
-    options = ("--appendonly", "yes", "--cluster-enabled", "yes")
+    # The default port of the bus may be taken, and only the usual log would lead to another try.
+    bus = ("--cluster-port", str(free_port()))
+    options = ("--appendonly", "yes", "--cluster-enabled", "yes", *bus)
     node = start_node(*options, "--dir", str(old), "--logfile", str(old / "log"))
     node.call("CLUSTER", "ADDSLOTSRANGE", 0, 8000)
     old.rename(new)
