@@ -13,7 +13,7 @@ from sentrio.node.client.login import Credentials
 
 
 def main() -> None:
-    login = Credentials(password=os.environ["SENTRIO_AUTH"])
+    login = Credentials(secret=os.environ["SENTRIO_SECRET"])
     tls = None
     if "TLS" in os.environ:
         tls = ssl.create_default_context(cafile=f"{os.environ['TLS']}/ca.crt")
