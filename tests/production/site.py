@@ -255,7 +255,8 @@ class IoredisWriter(Writer):
 
 def read_writes(site: Site, writes: Sequence[str]) -> Iterator[tuple[Any, Any]]:
     """Yield the values of the two keys of each write."""
-    with closing(site.connect()) as client:
+    # When the balancer gives up a lost router, it also ends the connections that still try it.
+    with closing(site.connect(retries=True)) as client:
         for at in range(0, len(writes), 500):
             values: Any = client.mget(
                 [f"{w}:{half}" for w in writes[at : at + 500] for half in "ab"]
