@@ -140,6 +140,23 @@ def test_a_node_notices_that_two_names_lead_to_one_sentinel(stale: Names) -> Non
     run_scenario(scenario)
 
 
+@pytest.mark.parametrize("secret", ["", "secret"])
+def test_a_wrong_name_that_reaches_a_sentinel_first_does_not_keep_it(stale: Names, secret) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        sentinel, peer, _ = await add_two_sentinels(cluster)
+        node = cluster.first[1]
+        stale[node.host, sentinel.host] = peer.host
+        stale[node.host, peer.host] = NOWHERE
+        for server in (node, sentinel):
+            await restart(cluster, server)
+        await trio.sleep(5)
+        assert not is_ready(sentinel)
+        stale.clear()
+        await cluster.wait_until(lambda: is_ready(sentinel))
+
+    run_scenario(scenario, secret=secret)
+
+
 @pytest.mark.parametrize("cut_off", [0, 1], ids=["master", "replica"])
 def test_a_master_serves_until_its_handover_succeeds(cut_off: int) -> None:
     async def scenario(cluster: TwoShards) -> None:

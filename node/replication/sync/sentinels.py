@@ -14,7 +14,7 @@ import trio
 
 from sentrio.node.client.address import SENTINEL, BoundAddress, parse_address
 from sentrio.node.client.connection import AsyncConnection
-from sentrio.node.client.errors import ErrorReply
+from sentrio.node.client.errors import ErrorReply, OtherServer
 from sentrio.node.client.login import Credentials
 from sentrio.node.config.logins import find_sentinel_login
 from sentrio.node.consensus.codec import CachingEncoder, decode
@@ -31,6 +31,8 @@ LARGE_RESPONSE_BYTES: Final = 512 << 10
 PAUSE_SECONDS: Final = 0.02  # in which clients are served, before and after a large response
 # The limit of the extra timeout that follows a slow or missing answer.
 MAX_EXTRA_TIMEOUT_SECONDS: Final = 8 * TIMEOUT_SECONDS
+# The least age at which a working connection is replaced, in order to resolve its name again.
+RECONNECT_SECONDS: Final = 2.0
 NOT_SENTRIO: Final = "Only Sentrio's sentinels can store an in-sync set."
 
 R = TypeVar("R", bound=Response)
@@ -45,6 +47,7 @@ class _Mailbox:
         self.scope = trio.CancelScope()
         self.voter = ""  # the ID of the sentinel that last answered at this address
         self.error = ""  # the last request's error, kept so that a repeated error is logged once
+        self.may_be_stale = False  # whether the connection may lead to another name's sentinel
 
 
 class SentinelConnections(Generic[R]):
@@ -122,18 +125,21 @@ class SentinelConnections(Generic[R]):
         connection = AsyncConnection(
             network, address, Credentials(), TIMEOUT_SECONDS, source=source, greets=True
         )
-        slack = 0.0
+        slack = connected_at = 0.0
         last: tuple[object, R] | None = None  # a slow sentinel is asked again, and says the same
         with mailbox.scope, closing(connection):
             while True:
                 await mailbox.is_filled.wait()
                 mailbox.is_filled = trio.Event()
+                began = trio.current_time()
+                if mailbox.may_be_stale and began > connected_at + RECONNECT_SECONDS:
+                    connection.close()
                 if not connection.is_open:
+                    mailbox.may_be_stale, connected_at = False, began
                     connection.address = BoundAddress(*address, self._name_sentinel(mailbox))
                     connection.credentials = find_sentinel_login(config, users.is_secret_common)
                 needs_handshake = config.boolean("tls-replication") and not connection.is_open
                 extra = MIN_TLS_HANDSHAKE_TIMEOUT_SECONDS if needs_handshake else 0.0
-                began = trio.current_time()
                 try:
                     reply = await connection.call(
                         "SENTINEL",
@@ -171,6 +177,10 @@ class SentinelConnections(Generic[R]):
 
     def _note_failure(self, sentinel: str, mailbox: _Mailbox, error: Exception) -> None:
         mailbox.voter = ""
+        if isinstance(error, OtherServer):
+            # This sentinel already answers under another name, and that one may be the wrong one.
+            for each in self._mailboxes.values():
+                each.may_be_stale = True
         if not mailbox.error and isinstance(error, ConnectionError):
             # The connection may be stale because the sentinel has restarted. Retry at once on a new
             # connection.
