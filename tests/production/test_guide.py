@@ -6,6 +6,7 @@ Each section is one function. After each that changes the deployment, a master i
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import subprocess
 import time
@@ -130,9 +131,9 @@ def test_a_plan_is_applied_or_refused(site: Site) -> None:
     with closing(site.connect("10.0.0.2")) as client:
         client.config_set("maxmemory", "500mb")
         for number in range(90):
-            client.set(f"{{large}}{number}", bytes(1 << 20))
+            client.set(f"{{large}}{number}", os.urandom(1 << 20))  # incompressible
         plan = site.read_plan()
-        assert "more than the plan's" in site.run(f"{deploy} --overwrite --memory 2020mb", 4)
+        assert "more than the plan's" in site.run(f"{deploy} --overwrite --memory 2070mb", 4)
         assert site.read_plan() == plan
         client.flushall()
     site.run(deploy)
