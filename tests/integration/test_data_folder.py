@@ -40,7 +40,8 @@ def try_write(node):
 def test_a_renamed_folder_gets_all_files(start_node, tmp_path, is_replaced):
     old, new = tmp_path / "old", tmp_path / "new"
     old.mkdir()
-    # The default port of the bus may be taken, and only the usual log would lead to another try.
+    # The default port of the cluster bus may be taken. The fixture would then try another port, but
+    # it learns of that fault from the node's output, which --logfile sends elsewhere.
     bus = ("--cluster-port", str(free_port()))
     options = ("--appendonly", "yes", "--cluster-enabled", "yes", *bus)
     node = start_node(*options, "--dir", str(old), "--logfile", str(old / "log"))

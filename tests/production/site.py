@@ -255,7 +255,7 @@ class IoredisWriter(Writer):
 
 def read_writes(site: Site, writes: Sequence[str]) -> Iterator[tuple[Any, Any]]:
     """Yield the values of the two keys of each write."""
-    # When the balancer gives up a lost router, it also ends the connections that still try it.
+    # When HAProxy marks a lost router as down, it also closes the new connections assigned to it.
     with closing(site.connect(retries=True)) as client:
         for at in range(0, len(writes), 500):
             values: Any = client.mget(

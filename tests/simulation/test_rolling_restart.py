@@ -149,7 +149,7 @@ def test_a_wrong_name_that_reaches_a_sentinel_first_does_not_keep_it(stale: Name
         stale[node.host, peer.host] = NOWHERE
         for server in (node, sentinel):
             await restart(cluster, server)
-        await trio.sleep(5)
+        await trio.sleep(5)  # In this simulated time, the node connects under the wrong name.
         assert not is_ready(sentinel)
         stale.clear()
         await cluster.wait_until(lambda: is_ready(sentinel))
