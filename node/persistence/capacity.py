@@ -10,7 +10,7 @@ from typing import Final
 
 from sentrio.node.keyspace.key_table import entry_memory
 from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.structures.compressed_string import HAS_ZSTD, estimate_saving
+from sentrio.node.structures.compressed_string import estimate_saving
 from sentrio.node.system.cgroup import find_memory_limit
 from sentrio.node.system.usage import total_memory
 
@@ -20,11 +20,6 @@ free of the host's memory."""
 
 SAMPLED_KEYS: Final = 1000
 """How many keys of a table are examined to estimate what compression would save."""
-
-NO_ZSTD: Final = (
-    "This Python was built without compression.zstd, so strings are not compressed in memory. "
-    "Install a Python that has the module, or set `string-compression no`."
-)
 
 
 class CapacityCheck:
@@ -83,8 +78,7 @@ class CapacityCheck:
 
 
 def _explain(limit: str) -> str:
-    remedy = "Set `string-compression yes`" if HAS_ZSTD else "Use a Python with compression.zstd"
     return (
-        f"Without string compression, the data do not fit into {limit}. {remedy}, or give the node "
-        "more memory. No data have been lost."
+        f"Without string compression, the data do not fit into {limit}. Set `string-compression "
+        "yes`, or give the node more memory. No data have been lost."
     )

@@ -27,7 +27,7 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import LOADING_DATA, REPLICA_ROLE
 from sentrio.node.keyspace.keyspace import Keyspace
-from sentrio.node.persistence.capacity import NO_ZSTD, CapacityCheck
+from sentrio.node.persistence.capacity import CapacityCheck
 from sentrio.node.persistence.damage import DamagedFile, is_intact_snapshot
 from sentrio.node.persistence.dataset import DatasetError, RecordInserter
 from sentrio.node.persistence.leftovers import remove_leftovers
@@ -108,8 +108,6 @@ class Loading(Component):
         self.enter()
         remove_leftovers(self._server.disk.files)
         if not self.engine.keyspace.compresses_strings:
-            if self._config.boolean("string-compression"):
-                self._log.warning(NO_ZSTD)
             maxmemory = self._config.integer("maxmemory")
             self._capacity = CapacityCheck(self.engine.keyspace, maxmemory)
         for source in self.sources:

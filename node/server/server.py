@@ -41,7 +41,6 @@ from sentrio.node.server.tls import Tls
 from sentrio.node.server.version_check import VersionCheck
 from sentrio.node.server.warmup import Warmup
 from sentrio.node.structures.collection import Limits
-from sentrio.node.structures.compressed_string import HAS_ZSTD
 from sentrio.node.system.clock import Clock
 from sentrio.node.system.log import WARNING, Log
 from sentrio.node.system.network import Network, is_address_unavailable, is_family_unsupported
@@ -305,7 +304,7 @@ class Server:
         values.stream_node_max_entries = config.integer("stream-node-max-entries")
         values.zset_max_listpack_entries = config.integer("zset-max-listpack-entries")
         values.zset_max_listpack_value = config.integer("zset-max-listpack-value")
-        self.engine.keyspace.compresses_strings = HAS_ZSTD and config.boolean("string-compression")
+        self.engine.keyspace.compresses_strings = config.boolean("string-compression")
         limits = self.loop.limits
         limits.max_clients = config.integer("maxclients")
         limits.query_buffer = config.integer("client-query-buffer-limit")

@@ -30,20 +30,12 @@ BITFIELD                       check against `maxmemory` counts that growth firs
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
-import zlib
+import threading
 from functools import lru_cache
-from importlib.util import find_spec
 from typing import Final
 
 from mypy_extensions import mypyc_attr
-
-HAS_ZSTD: Final = find_spec("_zstd") is not None
-"""Whether strings can be compressed. A Python that was built without libzstd lacks the module."""
-
-if HAS_ZSTD:
-    from compression.zstd import ZstdCompressor, ZstdDecompressor
-
-    _compressor = ZstdCompressor(level=1)
+from zstandard import ZstdCompressor, ZstdDecompressor
 
 MIN_PLAIN_BYTES: Final = 256
 """A shorter string saves too few bytes for the fixed cost of a frame."""
@@ -67,8 +59,23 @@ _ALL_BYTES: Final = bytes(range(256))
 _LENGTH_BYTES: Final = 4
 _SIZE_BYTES: Final = 2
 _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
-_FLUSH_FRAME: Final = 2
 _HYPERLOGLOG_MAGIC: Final = b"HYLL"
+
+
+@mypyc_attr(native_class=False)
+class _Contexts(threading.local):
+    """zstd's working memory. It serves one call at a time, and embedded nodes run in threads.
+
+    The standard library's `compression.zstd` needs a new context for each frame that it expands.
+    In a virtual machine, creating one takes about as long as expanding a short frame.
+    """
+
+    def __init__(self) -> None:
+        self.compress = ZstdCompressor(level=1).compress
+        self.decompress = ZstdDecompressor().decompress
+
+
+_contexts: Final = _Contexts()
 
 
 @mypyc_attr(acyclic=True)
@@ -127,7 +134,7 @@ class CompressedString:
 
 
 def _expand_block(frame: bytes) -> bytes:
-    return ZstdDecompressor().decompress(_ZSTD_MAGIC + frame)
+    return _contexts.decompress(_ZSTD_MAGIC + frame)
 
 
 _expand_cached: Final = lru_cache(MAX_CACHED_BLOCKS)(_expand_block)
@@ -146,13 +153,13 @@ def is_compressible(value: bytes) -> bool:
 
 
 def compress(value: bytes) -> bytes | CompressedString:
-    """Return a string compressed, or unchanged if that saves too little. Needs HAS_ZSTD."""
+    """Return a string compressed, or unchanged if that saves too little."""
     if not is_compressible(value):
         return value
     length = len(value)
     parts = [length.to_bytes(_LENGTH_BYTES, "little")]
     for at in range(0, length, BLOCK_BYTES):
-        frame = _compressor.compress(value[at : at + BLOCK_BYTES], _FLUSH_FRAME)[len(_ZSTD_MAGIC) :]
+        frame = _contexts.compress(value[at : at + BLOCK_BYTES])[len(_ZSTD_MAGIC) :]
         parts.append(len(frame).to_bytes(_SIZE_BYTES, "little"))
         parts.append(frame)
     data = b"".join(parts)
@@ -160,9 +167,6 @@ def compress(value: bytes) -> bytes | CompressedString:
 
 
 def estimate_saving(value: bytes) -> int:
-    """Return the bytes that :func:`compress` would save. Without HAS_ZSTD, zlib stands in."""
-    if HAS_ZSTD:
-        stored = compress(value)
-        return stored.saving if isinstance(stored, CompressedString) else 0
-    saving = len(value) - len(zlib.compress(value, 1)) if is_compressible(value) else 0
-    return saving if saving * 100 >= len(value) * MIN_SAVED_PERCENT else 0
+    """Return the bytes that :func:`compress` would save."""
+    stored = compress(value)
+    return stored.saving if isinstance(stored, CompressedString) else 0

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import itertools
-import subprocess
-import sys
-from pathlib import Path
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from sentrio.node.structures.collection import expand
 from sentrio.node.structures.compressed_string import (
     BLOCK_BYTES,
     CompressedString,
     compress,
     is_compressible,
 )
-from tests.support.checkout.installation import ROOT
 from tests.support.samples.strings import COMPRESSED, PLAIN, make_noise
 
 
@@ -57,19 +55,10 @@ def test_a_string_is_compressed_without_regard_to_earlier_ones() -> None:
     assert compress(page) == first
 
 
-WITHOUT_ZSTD = """
-import sys, trio
-sys.modules["_zstd"] = None
-from tests.support.engine.inprocess import LocalServer
-with LocalServer("--save", "", "--dir", sys.argv[1]) as node:
-    node.server.log.path = sys.argv[1] + "/log"
-    trio.run(node.server.load)
-    client = node.connect()
-    client("SET", "page", b"x" * 5000)
-    assert client("GET", "page") == b"x" * 5000 and client("MEMORY", "USAGE", "page") > 5000
-"""
+def test_threads_compress_and_expand_at_the_same_time() -> None:
+    def come_back(plain: bytes) -> bool:
+        return all(expand(compress(plain)) == plain for _ in range(20))
 
-
-def test_a_python_without_zstd_stores_plain_strings_and_says_so(tmp_path: Path) -> None:
-    subprocess.run([sys.executable, "-c", WITHOUT_ZSTD, str(tmp_path)], check=True, cwd=ROOT)
-    assert "built without compression.zstd" in (tmp_path / "log").read_text()
+    pages = [b"%d" % number + COMPRESSED["longest"][1:] for number in range(8)]
+    with ThreadPoolExecutor(len(pages)) as pool:
+        assert all(pool.map(come_back, pages))
