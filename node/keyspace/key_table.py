@@ -314,9 +314,9 @@ class PlainTable:
         self._epoch = not self._epoch
         self.marked = len(self._entries) - self.marked
 
-    def set_mark(self, key: bytes, is_marked: bool) -> bool:
+    def mark(self, key: bytes) -> bool:
         entry = self._entries.get(key)
-        return entry is not None and self._set_mark(entry, is_marked)
+        return entry is not None and self._set_mark(entry, True)
 
     def _set_mark(self, entry: PlainEntry, is_marked: bool) -> bool:
         if (entry.epoch != self._epoch) == is_marked:
@@ -331,6 +331,10 @@ class PlainTable:
 
     def clear_marks(self, start: int, stop: int) -> None:
         self.take_rows((start, stop, len(self._entries), True))
+
+    def clear_marks_in_cluster_slot(self, cluster_slot: int, start: int, stop: int) -> None:
+        for entry in self._lists.get(cluster_slot, [])[start:stop]:
+            self._set_mark(entry, False)
 
     def take_rows(self, span: Span) -> Batch:
         slot, stop, max_rows, only_marked = span
@@ -349,6 +353,14 @@ class PlainTable:
 
     def requests(self, span: Span) -> Batch:
         return self.take_rows(span)
+
+    def requests_in_cluster_slot(self, cluster_slot: int, start: int, stop: int) -> Batch:
+        found: list[Row] = [
+            (entry.key, entry.value, entry.deadline, entry.clock)
+            for entry in self._lists.get(cluster_slot, [])[start:stop]
+            if self._set_mark(entry, True)
+        ]
+        return 0, 0, b"", found
 
     # The keys of each cluster slot.
 

@@ -269,14 +269,17 @@ class KeyTable:
     def invert_marks(self) -> None:
         """Set the marks that are clear and clear the others, in constant time."""
 
-    def set_mark(self, key: bytes, is_marked: bool, /) -> bool:
-        """Set or clear a key's mark. Return whether the key exists and its mark has changed."""
+    def mark(self, key: bytes, /) -> bool:
+        """Set a key's mark. Return whether the key exists and was not marked."""
 
     def find_marked(self, key: bytes, /) -> int:
         """Return the slot of a key, or -1 unless the key exists and is marked."""
 
     def clear_marks(self, start: int, stop: int, /) -> None:
         """Clear the marks of the keys in the slots from ``start`` to before ``stop``."""
+
+    def clear_marks_in_cluster_slot(self, cluster_slot: int, start: int, stop: int, /) -> None:
+        """Clear the marks in a slice of a cluster slot's list. It may span at most 64 positions."""
 
     def take_rows(self, span: Span, /) -> Batch:
         """Return the keys of a span as rows, which must not be modified. Nothing is expanded."""
@@ -290,3 +293,10 @@ class KeyTable:
 
     def requests(self, span: Span, /) -> Batch:
         """Like :meth:`records`, but encode keys as the commands that recreate them."""
+
+    def requests_in_cluster_slot(self, cluster_slot: int, start: int, stop: int, /) -> Batch:
+        """Like :meth:`requests`, but take the unmarked keys of such a slice, and mark them.
+
+        The strings share one MSET, because a command for each would cost the receiving node several
+        times as much as storing them. The batch's next slot is 0.
+        """

@@ -11,7 +11,7 @@ that is about to change is saved first.
 | :mod:`.walks`, :mod:`.large_value` | find the unsaved keys; encode one value in many steps |
 | :mod:`.encoders`, :mod:`.key_writer` | the formats: RDB, and commands |
 
-The server takes a snapshot in its own process, in slices of 0.7 ms. While requests arrive, it
+The server takes a snapshot in its own process, in slices of 0.7 ms. While clients keep it busy, it
 leaves them 1 ms between slices. One mechanism (`node/snapshot/`) serves BGSAVE, rewrites of the
 log, full syncs, backups, the archive and slot moves. A fork would need a reserve as large as the
 data, because the kernel copies each page that a client changes.

@@ -234,16 +234,12 @@ class CommandEncoder(Encoder):
 
 
 class SlotEncoder(CommandEncoder):
-    """Encodes keys as commands for another node. The rows of one call must share a cluster slot."""
+    """Encodes keys as commands for another node."""
 
     __slots__ = ()
 
     def __init__(self, keyspace: Keyspace) -> None:
         super().__init__(keyspace, b"", bytes)
-
-    def encode_rows(self, rows: list[Row]) -> bytes:
-        self._writer.slot([(key, expand(value), deadline, at) for key, value, deadline, at in rows])
-        return self._take_output()
 
     def encode_large(self, key: bytes, value: Value, deadline: int | None) -> Iterator[bytes]:
         if isinstance(value, (bytes, bytearray)):

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 MAX_SLEEP_SECONDS: Final = 0.05  # so that a delayed snapshot notices its cancellation
+MIN_BUSY_REQUESTS: Final = 3  # an intermission that serves fewer is not repeated
 CANCELLED: Final = "the snapshot was cancelled"
 
 
@@ -74,6 +75,7 @@ class SnapshotJob:
         self._slept = 0.0
         self._executed = server.engine.statistics.executed  # as of the previous slice
         self._has_clients = False  # whether requests ran before the previous slice
+        self._is_busy = False  # whether they were given time after it
         snapshot.on_growth.append(self._notify)
 
     @property
@@ -110,12 +112,14 @@ class SnapshotJob:
 
     def _choose_intermission(self) -> float:
         before, self._executed = self._executed, self._server.engine.statistics.executed
-        # A lone request, such as a probe's PING, has been answered and needs no more time.
-        had_clients, self._has_clients = self._has_clients, before != self._executed
+        # A lone request, such as a probe's PING, has been answered and needs no more time. Nor does
+        # a trickle, which would otherwise reach every intermission, and so never let them end.
+        needed = MIN_BUSY_REQUESTS if self._is_busy else 1
+        had_clients, self._has_clients = self._has_clients, self._executed - before >= needed
+        self._is_busy = had_clients and self._has_clients
         if self._server.disk.is_blocking:
             return 0.0
-        is_busy = had_clients and self._has_clients
-        return self.limits.busy_intermission if is_busy else self.limits.idle_intermission
+        return self.limits.busy_intermission if self._is_busy else self.limits.idle_intermission
 
     def _has_output(self, size: int) -> bool:
         return self.snapshot.is_complete or self.snapshot.unread >= size

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from sentrio.node.native.key_table import Batch, KeyTable, Row
 
 SWEPT_SLOTS_PER_STEP: Final = 8192
-SLOT_KEYS_PER_STEP: Final = 64
+SLOT_KEYS_PER_STEP: Final = 64  # the most that the table takes at once
 
 
 class Walk:
@@ -107,7 +107,8 @@ class TableWalk(Walk):
 class SlotWalk(Walk):
     """Takes the keys of the cluster slots in a bit mask, at a cost that follows their number.
 
-    Here a mark means the opposite, that a key is saved or new, so that the cut touches no key.
+    Here a mark means the opposite, that a key is saved or new, so that the cut touches no key. The
+    keys that the table encodes are commands.
     """
 
     __slots__ = ("_slots", "_flags", "_limits", "_tables")
@@ -125,23 +126,23 @@ class SlotWalk(Walk):
             self._tables.append(table)
         return count
 
-    def _list_keys(self, table: KeyTable) -> Iterator[list[bytes]]:
+    def _list_slices(self, table: KeyTable) -> Iterator[tuple[int, int, int]]:
         # A deletion moves the last key of a slot's list into the gap, and new keys are appended. So
         # going backwards misses no key, though it may meet one again.
         size = min(SLOT_KEYS_PER_STEP, 4 * self._limits.rows_per_step)
         for slot in self._slots:
             stop = table.count_in_cluster_slot(slot)
             while stop > 0:
-                yield table.keys_in_cluster_slot(slot, max(0, stop - size), stop, 1)
+                yield slot, max(0, stop - size), stop
                 stop -= size
 
     def take_all(self, table: KeyTable) -> Iterator[Batch]:
-        for keys in self._list_keys(table):
-            yield 0, 0, b"", [_read_row(table, key) for key in keys if table.set_mark(key, True)]
+        for slot, start, stop in self._list_slices(table):
+            yield table.requests_in_cluster_slot(slot, start, stop)
 
     def _mark(self, table: KeyTable, key: bytes) -> bool:
         is_included = self._flags[key_slot(key)] != 0 and table in self._tables
-        return is_included and table.set_mark(key, True)
+        return is_included and table.mark(key)
 
     def take_key(self, table: KeyTable, key: bytes) -> Batch | None:
         return (0, 0, b"", [_read_row(table, key)]) if self._mark(table, key) else None
@@ -150,11 +151,10 @@ class SlotWalk(Walk):
         self._mark(table, key)
 
     def sweep(self, table: KeyTable) -> Iterator[None]:
-        for keys in self._list_keys(table):
+        for slot, start, stop in self._list_slices(table):
             if not table.marked:
                 return
-            for key in keys:
-                table.set_mark(key, False)
+            table.clear_marks_in_cluster_slot(slot, start, stop)
             yield None
 
 

@@ -5,6 +5,7 @@
 #include "formats/rdb_packed.h"
 #include "formats/resp.h"
 #include "keyspace/scan.h"
+#include "keyspace/slot_lists.h"
 
 /* One call of dump_slots() returns about this much output. The last key may exceed the limit. */
 #define DUMP_CHUNK_BYTES 65536
@@ -74,6 +75,18 @@ dump_write_collection(unsigned char *to, Entry *entry)
     return to;
 }
 
+/* Write the PEXPIREAT of a key, if it has a deadline. */
+static unsigned char *
+dump_write_deadline(const KeyTable *self, Entry *entry, unsigned char *to)
+{
+    if (!entry->has_deadline)
+        return to;
+    unsigned char time[NUMBER_MAX_INT_BYTES];
+    to = dump_begin_command(to, "PEXPIREAT", entry, 1);
+    return resp_write_bulk(to, time,
+                           number_write_int(time, table_expiring(self, entry)->deadline) - time);
+}
+
 static unsigned char *
 dump_write_commands(const KeyTable *self, Entry *entry, int64_t Py_UNUSED(clock),
                     int Py_UNUSED(may_compress), unsigned char *to)
@@ -84,11 +97,24 @@ dump_write_commands(const KeyTable *self, Entry *entry, int64_t Py_UNUSED(clock)
         Slice value = entry_inline_value(entry);
         to = resp_write_bulk(dump_begin_command(to, "SET", entry, 1), value.data, value.size);
     }
-    if (entry->has_deadline) {
-        unsigned char time[NUMBER_MAX_INT_BYTES];
-        to = dump_begin_command(to, "PEXPIREAT", entry, 1);
-        to = resp_write_bulk(to, time,
-                             number_write_int(time, table_expiring(self, entry)->deadline) - time);
+    return dump_write_deadline(self, entry, to);
+}
+
+/* Write one MSET for those entries that are strings, if there are any. */
+static unsigned char *
+dump_write_strings(Entry **entries, Py_ssize_t count, unsigned char *to)
+{
+    size_t strings = 0;
+    for (Py_ssize_t i = 0; i < count; i++)
+        strings += !entry_is_packed(entries[i]);
+    if (strings == 0)
+        return to;
+    to = resp_write_bulk(resp_write_header(to, '*', 1 + 2 * strings), "MSET", 4);
+    for (Py_ssize_t i = 0; i < count; i++) {
+        if (entry_is_packed(entries[i]))
+            continue;
+        Slice key = entry_key(entries[i]), value = entry_inline_value(entries[i]);
+        to = resp_write_bulk(resp_write_bulk(to, key.data, key.size), value.data, value.size);
     }
     return to;
 }
@@ -196,4 +222,41 @@ dump_commands(KeyTable *self, PyObject *args)
     if (!PyArg_ParseTuple(args, DUMP_SPAN_FORMAT, DUMP_SPAN_FIELDS(span)))
         return NULL;
     return dump_slots(self, span, -1, 0, dump_write_commands);
+}
+
+PyObject *
+dump_cluster_slot(KeyTable *self, PyObject *args)
+{
+    /* Creating a list can run Python code, so it comes before the table is read. */
+    PyObject *others = PyList_New(0);
+    if (others == NULL)
+        return NULL;
+    Entry *entries[SLOT_LISTS_BATCH_KEYS];
+    Py_ssize_t total = slot_lists_gather(self, args, entries), count = 0;
+    int ok = total >= 0;
+    for (Py_ssize_t i = 0; ok && i < total; i++) {
+        if (!table_set_mark(self, entries[i], 1))
+            continue;
+        if (dump_is_simple(entries[i]))
+            entries[count++] = entries[i];
+        else
+            ok = py_list_append_new(others, scan_describe_row(self, entries[i], 0));
+    }
+    unsigned char *chunk = ok ? PyMem_RawMalloc(count * DUMP_MAX_KEY_OUTPUT_BYTES) : NULL;
+    PyObject *found = NULL;
+    if (chunk != NULL) {
+        unsigned char *to = dump_write_strings(entries, count, chunk);
+        for (Py_ssize_t i = 0; i < count; i++) {
+            if (entry_is_packed(entries[i]))
+                to = dump_write_collection(to, entries[i]);
+            to = dump_write_deadline(self, entries[i], to);
+        }
+        assert(to <= chunk + count * DUMP_MAX_KEY_OUTPUT_BYTES);
+        found = Py_BuildValue("iny#O", 0, count, (char *)chunk, to - chunk, others);
+    } else if (ok) {
+        PyErr_NoMemory();
+    }
+    PyMem_RawFree(chunk);
+    Py_DECREF(others);
+    return found;
 }

@@ -22,4 +22,7 @@ PyObject *dump_records(KeyTable *self, PyObject *args);
 /* KeyTable.requests(span): serialize keys as the commands that recreate them. */
 PyObject *dump_commands(KeyTable *self, PyObject *args);
 
+/* KeyTable.requests_in_cluster_slot(cluster_slot, start, stop): likewise, with one MSET. */
+PyObject *dump_cluster_slot(KeyTable *self, PyObject *args);
+
 #endif

@@ -1,6 +1,7 @@
 #include "keyspace/marks.h"
 
 #include "base/pyutil.h"
+#include "keyspace/slot_lists.h"
 
 PyObject *
 marks_invert(KeyTable *self, PyObject *Py_UNUSED(ignored))
@@ -11,12 +12,12 @@ marks_invert(KeyTable *self, PyObject *Py_UNUSED(ignored))
 }
 
 PyObject *
-marks_set(KeyTable *self, PyObject *const *args, Py_ssize_t nargs)
+marks_set(KeyTable *self, PyObject *key)
 {
-    if (!py_check_nargs(nargs, 2) || !table_check_key(args[0]))
+    if (!table_check_key(key))
         return NULL;
-    Entry *entry = *table_find(self, args[0]);
-    return PyBool_FromLong(entry != NULL && table_set_mark(self, entry, args[1] == Py_True));
+    Entry *entry = *table_find(self, key);
+    return PyBool_FromLong(entry != NULL && table_set_mark(self, entry, 1));
 }
 
 PyObject *
@@ -43,5 +44,17 @@ marks_clear(KeyTable *self, PyObject *args)
         for (Entry *entry = self->slots[index]; entry != NULL; entry = entry->next)
             table_set_mark(self, entry, 0);
     }
+    Py_RETURN_NONE;
+}
+
+PyObject *
+marks_clear_in_cluster_slot(KeyTable *self, PyObject *args)
+{
+    Entry *entries[SLOT_LISTS_BATCH_KEYS];
+    Py_ssize_t count = slot_lists_gather(self, args, entries);
+    if (count < 0)
+        return NULL;
+    for (Py_ssize_t i = 0; i < count; i++)
+        table_set_mark(self, entries[i], 0);
     Py_RETURN_NONE;
 }

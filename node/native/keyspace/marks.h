@@ -10,13 +10,16 @@
 /* KeyTable.invert_marks() */
 PyObject *marks_invert(KeyTable *self, PyObject *ignored);
 
-/* KeyTable.set_mark(key, is_marked) */
-PyObject *marks_set(KeyTable *self, PyObject *const *args, Py_ssize_t nargs);
+/* KeyTable.mark(key) */
+PyObject *marks_set(KeyTable *self, PyObject *key);
 
 /* KeyTable.find_marked(key) */
 PyObject *marks_find(KeyTable *self, PyObject *key);
 
 /* KeyTable.clear_marks(start, stop) */
 PyObject *marks_clear(KeyTable *self, PyObject *args);
+
+/* KeyTable.clear_marks_in_cluster_slot(cluster_slot, start, stop) */
+PyObject *marks_clear_in_cluster_slot(KeyTable *self, PyObject *args);
 
 #endif

@@ -168,6 +168,31 @@ slot_lists_chain(const KeyTable *self, const SlotList *list, size_t position)
     return &self->slots[table_slot_index(self, list->hashes[Py_MIN(position, list->count - 1)])];
 }
 
+Py_ssize_t
+slot_lists_gather(KeyTable *self, PyObject *args, Entry *entries[SLOT_LISTS_BATCH_KEYS])
+{
+    Py_ssize_t cluster_slot, start, stop;
+    const SlotList *list;
+    if (!PyArg_ParseTuple(args, "nnn", &cluster_slot, &start, &stop)
+        || (list = slot_lists_get(self, cluster_slot)) == NULL)
+        return -1;
+    if (start < 0 || stop < start || stop - start > SLOT_LISTS_BATCH_KEYS) {
+        PyErr_SetString(PyExc_ValueError, "no such range of positions");
+        return -1;
+    }
+    stop = Py_MIN(stop, (Py_ssize_t)list->count);
+    /* Each pass reads only what the one before has prefetched, so that the cache misses overlap. */
+    for (Py_ssize_t at = start; at < stop; at++)
+        PREFETCH(slot_lists_chain(self, list, at));
+    for (Py_ssize_t at = start; at < stop; at++)
+        PREFETCH(*slot_lists_chain(self, list, at));
+    for (Py_ssize_t at = start; at < stop; at++)
+        PREFETCH((*slot_lists_chain(self, list, at))->next);
+    for (Py_ssize_t at = start; at < stop; at++)
+        entries[at - start] = slot_lists_find(self, cluster_slot, at);
+    return Py_MAX(stop - start, 0);
+}
+
 PyObject *
 slot_lists_keys(KeyTable *self, PyObject *args)
 {

@@ -17,6 +17,8 @@
 
 #include "keyspace/table.h"
 
+#define SLOT_LISTS_BATCH_KEYS 64 /* the most that slot_lists_gather() returns */
+
 /* Append an entry to the list of its cluster slot. On failure, return 0 with an exception set. */
 int slot_lists_add(KeyTable *self, Entry *entry);
 
@@ -28,6 +30,10 @@ void slot_lists_defragment(KeyTable *self, Entry *entry);
 
 /* Stop indexing the table, and free up to `budget` lists. Return whether all are freed. */
 int slot_lists_drain(KeyTable *self, Py_ssize_t budget);
+
+/* Find the entries that the arguments (cluster_slot, start, stop) select, and return their number.
+   On failure, return -1 with an exception set. */
+Py_ssize_t slot_lists_gather(KeyTable *self, PyObject *args, Entry *entries[SLOT_LISTS_BATCH_KEYS]);
 
 /* KeyTable.index_cluster_slots() */
 PyObject *slot_lists_enable(KeyTable *self, PyObject *ignored);

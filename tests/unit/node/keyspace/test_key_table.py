@@ -306,6 +306,12 @@ def test_bad_arguments() -> None:
     for start, step in ((-1, 1), (0, 0)):
         with pytest.raises(ValueError, match="no such range"):
             table.keys_in_cluster_slot(0, start, 1, step)
+    for method in (table.requests_in_cluster_slot, table.clear_marks_in_cluster_slot):
+        with pytest.raises(IndexError):
+            method(SLOTS, 0, 1)
+        for start, stop in ((-1, 1), (2, 1), (0, 65)):
+            with pytest.raises(ValueError, match="no such range"):
+                method(0, start, stop)
     with pytest.raises(OverflowError):
         table.set_deadline(b"key", 1 << 63)
     with pytest.raises(TypeError):

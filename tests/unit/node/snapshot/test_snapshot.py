@@ -256,6 +256,20 @@ def test_a_snapshot_leaves_time_to_clients_only_while_they_send_requests(node, m
     job.close()
 
 
+@pytest.mark.parametrize(("requests", "is_slowed"), [(1, False), (10, True)])
+def test_a_trickle_of_requests_does_not_slow_down_every_slice(
+    node, monkeypatch, requests, is_slowed
+):
+    monkeypatch.setattr(type(node.server.server.disk), "is_blocking", False)
+    job = Taken(node).job
+    intermissions = []
+    for _ in range(10):
+        node.run(*["PING"] * requests)
+        intermissions.append(job._choose_intermission())
+    assert all(intermissions[1:]) == is_slowed
+    job.close()
+
+
 def test_the_memory_of_a_copy_is_reported_but_holds_up_no_client(node):
     node.run(fill(Hash, b"hash", 5000))
     size = node.keyspace.databases[0].stored(b"hash").memory
