@@ -103,13 +103,13 @@ def test_only_what_a_command_needs_is_expanded(
     client = node.connect()
     client("SET", "page", make_page(100_000, seed=1))
     blocks: list[object] = []
-    decompressor = compressed_string.ZstdDecompressor  # type: ignore[attr-defined]
+    decompress = compressed_string._contexts.decompress
 
-    def count() -> object:
-        blocks.append(None)
-        return decompressor()
+    def count(frame: bytes) -> bytes:
+        blocks.append(frame)
+        return decompress(frame)
 
-    monkeypatch.setattr(compressed_string, "ZstdDecompressor", count)
+    monkeypatch.setattr(compressed_string._contexts, "decompress", count)
     assert client("STRLEN", "page") == 100_000
     for request in ("TYPE", "TOUCH", "EXISTS", "TTL"):
         client(request, "page")
