@@ -107,6 +107,7 @@ class ClusterSaver:
         self._settle()
         waiting, self._waiting = self._waiting, {}
         if not all(waiting.values()):
+            self._server.loop.urgent.add(self._journal)  # so that the write begins at once
             self._journal.request()
         for session, flush in waiting.items():
             hold_until_saved(session, self.file if flush else self._journal)
@@ -125,23 +126,24 @@ class ClusterSaver:
         self.file.flush()
 
     def _write_file(self) -> Procedure[None]:
-        # Run ahead of clients, because other nodes may be waiting for the packets that are held.
-        urgent = self._server.loop.urgent
-        urgent.add(self)
-        try:
-            yield from self._write(True)
-        finally:
-            urgent.discard(self)
+        return self._write(self.file)
 
     def _write_journal(self) -> Procedure[None]:
-        return self._write(False)
+        return self._write(self._journal)
 
-    def _write(self, flush: bool) -> Procedure[None]:
+    def _write(self, saver: Saver) -> Procedure[None]:
         self._number += 1
         content, number = format_state(self._machine.state), self._number
-        if self.file.saved < self._import_version:
-            yield from self._await_log()
-        yield from in_thread(self._config_file.save, content, number, flush)
+        # Run ahead of clients. Other nodes may be waiting for the packets that are held, and a
+        # reshard waits for five journal records in a row for each slot.
+        urgent = self._server.loop.urgent
+        urgent.add(saver)
+        try:
+            if self.file.saved < self._import_version:
+                yield from self._await_log()
+            yield from in_thread(self._config_file.save, content, number, saver is self.file)
+        finally:
+            urgent.discard(saver)
 
     def _note_error(self, error: OSError) -> None:
         """Log a failed write. Bus packets that need the saved state keep waiting."""

@@ -69,6 +69,15 @@ def test_a_slot_is_in_the_file_before_the_answer_and_on_disk_before_any_packet(
     assert f"[5->-{OTHER}]" in node.path.read_text()
 
 
+def test_the_event_loop_does_not_idle_while_a_reply_waits_for_the_journal(node, monkeypatch):
+    """It would notice the end of the thread only at its next poll, milliseconds later."""
+    urgent, was_urgent = node.server.loop.urgent, []
+    monkeypatch.setattr(node.counts, "overwrite", lambda *_: was_urgent.append(bool(urgent)))
+    node.call("CLUSTER", "SETSLOT", 5, "MIGRATING", OTHER)
+    assert was_urgent == [True]
+    assert not urgent
+
+
 def test_setslot_node_fsyncs_only_if_it_bumps_the_epoch(node: SavingNode) -> None:
     state = node.cluster.state
     other = state.find(OTHER)
