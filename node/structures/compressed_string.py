@@ -30,7 +30,6 @@ BITFIELD                       check against `maxmemory` counts that growth firs
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
-import threading
 from functools import lru_cache
 from typing import Final
 
@@ -62,9 +61,8 @@ _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
 _HYPERLOGLOG_MAGIC: Final = b"HYLL"
 
 
-@mypyc_attr(native_class=False)
-class _Contexts(threading.local):
-    """zstd's working memory. It serves one call at a time, and embedded nodes run in threads.
+class _Context:
+    """zstd's working memory, which serves one call at a time.
 
     The standard library's `compression.zstd` needs a new context for each frame that it expands.
     In a virtual machine, creating one takes about as long as expanding a short frame.
@@ -75,7 +73,15 @@ class _Contexts(threading.local):
         self.decompress = ZstdDecompressor().decompress
 
 
-_contexts: Final = _Contexts()
+# Embedded nodes run in threads, so a call takes its context out of this list.
+_idle_contexts: Final[list[_Context]] = []
+
+
+def _take_context() -> _Context:
+    try:
+        return _idle_contexts.pop()
+    except IndexError:
+        return _Context()
 
 
 @mypyc_attr(acyclic=True)
@@ -134,7 +140,17 @@ class CompressedString:
 
 
 def _expand_block(frame: bytes) -> bytes:
-    return _contexts.decompress(_ZSTD_MAGIC + frame)
+    context = _take_context()
+    block = context.decompress(_ZSTD_MAGIC + frame)
+    _idle_contexts.append(context)
+    return block
+
+
+def _compress_block(block: bytes) -> bytes:
+    context = _take_context()
+    frame = context.compress(block)
+    _idle_contexts.append(context)
+    return frame[len(_ZSTD_MAGIC) :]
 
 
 _expand_cached: Final = lru_cache(MAX_CACHED_BLOCKS)(_expand_block)
@@ -159,7 +175,7 @@ def compress(value: bytes) -> bytes | CompressedString:
     length = len(value)
     parts = [length.to_bytes(_LENGTH_BYTES, "little")]
     for at in range(0, length, BLOCK_BYTES):
-        frame = _contexts.compress(value[at : at + BLOCK_BYTES])[len(_ZSTD_MAGIC) :]
+        frame = _compress_block(value[at : at + BLOCK_BYTES])
         parts.append(len(frame).to_bytes(_SIZE_BYTES, "little"))
         parts.append(frame)
     data = b"".join(parts)

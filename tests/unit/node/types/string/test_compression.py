@@ -103,13 +103,14 @@ def test_only_what_a_command_needs_is_expanded(
     client = node.connect()
     client("SET", "page", make_page(100_000, seed=1))
     blocks: list[object] = []
-    decompress = compressed_string._contexts.decompress
+    context = compressed_string._idle_contexts[-1]
+    decompress = context.decompress
 
     def count(frame: bytes) -> bytes:
         blocks.append(frame)
         return decompress(frame)
 
-    monkeypatch.setattr(compressed_string._contexts, "decompress", count)
+    monkeypatch.setattr(context, "decompress", count)
     assert client("STRLEN", "page") == 100_000
     for request in ("TYPE", "TOUCH", "EXISTS", "TTL"):
         client(request, "page")
