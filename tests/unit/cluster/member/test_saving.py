@@ -9,6 +9,7 @@ import pytest
 
 from sentrio.cluster.member.bus import BusLink
 from sentrio.cluster.member.component import ClusterMode
+from sentrio.cluster.member.config_file import ClusterConfigFile
 from sentrio.cluster.protocol.state import MASTER, ClusterNode
 from sentrio.node.engine.component import find_component
 from tests.support.clients.wire import OK
@@ -72,7 +73,7 @@ def test_a_slot_is_in_the_file_before_the_answer_and_on_disk_before_any_packet(
 def test_the_event_loop_does_not_idle_while_a_reply_waits_for_the_journal(node, monkeypatch):
     """It would notice the end of the thread only at its next poll, milliseconds later."""
     urgent, was_urgent = node.server.loop.urgent, []
-    monkeypatch.setattr(node.counts, "overwrite", lambda *_: was_urgent.append(bool(urgent)))
+    monkeypatch.setattr(ClusterConfigFile, "save", lambda *_: was_urgent.append(bool(urgent)))
     node.call("CLUSTER", "SETSLOT", 5, "MIGRATING", OTHER)
     assert was_urgent == [True]
     assert not urgent
