@@ -141,14 +141,14 @@ class CompressedString:
 
 def _expand_block(frame: bytes) -> bytes:
     context = _take_context()
-    block = context.decompress(_ZSTD_MAGIC + frame)
+    block: bytes = context.decompress(_ZSTD_MAGIC + frame)
     _idle_contexts.append(context)
     return block
 
 
 def _compress_block(block: bytes) -> bytes:
     context = _take_context()
-    frame = context.compress(block)
+    frame: bytes = context.compress(block)
     _idle_contexts.append(context)
     return frame[len(_ZSTD_MAGIC) :]
 
