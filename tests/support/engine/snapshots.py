@@ -124,7 +124,11 @@ def describe_commands(file):
             requests = found.setdefault((db, words.pop(name == b"XGROUP")), [])
             if name == b"ZADD":
                 words[::2] = map(float, words[::2])
-            if name == b"SET" and len(words) == 3:
+            if name == b"SADD":
+                # The key table writes a packed set of integers in another order than Python does.
+                earlier = requests.pop()[1:] if requests and requests[-1][0] == name else []
+                requests.append([name, *sorted(earlier + words)])
+            elif name == b"SET" and len(words) == 3:
                 requests += [b"SET", words[0]], [b"PEXPIREAT", words[2]]
             else:
                 requests.append([name, *words])
