@@ -108,7 +108,7 @@ class SlotWalk(Walk):
     """Takes the keys of the cluster slots in a bit mask, at a cost that follows their number.
 
     Here a mark means the opposite, that a key is saved or new, so that the cut touches no key. The
-    keys that the table encodes are commands.
+    table encodes small keys as commands, so this walk needs an encoder of commands.
     """
 
     __slots__ = ("_slots", "_flags", "_limits", "_tables")

@@ -73,7 +73,8 @@ class _Context:
         self.decompress = ZstdDecompressor().decompress
 
 
-# Embedded nodes run in threads, so a call takes its context out of this list.
+# Embedded nodes run in threads, and two threads must not use one context at once. So a call removes
+# a context from this list, and puts it back afterwards.
 _idle_contexts: Final[list[_Context]] = []
 
 

@@ -124,13 +124,20 @@ def describe_commands(file):
             requests = found.setdefault((db, words.pop(name == b"XGROUP")), [])
             if name == b"ZADD":
                 words[::2] = map(float, words[::2])
-            if name == b"SADD":
-                # The key table writes a packed set of integers in another order than Python does.
-                earlier = requests.pop()[1:] if requests and requests[-1][0] == name else []
-                requests.append([name, *sorted(earlier + words)])
-            elif name == b"SET" and len(words) == 3:
+            if name == b"SET" and len(words) == 3:
                 requests += [b"SET", words[0]], [b"PEXPIREAT", words[2]]
             else:
                 requests.append([name, *words])
     assert parser.offset == len(file)
-    return found
+    return {key: _sort_integer_set(requests) for key, requests in found.items()}
+
+
+def _sort_integer_set(requests):
+    """Join and sort the SADDs of a set of integers, as the server that receives them does.
+
+    The C code writes such a set in the order of insertion, and Python in ascending order.
+    """
+    members = [word for name, *words in requests if name == b"SADD" for word in words]
+    if not members or not all(word.removeprefix(b"-").isdigit() for word in members):
+        return requests
+    return [[b"SADD", *sorted(members)], *(each for each in requests if each[0] != b"SADD")]

@@ -71,7 +71,7 @@ def test_a_slot_is_in_the_file_before_the_answer_and_on_disk_before_any_packet(
 
 
 def test_the_event_loop_does_not_idle_while_a_reply_waits_for_the_journal(node, monkeypatch):
-    """It would notice the end of the thread only at its next poll, milliseconds later."""
+    """An idle event loop sees only at its next poll that the writing thread has ended."""
     urgent, was_urgent = node.server.loop.urgent, []
     monkeypatch.setattr(ClusterConfigFile, "save", lambda *_: was_urgent.append(bool(urgent)))
     node.call("CLUSTER", "SETSLOT", 5, "MIGRATING", OTHER)
