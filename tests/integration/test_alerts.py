@@ -77,8 +77,8 @@ def kill(*servers):
 
 @contextmanager
 def start_cluster(project, *words, shards=1):
-    ports = ["--port", "auto", "--router", str(free_port()), "--console", str(free_port())]
-    ports += ["--metrics-port", str(free_port_range(2 * shards + 5))]
+    ports = ["--port", str(free_port_range(3 * shards)), "--router", str(free_port())]
+    ports += ["--console", str(free_port()), "--metrics-port", str(free_port_range(2 * shards + 5))]
     try:
         run(project, "up", "--wait", "--shards", str(shards), *ports, *words)
         yield Local(project)

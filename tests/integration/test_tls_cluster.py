@@ -15,6 +15,7 @@ from sentrio.testing import (
     ClusterNode,
     SentinelProcess,
     free_port,
+    free_port_range,
     scale_timeout,
     wait_until,
 )
@@ -152,7 +153,7 @@ def test_guarded_cluster_of_up(tmp_path: Path) -> None:
         return done.stdout
 
     running = json.loads(
-        sentrio("up", "--tls", "--wait", "--json", "--shards", "1", "--port", "auto")
+        sentrio("up", "--tls", "--wait", "--json", "--shards", "1", f"--port={free_port_range(3)}")
     )
     try:
         command = running["connect"]["command"].split()

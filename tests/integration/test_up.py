@@ -213,8 +213,8 @@ async def test_another_program_that_answers_is_not_taken_for_a_node(
         await processes.stop([idle])
 
 
-@pytest.mark.long
 def test_up_finds_free_ports(tmp_path: Path) -> None:
+    # No other test may use `auto`, or it could take these ports while this cluster is stopped.
     folder = tmp_path / "cluster"
     with up("auto", folder) as run:
         run.wait_for("Connect with")
@@ -287,7 +287,8 @@ def test_no_command_line_shows_a_secret(tmp_path: Path) -> None:
 def test_the_console_has_the_certificate_of_the_cluster(tmp_path: Path) -> None:
     folder, port = tmp_path / "cluster", free_port()
     words = "--shards", "1", "--replicas", "0", "--sentinels", "1", "--router", "no", "--tls"
-    with up("auto", folder, *words, "--console", str(port), "--password", "sesame") as run:
+    words += "--console", str(port), "--password", "sesame"
+    with up(free_port_range(1), folder, *words) as run:
         run.wait_for("In a browser: ")
         url = f"https://127.0.0.1:{port}/"
         assert url in run.output

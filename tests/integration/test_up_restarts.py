@@ -13,7 +13,7 @@ from contextlib import chdir, contextmanager
 import pytest
 
 from sentrio.node.system.compilation import CORE
-from sentrio.testing import free_port, wait_until
+from sentrio.testing import free_port, free_port_range, wait_until
 from tests.support.clients.background import Background
 from tests.support.clients.wire import Client, Error
 from tests.support.operator.local_clusters import LIMIT, run
@@ -22,7 +22,7 @@ from tests.support.operator.local_clusters import LIMIT, run
 @contextmanager
 def start(project, *words):
     """Yield the output of `sentrio up`."""
-    ports = ["--port", "auto", "--router", str(free_port()), "--console", "no"]
+    ports = ["--port", str(free_port_range(3)), "--router", str(free_port()), "--console", "no"]
     try:
         yield run(project, "up", "--wait", "--shards", "1", *ports, *words)
     finally:
