@@ -331,6 +331,7 @@ DISRUPTIVE: Final = (
 )
 
 
+@pytest.mark.long
 def test_router_requires_only_the_commands_own_permission(
     router: ServerProcess, admin: Client
 ) -> None:

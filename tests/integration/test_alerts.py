@@ -129,6 +129,7 @@ def test_a_healthy_cluster_raises_no_alert(cluster, tmp_path):
     assert json.loads((tmp_path / "monitoring/dashboard.json").read_text())["panels"]
 
 
+@pytest.mark.long
 def test_monitoring_keeps_edits_and_names_what_it_leaves_out(cluster, tmp_path):
     rules = tmp_path / "monitoring/alerts.yml"
     rules.write_text("mine")
@@ -146,6 +147,7 @@ def test_a_killed_master(cluster):
     )
 
 
+@pytest.mark.long
 def test_sentinels_that_cannot_save_are_named(cluster, tmp_path):
     for sentinel in cluster.sentinels[:2]:
         shutil.rmtree(sentinel["folder"])
@@ -157,11 +159,13 @@ def test_sentinels_that_cannot_save_are_named(cluster, tmp_path):
     assert "Start the others" not in problems
 
 
+@pytest.mark.long
 def test_a_killed_router(cluster):
     kill(cluster.router)
     cluster.prometheus.expect("NodeDown", "DeploymentDown")
 
 
+@pytest.mark.long
 def test_a_lost_quorum_and_then_a_silent_replica(cluster):
     kill(*cluster.sentinels[1:])
     cluster.prometheus.expect("NoQuorum", "VotersMissing")
@@ -170,6 +174,7 @@ def test_a_lost_quorum_and_then_a_silent_replica(cluster):
         cluster.prometheus.expect("ShardUnavailable", "RepliesUnconfirmed")
 
 
+@pytest.mark.long
 def test_a_lost_shard(tmp_path):
     with start_cluster(tmp_path, shards=2) as cluster:
         master = cluster.masters[0]
@@ -177,12 +182,14 @@ def test_a_lost_shard(tmp_path):
         cluster.prometheus.expect("SlotsFailing", "WatchedMasterDown")
 
 
+@pytest.mark.long
 def test_too_few_replicas(cluster):
     cluster.call(cluster.masters[0], "CONFIG", "SET", "min-sync-replicas", 1)
     kill(cluster.replicas[0])
     cluster.prometheus.expect("ShardReadOnly")
 
 
+@pytest.mark.long
 def test_a_slow_disk(tmp_path):
     with (
         delay_fsyncs(300),
@@ -220,6 +227,7 @@ def test_a_pod_that_has_never_answered(tmp_path):
     prometheus.expect("NodeDown")
 
 
+@pytest.mark.long
 def test_a_container_that_dns_has_dropped(cluster, tmp_path):
     targets = cluster.prometheus.targets
     targets[cluster.replicas[0]["metrics_port"]]["discovery"] = "dns"
@@ -238,6 +246,7 @@ def test_a_container_that_dns_has_dropped(cluster, tmp_path):
     wait_until(lambda: not prometheus.list_firing(["NodeDown"]), "the end of the alert", 60)
 
 
+@pytest.mark.long
 def test_prometheus_itself_notices_the_stopped_containers_of_compose(tmp_path):
     # No name resolves in a network of its own, as after `docker compose stop`.
     if shutil.which("prometheus") is None or subprocess.call(["unshare", "-rn", "true"]):
@@ -291,6 +300,7 @@ def test_a_replica_that_differs_and_then_loses_its_master(start):
     prometheus.expect("ReplicaWithoutMaster")
 
 
+@pytest.mark.long
 def test_full_memory(start):
     server, prometheus = start("--maxmemory", "2mb")
     with Client(server) as client:
@@ -304,6 +314,7 @@ def test_full_memory(start):
     assert prometheus.list_firing(["WritesRefused"]) == []
 
 
+@pytest.mark.long
 def test_a_disk_that_fills(start, small_disk):
     subprocess.run(["mount", "-o", "remount,size=64m", small_disk], check=True)
     server, prometheus = start(
@@ -319,6 +330,7 @@ def test_a_disk_that_fills(start, small_disk):
         prometheus.expect("NotSaved", "WritesRefused")
 
 
+@pytest.mark.long
 def test_a_stalled_fsync(start, tmp_path):
     with delay_fsyncs(3000):
         # The fork server must not get the library, since other tests share it.

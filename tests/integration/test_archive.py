@@ -125,6 +125,7 @@ def test_every_restore_point_is_a_consistent_state(
     bank.audit(node)
 
 
+@pytest.mark.long
 def test_a_new_shard_leaves_no_gap(archive: Archive, node: ServerProcess) -> None:
     """A master cannot take a snapshot while it imports slots, so the archiver must come first."""
     with make_managed_cluster(2) as cluster, ExitStack() as stack:

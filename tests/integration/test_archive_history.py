@@ -78,6 +78,7 @@ def test_every_kind_of_change_is_found_and_can_be_undone(archive, node):
     assert summarize(rest) + summarize(newest) == summarize(outcome)
 
 
+@pytest.mark.long
 def test_gaps_expiry_and_old_changes_are_shown(archive, monkeypatch):
     with ServerProcess(node_command(), "--enable-debug-command", "yes") as server:
         server.call("SET", "lost", 1)
@@ -108,6 +109,7 @@ def test_gaps_expiry_and_old_changes_are_shown(archive, monkeypatch):
     assert lines[0].startswith("No change since")
 
 
+@pytest.mark.long_except("atomic")
 @pytest.mark.parametrize("how", ["atomic", "keys"])
 def test_a_key_is_followed_to_its_new_shard_and_restored_from_that_alone(archive, node, how):
     with make_managed_cluster(2) as cluster:

@@ -57,7 +57,8 @@ def test_a_restore_outlasts_an_outage(bucket, archive, server, node, seconds):
     assert node.call("GET", "key") == "value"
 
 
-@pytest.mark.parametrize("error", [(403, "RequestTimeTooSkewed"), long(SLOW_DOWN)], ids=str)
+@pytest.mark.long
+@pytest.mark.parametrize("error", [(403, "RequestTimeTooSkewed"), SLOW_DOWN], ids=str)
 def test_an_unreachable_object_is_not_taken_for_a_damaged_one(bucket, archive, server, node, error):
     with archive.following(server) as archiver:
         archive.wait_for_message(f"{LOCATION} has")

@@ -95,7 +95,7 @@ def test_a_search_covers_all_shards(cluster: Cluster, visitor: Visitor) -> None:
     assert "DB index is out of range" in visitor.read("/keys", db=99)
 
 
-@pytest.mark.long_except("sentrio")
+@pytest.mark.long
 @pytest.mark.parametrize("engine", ["sentrio", "redis 7", "redis 8", "valkey"])
 def test_every_element_of_every_type_is_on_some_page(engine: str) -> None:
     programs = {"redis 7": require_oracle, "redis 8": require_newest, "valkey": require_valkey}
@@ -208,6 +208,7 @@ def test_memory_by_prefix_and_the_biggest_keys(cluster: Cluster, visitor: Visito
     assert set(page_through(visitor, link, r"a.:(?=\d)")) == {"a*:"}
 
 
+@pytest.mark.long
 def test_a_search_or_an_analysis_does_not_suspend_colocation() -> None:
     with (
         Cluster(shards=2, replicas=0) as cluster,
@@ -493,6 +494,7 @@ def test_cross_site_requests_are_forbidden(cluster: Cluster, visitor: Visitor) -
     assert visitor.get("/", headers={"host": f"localhost:{port}"}).status_code == 200
 
 
+@pytest.mark.long
 def test_refusals_name_all_missing_rights_or_the_secret(tmp_path: Path) -> None:
     words = ["--shards=2", "--replicas=0", f"--port={free_port_range(4)}", "--password", PASSWORD]
     with running_up(tmp_path, *words) as up, Visitor(up["console"]) as visitor:
@@ -616,6 +618,7 @@ def test_failover_checks_the_users_rights_on_the_affected_master() -> None:
             clerk.wait_for("/actions", "password is wrong")
 
 
+@pytest.mark.long
 def test_the_playground_outlasts_its_faults(tmp_path: Path) -> None:
     words = ["--shards=1", "--replicas=0", f"--port={free_port_range(3)}"]
     with running_up(tmp_path, *words) as up, Visitor(up["console"]) as visitor:
@@ -633,6 +636,7 @@ def test_the_playground_outlasts_its_faults(tmp_path: Path) -> None:
         visitor.wait_for("/", f"{router} router up")
 
 
+@pytest.mark.long
 def test_the_playground_starts_the_sentinel_that_a_node_waits_for(tmp_path: Path) -> None:
     words = ["--shards=1", "--replicas=0", "--sentinels=1", f"--port={free_port_range(3)}"]
     with running_up(tmp_path, *words) as up, Visitor(up["console"]) as visitor:
@@ -647,6 +651,7 @@ def test_the_playground_starts_the_sentinel_that_a_node_waits_for(tmp_path: Path
         visitor.wait_for("/", "All keys are served")
 
 
+@pytest.mark.long
 def test_a_long_script_revokes_no_right(tmp_path: Path) -> None:
     words = ["--shards=1", "--replicas=0", f"--port={free_port_range(3)}"]
     with running_up(tmp_path, *words, "--busy-reply-threshold", "1") as up:
@@ -801,6 +806,7 @@ def test_a_cluster_of_redis() -> None:
         assert "sentrio-console" in visitor.read(f"/servers/{cluster[0].endpoint}")
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="preloads a library")
 def test_the_notice_about_a_slow_disk_comes_and_goes(tmp_path: Path) -> None:
     words = ["--shards=1", "--replicas=0", f"--port={free_port_range(3)}", "--down-after=30000"]

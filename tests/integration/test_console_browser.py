@@ -189,6 +189,7 @@ def test_a_shard_is_added_and_removed(page: Page) -> None:
         assert list_shards()[:2] == before
 
 
+@pytest.mark.long
 def test_a_string_keeps_its_first_newlines(page: Page, deployment: Deployment) -> None:
     deployment.client.set("lines", "\n\nfirst")
     page.goto("/keys/value?name=lines")
@@ -327,6 +328,7 @@ def test_the_prompt_asks_before_a_destructive_command(page: Page) -> None:
         expect(page.locator(".reply").last).to_have_text(reply)
 
 
+@pytest.mark.long
 def test_a_prompt_that_was_closed_stays_in_its_database(page: Page, deployment: Deployment) -> None:
     def run(line: str, reply: str) -> None:
         type_command(page, line)
@@ -344,6 +346,7 @@ def test_a_prompt_that_was_closed_stays_in_its_database(page: Page, deployment: 
     assert deployment.client.getdel("kept") == b"1"
 
 
+@pytest.mark.long
 def test_the_console_of_up_does_not_warn_that_all_nodes_share_a_host(page: Page) -> None:
     expect(page.locator("#check .loading")).to_have_count(0)
     expect(page.locator("#check")).to_contain_text("No findings")

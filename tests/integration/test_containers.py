@@ -514,6 +514,7 @@ def test_the_console_waits_for_its_nodes(containers: Containers) -> None:
             console.terminate()
 
 
+@pytest.mark.long
 def test_the_console_has_the_certificate_of_the_deployment(
     start_node: StartServer, tmp_path: Path
 ) -> None:

@@ -91,6 +91,7 @@ def test_an_acl_file_that_disables_the_default_user(
     assert "are not applied" not in "".join(read_status(cluster)["problems"])
 
 
+@pytest.mark.long
 def test_the_console_needs_a_login_once_the_cluster_does(cluster: RotatedCluster) -> None:
     port = free_port()
     start(cluster, "--console", str(port))
@@ -114,6 +115,7 @@ def test_recovery_without_a_catalog_admits_only_the_secret(cluster: RotatedClust
     assert accepts(cluster.port, OLD)
 
 
+@pytest.mark.long
 def test_the_secret_s_holder_queries_all_shards_without_the_default_user_s_rights(tmp_path):
     query = ("TS.QUERYINDEX", "kind=load")
     names = [b"load:%d" % number for number in range(8)]

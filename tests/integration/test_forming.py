@@ -40,6 +40,7 @@ def count_slots(nodes: Sequence[ClusterNode]) -> list[int]:
     return sorted(len(node.view().own.slot_set) for node in nodes)
 
 
+@pytest.mark.long
 def test_concurrent_runs_create_grow_and_prune(nodes: list[ClusterNode], tmp_path: Path) -> None:
     absent = f"127.0.0.1:{free_port()}"
     early = form(nodes[:4], absent)

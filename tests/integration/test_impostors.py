@@ -87,6 +87,7 @@ def test_a_dead_master_s_port_gets_no_credential_and_no_login(cluster):
     assert [text for text in (cluster.secret.encode(), OLD.encode(), SUCCESS) if text in seen] == []
 
 
+@pytest.mark.long
 def test_a_dead_sentinel_s_port_gets_no_login_at_another(cluster):
     dead, other, _ = cluster.describe()["sentinels"]
     os.kill(dead["process_id"], signal.SIGKILL)
@@ -96,6 +97,7 @@ def test_a_dead_sentinel_s_port_gets_no_login_at_another(cluster):
     assert [text for text in (cluster.secret.encode(), SUCCESS) if text in seen] == []
 
 
+@pytest.mark.long
 def test_a_tool_proves_the_secret_of_its_variable_through_a_published_port(cluster, monkeypatch):
     published = free_port()
     with relay(published, cluster.port) as seen:

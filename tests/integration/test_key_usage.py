@@ -47,6 +47,7 @@ def test_the_report_as_tables_and_as_json():
         assert "DB index is out of range" in json.loads(run(*words, "--db", "99").stdout)["error"]
 
 
+@pytest.mark.long_except("many slots")
 @pytest.mark.parametrize("kind", ["many slots", "one slot", "redis"])
 def test_each_key_counts_once_although_its_master_restarts(kind):
     """The restart comes after the second page."""
@@ -79,6 +80,7 @@ def test_each_key_counts_once_although_its_master_restarts(kind):
         assert [(each.name, each.keys) for each in usage.prefixes] == [(b"cart:", 3000)]
 
 
+@pytest.mark.long
 def test_all_own_connections_have_names(tmp_path: Path):
     words = ["--shards=1", f"--port={free_port_range(3)}", "--archive", str(tmp_path / "archive")]
     with running_up(tmp_path / "up", *words) as up:

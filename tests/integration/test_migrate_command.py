@@ -716,6 +716,7 @@ def test_target_writes_before_an_abort_need_replace_to_be_overwritten(
     assert read_data(target.nodes) == read_data([source])
 
 
+@pytest.mark.long
 def test_evictions_on_the_target_fail_the_cutover(
     source: ServerProcess, start_node: StartServer, tmp_path: Path
 ) -> None:
@@ -808,6 +809,7 @@ def test_the_target_may_be_a_router_with_its_own_tls_and_the_password_of_applica
         assert target.router.call("FCALL", "one", 0) == 1
 
 
+@pytest.mark.long
 def test_a_dry_run_says_what_it_waits_for_and_ends_with_a_verdict(
     node: ServerProcess, tmp_path: Path
 ) -> None:

@@ -78,9 +78,8 @@ class Workload:
         self._client.pipeline([[b"SELECT", b"0"], [b"SET", b"round", b"%d" % number]])
 
 
-@pytest.mark.parametrize(
-    "find_command", [long(require_oracle), require_newest, long(require_valkey)]
-)
+@pytest.mark.long
+@pytest.mark.parametrize("find_command", [require_oracle, require_newest, require_valkey])
 def test_the_target_equals_the_source_after_faults(
     find_command: Callable[[], list[str]], tmp_path: Path
 ) -> None:

@@ -121,6 +121,7 @@ def test_the_archiver_and_new_nodes_follow_the_secret(tmp_path: Path) -> None:
         wait_until(lambda: any(map(is_archived, ports)), "the archiver at the new shard", 60)
 
 
+@pytest.mark.long
 def test_refusals_and_the_folder_of_a_deployment(tmp_path: Path) -> None:
     folder = tmp_path / "sentrio-deployment"
     hosts = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]

@@ -109,6 +109,7 @@ def test_killed_processes(shell: Shell) -> None:
         shell.expect("Healthy")
 
 
+@pytest.mark.long
 def test_lost_shard(shell: Shell) -> None:
     shell.start(2)
     info = shell.run("cli", "-p", shell.nodes[0], "INFO", "replication")

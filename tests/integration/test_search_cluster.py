@@ -80,6 +80,7 @@ def cluster(secured: Cluster) -> Cluster:
     return secured
 
 
+@pytest.mark.long
 def test_scores_are_normalized_by_the_best_of_all_shards(cluster: Cluster) -> None:
     call = cluster.router.call
     call("FT.CREATE", "notes", "PREFIX", 1, "note:", "SCORE_FIELD", "rank", "SCHEMA", "t", "TEXT")

@@ -96,7 +96,7 @@ def connect(cluster: RotatedCluster, port: int) -> Client:
     return client
 
 
-@pytest.mark.long_except("send_the_commands")
+@pytest.mark.long
 @pytest.mark.parametrize(
     "recipe",
     [

@@ -145,6 +145,7 @@ def fill_all_types(client: Client) -> None:
     client("SETBIT", "zeros", 20_000_000, 1)
 
 
+@pytest.mark.long
 def test_child_and_inline_reads_give_the_same_reply(node: ServerProcess) -> None:
     with Client(node) as old, Client(node, protocol=3) as new:
         assert old("SELECT", 1) == new("SELECT", 1) == OK
@@ -313,6 +314,7 @@ def test_limits_on_memory_and_output(node: ServerProcess) -> None:
         assert count(node, "client_output_buffer_limit_disconnections") == 1
 
 
+@pytest.mark.long
 def test_writes_wait_for_a_read_whose_child_has_used_up_the_budget() -> None:
     draw, keys = random.Random(0), [b"key:%d" % number for number in range(30_000)]
 
@@ -392,6 +394,7 @@ def cluster(shared_cluster: Cluster) -> Cluster:
     return shared_cluster
 
 
+@pytest.mark.long
 def test_a_router_serves_others_and_keeps_the_order(cluster: Cluster) -> None:
     master = cluster.master_of("{a}")
     master.call("CONFIG", "SET", "slow-read-max-children", 1)

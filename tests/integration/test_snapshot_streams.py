@@ -50,6 +50,7 @@ def list_spools(node):
     return [path for path in folder.iterdir() if "temp-spool" in str(path.resolve())]
 
 
+@pytest.mark.long
 def test_a_slow_receiver_costs_disk_space_and_no_memory(node):
     link = Link(node.address)
     write(node, make_data(1))
@@ -86,6 +87,7 @@ def test_a_receiver_that_stops_while_writers_wait_is_dropped(node):
     link.sock.close()
 
 
+@pytest.mark.long
 def test_a_receiver_that_leaves_ends_the_pause(node):
     node.set_disk_full(True)
     link = Link(node.address)

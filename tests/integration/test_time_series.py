@@ -157,6 +157,7 @@ def test_a_migration_follows_rules_across_slots(
     assert read_counts(router, "copied") == [[0, "1"], [10, "1"]]
 
 
+@pytest.mark.long
 def test_a_migration_follows_a_clusters_transactions_without_a_new_copy(
     cluster: Cluster, start_node: StartServer, tmp_path: Path
 ) -> None:

@@ -316,6 +316,7 @@ def test_a_new_password_keeps_the_users_in_the_catalog(tmp_path: Path) -> None:
             assert run.end() == 0
 
 
+@pytest.mark.long
 def test_the_folder_remembers_its_options(tmp_path: Path) -> None:
     folder = tmp_path / "cluster"
     bare = ("up", "--wait", "--dir", str(folder))
@@ -569,6 +570,7 @@ def test_only_one_of_two_concurrent_ups_gets_the_ports(tmp_path: Path) -> None:
         assert runs.end() == 0
 
 
+@pytest.mark.long
 def test_a_new_folder_can_take_other_ports_after_a_refusal(tmp_path: Path) -> None:
     port, folder = free_port_range(2), tmp_path / "cluster"
     with socket.create_server(("127.0.0.1", port)), up(port, folder, *SMALL) as refused:
@@ -659,6 +661,7 @@ def test_up_exits_with_its_terminal_unless_in_the_background(tmp_path: Path) -> 
     assert listeners(port) == []
 
 
+@pytest.mark.long_except("2")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_a_background_job_is_shown_and_ends_with_up(tmp_path: Path, number: int) -> None:
     ended = tmp_path / "ended"

@@ -70,6 +70,7 @@ def test_a_copy_never_touches_the_original(project: Path) -> None:
     assert read_tree(project) == before
 
 
+@pytest.mark.long
 def test_a_project_is_renamed_while_it_runs_and_after_it_has_stopped(project: Path) -> None:
     (project / "beside.conf").write_text("timeout 777\n")
     console, outside = free_port(), ("--include", "beside.conf", "--archive", "archive")

@@ -55,6 +55,7 @@ def test_up_offers_the_router_first_and_names_an_interpreted_core(tmp_path):
             assert ("interpreted" in text) == (CORE == "interpreted")
 
 
+@pytest.mark.long
 def test_full_memory_is_an_outage_that_blocks_no_restart(tmp_path):
     with start(tmp_path, "--maxmemory", "4mb"), connect(tmp_path) as client:
         replies = [client("SET", number, os.urandom(50_000)) for number in range(100)]
@@ -66,6 +67,7 @@ def test_full_memory_is_an_outage_that_blocks_no_restart(tmp_path):
         run(tmp_path, "restart")
 
 
+@pytest.mark.long
 def test_only_the_archiver_is_restarted_by_default(tmp_path):
     with start(tmp_path, "--archive", "archive") as output:
         sentinel = list_pids(tmp_path)[2]
@@ -110,6 +112,7 @@ class Counter(Background):
             assert self._client("INCR", "orders") == self.count
 
 
+@pytest.mark.long_except("1")
 @pytest.mark.parametrize("replicas", ["1", "0"])
 def test_a_restart_in_turn_causes_no_error(tmp_path, replicas):
     with start(tmp_path, "--replicas", replicas), connect(tmp_path) as client:
@@ -121,6 +124,7 @@ def test_a_restart_in_turn_causes_no_error(tmp_path, replicas):
         assert not {None, *before} & {*list_pids(tmp_path)}
 
 
+@pytest.mark.long
 def test_a_client_that_leaves_during_a_restart_leaves_no_process_down(tmp_path):
     with start(tmp_path):
         before = list_pids(tmp_path)
@@ -133,6 +137,7 @@ def test_a_client_that_leaves_during_a_restart_leaves_no_process_down(tmp_path):
         assert len({*before} - {*list_pids(tmp_path)}) == 1
 
 
+@pytest.mark.long
 def test_processes_restart_in_a_renamed_folder(tmp_path):
     old, new = tmp_path / "old", tmp_path / "new"
     old.mkdir()
@@ -147,6 +152,7 @@ def test_processes_restart_in_a_renamed_folder(tmp_path):
             new.rename(old)
 
 
+@pytest.mark.long_except("master")
 @pytest.mark.parametrize("number", [0, 2], ids=["master", "sentinel"])
 def test_a_server_whose_folder_was_deleted_comes_back(tmp_path, number):
     with start(tmp_path, "--restart"):
@@ -163,6 +169,7 @@ def test_a_server_whose_folder_was_deleted_comes_back(tmp_path, number):
             assert client("GET", "order") == b"1"
 
 
+@pytest.mark.long
 def test_a_cluster_that_cannot_spare_a_server_is_not_restarted(tmp_path):
     with start(tmp_path):
         killed, *others = list_pids(tmp_path)

@@ -194,7 +194,7 @@ def test_slots_move_whole_under_load(movers: list[ClusterNode], tmp_path: Path) 
     assert run_tool("check", movers[0].endpoint).code == 0
 
 
-@pytest.mark.long_except("ours")
+@pytest.mark.long
 def test_an_interrupt_cancels_the_move(
     kind: str, movers: list[ClusterNode], tmp_path: Path
 ) -> None:

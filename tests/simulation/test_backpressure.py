@@ -72,6 +72,7 @@ def test_input_beyond_the_budget_is_parsed_later() -> None:
     play(scenario)
 
 
+@pytest.mark.long_except("paused")
 @pytest.mark.parametrize("fault", ["paused", "dead"])
 def test_stuck_clients_stop_no_other_client(fault: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
@@ -174,6 +175,7 @@ def test_nothing_of_a_large_abandoned_pipeline_runs(hold: str, writes: Pipeline)
     play(scenario)
 
 
+@pytest.mark.long_except("1000")
 @pytest.mark.parametrize("down_after_ms", [1000, 3000, 10_000])
 def test_a_pipeline_abandoned_at_a_hanging_master_is_not_resent(down_after_ms: int) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
@@ -220,6 +222,7 @@ def test_reading_ahead_gets_no_client_evicted() -> None:
     play(scenario)
 
 
+@pytest.mark.long_except("router")
 @with_every_hold
 def test_a_pipeline_that_was_read_ahead_runs_in_order(hold: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:

@@ -83,6 +83,7 @@ def test_a_command_for_one_node_keeps_its_place_among_others(spanning: str, loca
     play_with_workers(scenario)
 
 
+@pytest.mark.long_except("BLPOP {b}%d 0")
 @pytest.mark.parametrize(
     "request_",
     ["BLPOP {b}%d 0", "XREAD BLOCK 0 STREAMS {a}room {b}%d $ $", "WAIT 1%d 0"],
@@ -115,6 +116,7 @@ def test_a_reader_that_counts_as_blocked_misses_no_entry() -> None:
     play_with_workers(scenario)
 
 
+@pytest.mark.long
 def test_a_blocked_client_is_served_before_the_next_request_of_the_pusher() -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         await workers.add("BRPOP {b}jobs 0")
@@ -124,6 +126,7 @@ def test_a_blocked_client_is_served_before_the_next_request_of_the_pusher() -> N
     play_with_workers(scenario)
 
 
+@pytest.mark.long
 def test_a_client_keeps_its_place_if_its_element_is_taken_away() -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         await workers.add(POP, 2)
@@ -166,6 +169,7 @@ def test_a_pop_that_times_out_during_a_failover_takes_nothing_later() -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_several_elements_go_to_the_first_clients_in_one_transaction() -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         await workers.add(POP, 5)
@@ -188,6 +192,7 @@ def test_a_pop_sees_an_earlier_key_that_its_transaction_has_created() -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_idle_workers_with_a_timeout_cause_no_pops_and_no_transactions() -> None:
     async def work(client: AsyncConnection) -> None:
         for _ in range(3):
@@ -271,6 +276,7 @@ def test_all_consumers_get_an_error_when_their_group_is_destroyed() -> None:
     play_with_workers(scenario)
 
 
+@pytest.mark.long
 def test_a_consumer_claims_an_entry_that_becomes_idle() -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         await create_groups(client)
@@ -320,6 +326,7 @@ def test_the_longest_waiting_client_of_two_routers_is_served(request_: str, writ
     play_with_workers(scenario)
 
 
+@pytest.mark.long
 def test_a_client_that_has_left_another_router_delays_no_element() -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         other = await start_other_router(scene)
@@ -350,6 +357,7 @@ def test_a_frozen_router_delays_an_element_only_briefly() -> None:
     play_with_workers(scenario)
 
 
+@pytest.mark.long_except("0.0001")
 @pytest.mark.parametrize("timeout", ["0.0001", "0.02"])
 def test_pop_takes_an_element_left_to_a_frozen_router_before_timing_out(
     timeout: str,
@@ -374,7 +382,8 @@ def test_clients_keep_their_places_through_a_failover() -> None:
     play_with_workers(scenario)
 
 
-@pytest.mark.parametrize("key_by_key", [False, long(True)])
+@pytest.mark.long
+@pytest.mark.parametrize("key_by_key", [False, True])
 def test_clients_follow_a_slot_that_moves_unnoticed(key_by_key: bool) -> None:
     """The second client's keys are on one shard before the move, and on two afterwards."""
 
@@ -390,6 +399,7 @@ def test_clients_follow_a_slot_that_moves_unnoticed(key_by_key: bool) -> None:
     play_with_workers(scenario)
 
 
+@pytest.mark.long
 def test_a_pop_that_finds_an_element_at_its_first_node_needs_no_transaction() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.call("RPUSH", "{c}jobs", "first", "second")

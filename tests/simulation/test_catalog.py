@@ -161,6 +161,7 @@ def test_a_replica_forgets_its_removed_master_once_it_has_another() -> None:
     run_scenario(scenario, split=SLOTS)
 
 
+@pytest.mark.long
 def test_an_old_request_to_join_does_not_bring_a_forgotten_node_back() -> None:
     """For a few seconds, the sentinels pass on the report with which a node has joined."""
 
@@ -239,7 +240,7 @@ def test_bootstrap_names_the_missing_sentinels_even_if_its_wait_times_out(
     run_scenario(scenario)
 
 
-@pytest.mark.long_except("current", "lost")
+@pytest.mark.long_except("current")
 @pytest.mark.parametrize("copy", ["current", "outdated", "lost"])
 def test_a_lost_catalog_is_recovered_from_the_shards_logs(copy: str) -> None:
     """``copy`` is what the nodes have of the catalog. An outdated one lacks a slot's move."""
@@ -283,6 +284,7 @@ def test_a_rewritten_catalog_does_not_take_the_lost_voters_of_a_record() -> None
     run_scenario(scenario)
 
 
+@pytest.mark.long
 def test_recovery_goes_on_without_a_node_only_on_request(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -339,6 +341,7 @@ def test_a_shard_that_returns_after_a_recovery_keeps_its_keys() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.long
 def test_the_sentinels_monitor_a_cluster_that_is_recreated_on_the_same_nodes() -> None:
     async def scenario(cluster: TwoShards) -> None:
         master, replica = cluster.first
@@ -358,6 +361,7 @@ def test_the_sentinels_monitor_a_cluster_that_is_recreated_on_the_same_nodes() -
 # Large clusters.
 
 
+@pytest.mark.long
 def test_the_shards_of_a_large_cluster_need_no_links_to_each_other() -> None:
     async def scenario(cluster: TwoShards) -> None:
         await await_catalog(cluster)
@@ -374,6 +378,7 @@ def test_the_shards_of_a_large_cluster_need_no_links_to_each_other() -> None:
     run_scenario(scenario, SPARSE)
 
 
+@pytest.mark.long
 def test_a_subscriber_gets_the_first_message_from_a_node_without_a_link() -> None:
     async def scenario(cluster: TwoShards) -> None:
         await await_catalog(cluster)
@@ -405,6 +410,7 @@ def test_a_router_finds_a_promoted_replica_that_the_other_shards_do_not_know() -
     run_scenario(scenario, SPARSE)
 
 
+@pytest.mark.long_except("options0")
 @pytest.mark.parametrize("options", [(), ("FORCE",)])
 def test_a_manual_failover_needs_no_link_to_other_shards(options: tuple[str, ...]) -> None:
     async def scenario(cluster: TwoShards) -> None:
@@ -441,6 +447,7 @@ def test_a_fully_linked_node_keeps_redialing_a_crashed_node_without_backoff() ->
     run_scenario(scenario, SPARSE)
 
 
+@pytest.mark.long
 def test_a_router_follows_a_move_that_its_first_node_cannot_learn_of() -> None:
     async def scenario(cluster: TwoShards) -> None:
         source, stale = cluster.first
@@ -527,6 +534,7 @@ def test_a_catalog_that_lacks_a_promotion_gives_the_promoted_node_no_rival() -> 
     run_scenario(scenario)
 
 
+@pytest.mark.long
 def test_a_silent_node_stays_a_master_while_the_catalog_lacks_its_promotion() -> None:
     async def scenario(cluster: TwoShards) -> None:
         heir, viewer = cluster.first[1], cluster.second[0]

@@ -136,6 +136,7 @@ def test_the_log_is_kept_across_failovers_restarts_and_rewrites() -> None:
     play(scenario, replicas=2)
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_former_master_drops_its_tail_and_loads_once(restarts: bool) -> None:
     async def scenario(shard: Shard) -> None:
@@ -295,6 +296,7 @@ def test_a_log_that_differs_from_the_stream_is_not_sent() -> None:
     play(scenario)
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("is_loading", [False, True])
 def test_a_slow_replica_reads_from_disk_instead_of_overflowing(is_loading: bool) -> None:
     async def scenario(shard: Shard) -> None:

@@ -27,7 +27,6 @@ from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
-from tests.plugins.suites import long
 from tests.simulation.everything import Node
 from tests.simulation.routed import Scene, play
 from tests.simulation.two_shards import SLOT, STILL_KEYS, get_machine
@@ -73,7 +72,8 @@ def test_hot_keys_end_up_on_one_shard() -> None:
     play_colocating(scenario)
 
 
-@pytest.mark.parametrize("event", ["failover", "scans", long("restart"), long("reshard")])
+@pytest.mark.long_except("failover")
+@pytest.mark.parametrize("event", ["failover", "scans", "restart", "reshard"])
 def test_a_filling_shard_gives_back_only_what_colocation_has_brought(event: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster
@@ -107,6 +107,7 @@ def test_a_filling_shard_gives_back_only_what_colocation_has_brought(event: str)
     play(scenario, "repl-backlog-size 16kb", router_line="router-colocation-threshold 5")
 
 
+@pytest.mark.long
 def test_no_slots_move_until_a_tool_has_ended() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         platform = scene.simulation
@@ -164,6 +165,7 @@ def test_a_slot_that_an_operator_has_moved_stays_and_the_others_follow() -> None
     play_colocating(scenario)
 
 
+@pytest.mark.long
 def test_nothing_moves_while_an_operator_has_a_slot_open() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster = scene.cluster
@@ -178,6 +180,7 @@ def test_nothing_moves_while_an_operator_has_a_slot_open() -> None:
     play_colocating(scenario)
 
 
+@pytest.mark.long
 def test_new_partner_slot_joins_the_existing_group() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         for node in scene.cluster.nodes:
@@ -193,6 +196,7 @@ def test_new_partner_slot_joins_the_existing_group() -> None:
     play_colocating(scenario)
 
 
+@pytest.mark.long
 def test_keys_of_a_slot_moved_during_a_check_are_not_reported_as_stray() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         platform = scene.cluster.platform
@@ -207,6 +211,7 @@ def test_keys_of_a_slot_moved_during_a_check_are_not_reported_as_stray() -> None
     play_colocating(scenario)
 
 
+@pytest.mark.long
 def test_subscribers_get_no_events_for_the_arrival_of_a_slot() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.call("MSET", "{a}idle", 1, "{b}idle", 1)
@@ -222,6 +227,7 @@ def test_subscribers_get_no_events_for_the_arrival_of_a_slot() -> None:
     play(scenario, "notify-keyspace-events KA", router_line="router-colocation-threshold 5")
 
 
+@pytest.mark.long_except("0")
 @pytest.mark.parametrize("victim", [0, 2])
 def test_a_master_that_dies_during_the_move_costs_no_request(victim: int) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
@@ -270,6 +276,7 @@ async def begin_move(scene: Scene, *words: str) -> SlotMove:
     return get_machine(scene.master).slot_moves.all[0]
 
 
+@pytest.mark.long_except("scan", "keys")
 @pytest.mark.parametrize("use", USES)
 def test_only_direct_clients_suspend_colocation(use: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
@@ -304,7 +311,8 @@ def test_reads_that_survive_a_move_suspend_nothing() -> None:
     play(scenario)
 
 
-@pytest.mark.parametrize("index", [0, long(1), long(2), 3])
+@pytest.mark.long_except("0")
+@pytest.mark.parametrize("index", range(4))
 def test_no_slot_moves_until_a_subscriber_has_left(index: int) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         with scene.connect(scene.cluster.nodes[index]) as subscriber:
@@ -349,6 +357,7 @@ def test_a_scan_outlasts_the_master_and_its_subscriptions_do_not() -> None:
     play_colocating(scenario)
 
 
+@pytest.mark.long_except("ssubscribe-0", "scan-0")
 @pytest.mark.parametrize(("use", "index"), [("ssubscribe", 0), *(("scan", n) for n in range(4))])
 def test_a_move_that_has_begun_is_cancelled(use: str, index: int) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:

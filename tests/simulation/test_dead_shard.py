@@ -77,6 +77,7 @@ def test_a_replica_that_reaches_no_master_stops_serving_reads() -> None:
     run_scenario(scenario, SHIPPED)
 
 
+@pytest.mark.long
 def test_all_shards_stop_if_full_coverage_is_required() -> None:
     async def scenario(cluster: TwoShards) -> None:
         master = cluster.first[0]

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing
 from unittest.mock import patch
 
+import pytest
 import trio
 
 from sentrio.catalog.user_changes import UserDraft
@@ -67,6 +68,7 @@ def test_a_declaration_applies_only_the_lines_that_have_changed() -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_declared_password_is_added_and_a_missing_one_changes_nothing() -> None:
     async def scenario(scene: SecuredScene) -> None:
         for line in ("requirepass second", 'requirepass ""'):
@@ -115,6 +117,7 @@ def test_a_start_of_all_servers_replaces_the_password_and_locks_nobody_out() -> 
     play(scenario)
 
 
+@pytest.mark.long
 def test_the_declared_password_is_the_newest_after_a_rollback() -> None:
     """`password retire` keeps the newest."""
 
@@ -185,6 +188,7 @@ def test_a_changed_line_gives_a_namesake_no_rights() -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_changed_line_keeps_the_password_that_has_replaced_its_own() -> None:
     async def scenario(scene: SecuredScene) -> None:
         await scene.send(scene.router, "ACL", "SETUSER", "ann", "resetpass", ">new")
@@ -207,6 +211,7 @@ def test_files_that_differ_are_neither_declared_nor_loaded() -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_acl_load_reaches_a_stalled_node_and_leaves_the_default_user_alone() -> None:
     async def scenario(scene: SecuredScene) -> None:
         await scene.send(scene.router, "CONFIG", "SET", "requirepass", "second")
@@ -223,6 +228,7 @@ def test_acl_load_reaches_a_stalled_node_and_leaves_the_default_user_alone() -> 
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_saved_file_undoes_no_later_restriction() -> None:
     async def scenario(scene: SecuredScene) -> None:
         await scene.send(scene.router, "ACL", "SETUSER", "eve", "on", ">eve", *ALL)
@@ -258,6 +264,7 @@ async def await_seeding(scene: SecuredScene) -> None:
     await scene.cluster.insist(check)
 
 
+@pytest.mark.long
 def test_a_cluster_is_seeded_once_every_server_has_the_secret() -> None:
     async def scenario(scene: SecuredScene) -> None:
         cluster = scene.cluster
@@ -290,6 +297,7 @@ def test_a_cluster_is_seeded_once_every_server_has_the_secret() -> None:
     secured.play(scenario, f"user {ANN}", f"user {BOB}", secret="")
 
 
+@pytest.mark.long
 def test_a_cluster_with_a_password_gets_a_secret_in_two_passes() -> None:
     async def scenario(scene: SecuredScene) -> None:
         cluster = scene.cluster
@@ -336,6 +344,7 @@ def test_seeding_grants_nothing_that_a_node_has_refused() -> None:
     secured.play(scenario, secret="")
 
 
+@pytest.mark.long
 def test_without_a_secret_an_edit_of_the_files_wins_over_an_earlier_command() -> None:
     async def scenario(scene: SecuredScene) -> None:
         await scene.send(scene.router, "ACL", "SETUSER", "app", "on", ">old", password="")
@@ -366,6 +375,7 @@ def test_a_change_of_one_user_reads_no_other_user_again():
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_file_with_more_users_than_fit_is_refused_but_can_still_revoke():
     async def scenario(scene):
         with patch("sentrio.cluster.managed.sharing.component.MAX_DEFINITION_BYTES", 100):
@@ -394,6 +404,7 @@ def test_users_that_have_come_and_gone_never_fill_the_catalog():
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_file_with_far_too_many_users_is_refused_without_being_parsed():
     async def scenario(scene):
         scene.write_acl_file(*(f"u{n} on" for n in range(30_000)))
@@ -404,6 +415,7 @@ def test_a_file_with_far_too_many_users_is_refused_without_being_parsed():
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_file_whose_lines_cannot_fit_is_refused_without_being_drafted():
     async def scenario(scene):
         scene.write_acl_file(*(f"u{n} on ~{'k' * 10_000}" for n in range(600)))
@@ -414,6 +426,7 @@ def test_a_file_whose_lines_cannot_fit_is_refused_without_being_drafted():
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_node_serves_clients_while_it_parses_a_long_file():
     async def scenario(scene):
         times = []

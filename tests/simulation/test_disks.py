@@ -24,6 +24,7 @@ def play(file: str, damage: str, victim: str) -> dict[str, int]:
     return simulate(1, sys.stdout, work)[1]
 
 
+@pytest.mark.long_except(".incr.aof-truncate", "nodes.conf-flip")
 @pytest.mark.parametrize(
     ("file", "damage"),
     [

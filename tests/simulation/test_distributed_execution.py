@@ -250,6 +250,7 @@ def test_uncommitted_changes_are_hidden_and_still_commit(observer: str) -> None:
     play(scenario, "rdbcompression no")
 
 
+@pytest.mark.long
 def test_a_script_has_no_time_limit() -> None:
     """One shard has nothing to do for longer than a part may be idle."""
 

@@ -76,6 +76,7 @@ async def await_field(scene: Scene, node, name: str, value: str) -> None:
         await trio.sleep(0.2)
 
 
+@pytest.mark.long_except("0.5-always")
 @pytest.mark.parametrize(("sync_seconds", "policy"), DISKS)
 def test_rewrites_remove_no_replica(sync_seconds, policy):
     async def rewrite(scene):
@@ -91,6 +92,7 @@ def test_rewrites_remove_no_replica(sync_seconds, policy):
     assert play(rewrite, sync_seconds, policy) == [0, 0]
 
 
+@pytest.mark.long_except("0.5-always")
 @pytest.mark.parametrize(("sync_seconds", "policy"), DISKS)
 def test_a_replica_joins_after_a_full_sync(sync_seconds, policy):
     async def copy(scene):
@@ -107,6 +109,7 @@ def test_a_replica_joins_after_a_full_sync(sync_seconds, policy):
     assert play(copy, sync_seconds, policy) == [1, 0]
 
 
+@pytest.mark.long_except("2-always")
 @pytest.mark.parametrize(("sync_seconds", "policy"), DISKS)
 def test_a_slot_moves(sync_seconds, policy):
     async def move(scene):

@@ -233,6 +233,7 @@ def test_a_write_is_resent_if_its_connection_was_opened_before_the_promotion() -
     play(scenario)
 
 
+@pytest.mark.long
 @pytest.mark.interpreted
 def test_the_table_stays_small(monkeypatch: pytest.MonkeyPatch) -> None:
     """Unpipelined reads are not logged, acknowledged records freed, and closed streams dropped."""

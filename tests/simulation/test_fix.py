@@ -123,6 +123,7 @@ def test_a_shard_that_has_stopped_after_an_automatic_failover_keeps_its_slots() 
     run_scenario(scenario)
 
 
+@pytest.mark.long_except("give it another master")
 @pytest.mark.parametrize("request_", ["remove its master", "remove it", "give it another master"])
 def test_the_only_running_copy_of_a_shard_is_not_emptied(request_: str) -> None:
     async def scenario(cluster: TwoShards) -> None:
@@ -164,6 +165,7 @@ def test_a_dry_run_tells_the_operator_about_a_shard_without_a_master() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.long_except("add-node-False", "del-node-True")
 @pytest.mark.parametrize("is_promoted", [False, True])
 @pytest.mark.parametrize("command", ["add-node", "del-node"])
 def test_a_replica_whose_master_fails_meanwhile_is_left(command: str, is_promoted: bool) -> None:
@@ -210,6 +212,7 @@ def test_a_replaced_master_that_is_cut_off_does_not_get_a_slot_back() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.long_except("CLUSTER FORGET-down", "del-node-down")
 @pytest.mark.parametrize("master_state", ["down", "without its log"])
 @pytest.mark.parametrize("tool", ["del-node", "CLUSTER FORGET"])
 def test_a_stopped_replica_is_not_forgotten_while_no_master_serves_its_keys(
@@ -255,6 +258,7 @@ def test_a_replica_that_stops_with_its_master_before_the_operator_confirms_is_le
     run_scenario(scenario)
 
 
+@pytest.mark.long_except("between masters-ADDSLOTS", "between masters-SETSLOT", "down-ADDSLOTS")
 @pytest.mark.parametrize(
     ("shard", "command"),
     [*product(["between masters", "down"], ["ADDSLOTS", "SETSLOT"]), ("just gone", "ADDSLOTS")],

@@ -96,6 +96,7 @@ def test_a_write_through_the_router_waits_for_one_sync(text: str) -> None:
     play(scenario)
 
 
+@pytest.mark.long_except("0.1-1.2")
 @pytest.mark.parametrize(("sync_seconds", "max_syncs"), [(0.1, 1.2), (0.25, 1.2), (0.45, 1.6)])
 def test_housekeeping_rarely_takes_a_sync_from_the_next_transaction(
     sync_seconds: float, max_syncs: float
@@ -136,6 +137,7 @@ def test_a_sole_member_whose_fsync_hangs_serves_committed_keys() -> None:
     play_on_shard(scenario, "sole member")
 
 
+@pytest.mark.long
 def test_reads_through_the_router_pass_those_of_a_hot_key() -> None:
     async def scenario(scene: Scene, _client: AsyncConnection) -> None:
         shop = Checkouts(scene.cluster, [scene.router])

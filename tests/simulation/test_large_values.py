@@ -248,7 +248,7 @@ def test_a_fault_during_a_move(step: str, fault: str) -> None:
     ("place", "request_"),
     [
         (2, "DEBUG RELOAD"),
-        (2, "KEYS *"),
+        long(2, "KEYS *"),
         *(long(0, each) for each in ("DEBUG RELOAD", "BGREWRITEAOF", "CLIENT KILL TYPE replica")),
     ],
 )
@@ -356,6 +356,7 @@ def test_the_destination_slot_starts_to_move_during_a_transfer(kind: str) -> Non
     play(scenario, "cluster-transaction-chunk-size 128")
 
 
+@pytest.mark.long
 def test_a_flush_in_the_same_transaction_keeps_a_later_value() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         requests: list[Sequence[Word]] = [("FLUSHALL",), ("RPUSH", "{a}old", *ITEMS)]

@@ -54,6 +54,7 @@ def test_an_endless_script_is_reported_and_any_shard_can_kill_it(kind: str) -> N
     play(scenario, "busy-reply-threshold 1000")
 
 
+@pytest.mark.long_except("same shard")
 @pytest.mark.parametrize("source", ["{c}jobs", "{d}jobs"], ids=["same shard", "other shard"])
 def test_a_blocked_client_waits_for_a_busy_script(source: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
@@ -101,6 +102,7 @@ def test_a_script_that_stalls_its_router_finishes(monkeypatch: pytest.MonkeyPatc
     play(scenario)
 
 
+@pytest.mark.long_except("DBSIZE")
 @pytest.mark.parametrize("read", ["DBSIZE", "SCAN 0", "INFO keyspace"])
 def test_reads_of_all_keys_seldom_undo_a_long_function(
     read: str, monkeypatch: pytest.MonkeyPatch

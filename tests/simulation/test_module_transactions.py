@@ -175,6 +175,7 @@ def test_an_index_and_its_documents_survive_a_failover_in_the_commit(is_second: 
     play(scenario, "appendfsync always")
 
 
+@pytest.mark.long
 def test_a_transaction_waits_for_a_slot_that_moves_key_by_key() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster, source, target = scene.cluster, scene.master, scene.cluster.second[0]

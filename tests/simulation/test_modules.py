@@ -92,6 +92,7 @@ def test_a_result_is_complete_or_an_error() -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_failed_commands_are_freed_without_the_collector() -> None:
     """A command can wait for seconds. If it is frozen meanwhile, a cycle would never be freed."""
 

@@ -16,7 +16,6 @@ from sentrio.modules import Module
 from sentrio.node.client.codec import Reply, Word
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply
-from tests.plugins.suites import long
 from tests.simulation.contents import describe_data
 from tests.simulation.everything import Node
 from tests.simulation.routed import Scene, count_calls, play
@@ -133,7 +132,8 @@ def compare(cases: Sequence[tuple[dict[str, Value], str]], chunks: str) -> None:
     assert not different, "\n".join(different)
 
 
-@pytest.mark.parametrize("chunks", [CHUNKS[0], long(CHUNKS[1])])
+@pytest.mark.long
+@pytest.mark.parametrize("chunks", CHUNKS)
 def test_sending_only_a_part_of_a_large_input_changes_no_result(chunks: str) -> None:
     def make(kind: str, few: range) -> dict[str, Value]:
         return {"{a}mid": (kind, range(300)), "{b}big": (kind, range(900)), "{c}few": (kind, few)}

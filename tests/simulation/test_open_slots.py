@@ -80,6 +80,7 @@ def test_a_request_within_the_open_slot_is_served(words: tuple[Word, ...]) -> No
     play(scenario)
 
 
+@pytest.mark.long_except("MULTI-moved key first", "EVAL-moved key last")
 @pytest.mark.parametrize("first", [0, 1], ids=["moved key first", "moved key last"])
 @pytest.mark.parametrize("kind", ["MULTI", "EVAL", "EVAL in MULTI"])
 def test_separate_commands_see_the_keys_on_both_nodes(kind: str, first: int) -> None:
@@ -103,6 +104,7 @@ def test_separate_commands_see_the_keys_on_both_nodes(kind: str, first: int) -> 
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_pattern_of_sort_sees_the_keys_on_both_nodes() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.call("RPUSH", "{b}numbers", 0, 1)
@@ -126,6 +128,7 @@ def test_a_slot_that_is_only_importing_blocks_nothing() -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_slow_tool_completes_its_steps_after_the_source() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         cluster, source, target = scene.cluster, scene.master, scene.cluster.second[0]

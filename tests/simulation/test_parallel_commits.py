@@ -61,6 +61,7 @@ def test_a_small_result_is_computed_and_stored_by_the_prepare() -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_malformed_stream_read_is_not_split_into_valid_ones() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         read: Request = ("XREAD", "STREAMS", *KEYS[:2], 0, 0, 0)

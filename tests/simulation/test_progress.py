@@ -6,11 +6,13 @@ import sys
 
 import pytest
 
-from tests.plugins.suites import long
 from tests.simulation.progress import FAULTS, run_progress
 
 
-@pytest.mark.parametrize("turn", [0, *map(long, range(1, 4))])
+@pytest.mark.long_except(
+    "dead replica-0", "full disks-0", "slow disks-0", "starved router-0", "paused master-0"
+)
+@pytest.mark.parametrize("turn", range(4))
 @pytest.mark.parametrize("fault", FAULTS)
 def test_requests_end_during_a_lasting_fault_and_succeed_after_its_remedy(
     fault: str, turn: int

@@ -98,6 +98,7 @@ def test_a_replica_is_first_ready_when_it_could_take_over() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.long
 def test_a_sentinel_is_first_ready_when_all_others_reach_it(stale: Names) -> None:
     async def scenario(cluster: TwoShards) -> None:
         sentinel, peer, _ = await add_two_sentinels(cluster)

@@ -111,6 +111,7 @@ def test_a_sentinel_does_not_name_the_router_with_which_it_is_cut_off() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.long_except("failover")
 @pytest.mark.parametrize("fault", ["failover", "three nodes die", "all servers stall"])
 def test_trouble_that_all_routers_share_leaves_them_ready(fault: str) -> None:
     async def scenario(cluster: TwoShards) -> None:

@@ -50,6 +50,7 @@ def test_config_set_reaches_all_routers_and_survives_restarts() -> None:
     play(scenario, "maxclients 200", router_line="maxclients 300")
 
 
+@pytest.mark.long
 def test_a_router_follows_the_masters_only_if_most_agree() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         for master, expected in ((scene.master, b"0"), (scene.cluster.second[0], b"70")):
@@ -94,6 +95,7 @@ def test_a_failover_succeeds_with_room_for_one_client() -> None:
     play(scenario)
 
 
+@pytest.mark.long_except("client-query-buffer-limit", "proto-max-bulk-len")
 @pytest.mark.parametrize(
     "setting",
     [
@@ -119,6 +121,7 @@ def test_a_size_limit_stops_clients_but_not_moves_between_shards(setting: tuple[
     play(scenario, "proto-max-bulk-len 8mb", "rdbcompression no")
 
 
+@pytest.mark.long
 @pytest.mark.interpreted
 def test_a_request_that_breaks_links_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:

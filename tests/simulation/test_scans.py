@@ -98,6 +98,7 @@ def test_the_scan_of_a_collection_ends_although_each_page_comes_from_another_pro
     run_scenario(scenario)
 
 
+@pytest.mark.long_except("options0-pages0")
 @pytest.mark.parametrize(
     ("options", "pages"),
     [((), range(21, 40)), (("COUNT", 10), range(21, 40)), (("COUNT", 9), range(250, 400))],

@@ -210,6 +210,7 @@ async def test_zero_cpu_budget_disables_automatic_passes(
         assert (await scrub(machine))["scrub_passes"] == "1"
 
 
+@pytest.mark.long
 def test_the_state_files_of_a_cluster_are_repaired() -> None:
     async def scenario(cluster: SyncCluster) -> None:
         node, sentinel = cluster.homes[TAGS[0]][0], cluster.sentinels[0]
@@ -228,6 +229,7 @@ def test_the_state_files_of_a_cluster_are_repaired() -> None:
     play(SyncCluster, "everysec", scenario, scrubs=True)
 
 
+@pytest.mark.long_except("nodes.conf.copy")
 @pytest.mark.parametrize("ending", ["nodes.conf.copy", "nodes.conf.settings", "credentials.json"])
 def test_the_companions_of_the_cluster_file_are_repaired(ending: str) -> None:
     async def scenario(cluster: SyncCluster) -> None:
@@ -244,6 +246,7 @@ def test_the_companions_of_the_cluster_file_are_repaired(ending: str) -> None:
     play(SyncCluster, "everysec", scenario, scrubs=True)
 
 
+@pytest.mark.long_except(".settings", "incr.aof")
 @pytest.mark.parametrize(
     "ending", ["incr.aof", ".manifest", ".synced", "sync-state.json", "nodes.conf", ".settings"]
 )

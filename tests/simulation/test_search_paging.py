@@ -137,6 +137,7 @@ def test_a_single_match_needs_no_round_for_statistics(monkeypatch: pytest.Monkey
     run_scenario(scenario)
 
 
+@pytest.mark.long_except("deleted", "no-match")
 @pytest.mark.parametrize(
     ("write", "numbers", "round_count"),
     [

@@ -256,6 +256,7 @@ def test_a_push_is_not_acknowledged_before_the_move_that_it_causes() -> None:
     play_with_workers(scenario)
 
 
+@pytest.mark.long_except("failover", "handover")
 @pytest.mark.parametrize("delay", ["failover", "handover", "dead router", "timeout"])
 def test_a_successor_commits_once_the_waits_are_back(delay: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
@@ -521,6 +522,7 @@ def test_a_new_pop_is_refused_like_any_write_although_it_finds_nothing() -> None
     play_with_workers(scenario)
 
 
+@pytest.mark.long_except("move-node", "failover-transaction")
 @pytest.mark.parametrize("frame", ["%s", "INCR {c}x; %s; INCR {c}x"], ids=["node", "transaction"])
 @pytest.mark.parametrize("change", ["move", "failover"])
 def test_no_request_overtakes_a_wait_on_its_way_to_a_new_master(change: str, frame: str) -> None:

@@ -36,6 +36,7 @@ async def read_rest(link):
     return replies
 
 
+@pytest.mark.long_except("INCR-True", "MGET-False", "EXEC-False")
 @pytest.mark.parametrize("power", [False, True])
 @pytest.mark.parametrize(
     "doomed",

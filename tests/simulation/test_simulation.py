@@ -68,8 +68,8 @@ SEEDS = {
 FIRST_SEEDS = {
     "backups": 3,  # with JSON documents in a backup
     "everything-sync": 22,  # a small deployment
-    "search": 4,  # in a cluster
-    "series": 4,
+    "failovers": 2,  # a shorter run
+    "rejoins": 2,  # a shorter run
     "shop": 3,  # with protected-control
 }
 MAX_SEEDS = 150

@@ -92,6 +92,7 @@ def test_a_search_waits_only_for_earlier_transactions() -> None:
     play(scenario, 0.5)
 
 
+@pytest.mark.long_except("1")
 @pytest.mark.parametrize("routers", [1, 2])
 def test_requests_for_other_keys_wait_for_no_disk(routers: int) -> None:
     async def scenario(_scene: Scene, shop: Checkouts) -> None:
@@ -160,6 +161,7 @@ def test_a_script_for_which_its_batch_has_no_time_goes_first_in_the_next() -> No
     play(scenario, 0.001)
 
 
+@pytest.mark.long
 def test_readers_without_a_pause_do_not_starve_the_buyers() -> None:
     async def scenario(_scene: Scene, shop: Checkouts) -> None:
         async with shop.running(), trio.open_nursery() as nursery:
@@ -207,6 +209,7 @@ def test_a_shard_fails_over_heals_and_gives_up_a_slot(sync_seconds: float) -> No
     play(scenario, sync_seconds)
 
 
+@pytest.mark.long_except("pop is cancelled", "router hangs")
 @pytest.mark.parametrize(
     "fault", ["client leaves", "pop is cancelled", "router dies", "router hangs"]
 )

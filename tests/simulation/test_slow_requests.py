@@ -39,6 +39,7 @@ async def starve_each_attempt(scene: Scene, seconds: float, growth: float = 1) -
         await scene.cluster.when(scene.master, lambda: not seen.issuperset(held), starve).wait()
 
 
+@pytest.mark.long
 def test_a_large_request_needs_no_retry_although_it_arrives_late() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         await client.call(*MSET)
@@ -113,6 +114,7 @@ def test_slow_retries_do_not_renew_the_deadline() -> None:
     play(scenario, router_line=TIMEOUT)
 
 
+@pytest.mark.long_except("pipeline0-CLUSTERDOWN", "pipeline1-UNCONFIRMED")
 @pytest.mark.parametrize(
     ("pipeline", "code"),
     [
@@ -158,6 +160,7 @@ def test_shards_settle_a_dead_routers_transaction_over_a_slow_link() -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_distant_router_stops_mistaking_its_delay_for_a_conflict() -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:
         scene.simulation.delay(scene.router.host, scene.master.host, 0.45)

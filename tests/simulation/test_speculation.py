@@ -341,7 +341,7 @@ def draw_statement(draw: random.Random, depth: int) -> str:
     return f"for _ = 1, math.min(redis.call('LLEN', {items}), 3) do {body} end"
 
 
-@pytest.mark.long_except("0", "2")
+@pytest.mark.long_except("0")
 @pytest.mark.parametrize("seed", range(3))
 def test_random_scripts_equal_those_on_one_node(seed: int) -> None:
     draw = random.Random(seed)

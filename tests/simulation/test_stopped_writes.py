@@ -140,6 +140,7 @@ def test_a_routers_commit_passes_a_pause_that_follows_the_prepare(
     play(scenario)
 
 
+@pytest.mark.long_except("paused nodes", "paused node")
 @pytest.mark.parametrize("gate", GATES)
 def test_reads_go_on_beside_stopped_writes(gate: str) -> None:
     async def scenario(scene: Scene, client: AsyncConnection) -> None:

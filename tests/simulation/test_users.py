@@ -37,6 +37,7 @@ def choose(scene: SecuredScene, role: str) -> Process:
 # What OK means.
 
 
+@pytest.mark.long_except("router")
 @pytest.mark.parametrize("role", ["router", "master", "replica"])
 def test_every_server_has_a_change_when_it_is_acknowledged(role: str) -> None:
     async def scenario(scene: SecuredScene) -> None:
@@ -703,6 +704,7 @@ async def load_many(scene: SecuredScene) -> None:
     assert await scene.send(scene.router, "ACL", "LOAD") == b"OK"
 
 
+@pytest.mark.long
 def test_a_server_parses_only_the_users_that_log_in() -> None:
     async def scenario(scene: SecuredScene) -> None:
         await load_many(scene)
@@ -722,6 +724,7 @@ def test_a_server_parses_only_the_users_that_log_in() -> None:
     play(scenario)
 
 
+@pytest.mark.long
 def test_a_router_fetches_only_the_users_that_have_changed() -> None:
     async def scenario(scene: SecuredScene) -> None:
         await load_many(scene)

@@ -277,6 +277,9 @@ FAULTS = [
 ]
 
 
+@pytest.mark.long_except(
+    "fill_memory", "kill_master", "kill_shard", "cut_off_router", "fill_master_disk"
+)
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.cause.__name__)
 def test_the_verdict_agrees_with_a_client(fault):
     async def scenario(scene, client):

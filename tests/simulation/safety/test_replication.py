@@ -694,6 +694,7 @@ def test_a_sentinel_leaves_a_lone_foreign_master_its_keys(
     play(scenario, sentinels=0)
 
 
+@pytest.mark.long_except("appendonly yes")
 @pytest.mark.parametrize("persistence", ["appendonly yes", "appendonly no"])
 def test_a_former_master_is_demoted_even_by_a_sentinel_that_has_never_seen_it(
     persistence: str,

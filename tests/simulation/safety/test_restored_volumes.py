@@ -27,7 +27,6 @@ from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.protocol.slots import SLOTS
-from tests.plugins.suites import long
 from tests.simulation.everything import Node
 from tests.simulation.move_steps import ATOMIC_STEPS, fail_over, has_keys, open_slot
 from tests.simulation.safety.faults import HeldTraffic, attempt, cut_power, get_host
@@ -206,6 +205,7 @@ def play_after_move(
     run_scenario(prepare, *LINES, secret=secret, password=password)
 
 
+@pytest.mark.long_except("atomic", "keys")
 @pytest.mark.parametrize("kind", ["atomic", "keys", "passwords", "sentinel-too"])
 def test_slots_return_to_the_shard_that_has_their_keys(kind: str) -> None:
     async def scenario(cluster: TwoShards, snapshot: Snapshot) -> None:
@@ -305,6 +305,7 @@ def test_shards_that_are_restored_one_after_the_other_keep_all_keys(is_written: 
     play_after_move(scenario)
 
 
+@pytest.mark.long_except("returns")
 @pytest.mark.parametrize("source", ["returns", "is-lost"])
 def test_a_restored_target_serves_no_slot_whose_keys_an_absent_shard_may_have(source: str) -> None:
     async def scenario(cluster: TwoShards, snapshot: Snapshot) -> None:
@@ -355,6 +356,7 @@ def test_an_answer_from_before_the_restore_deletes_nothing() -> None:
     play_after_move(scenario)
 
 
+@pytest.mark.long_except("source-failover", "target-power-cut")
 @pytest.mark.parametrize("fault", ["failover", "power-cut"])
 @pytest.mark.parametrize("side", ["source", "target"])
 def test_a_shard_fails_while_it_waits_for_the_other(side: str, fault: str) -> None:
@@ -375,6 +377,7 @@ def test_a_shard_fails_while_it_waits_for_the_other(side: str, fault: str) -> No
     play_after_move(scenario)
 
 
+@pytest.mark.long_except("before-both")
 @pytest.mark.parametrize("home", [0, 1], ids=["before-both", "between"])
 def test_slots_return_across_several_moves(home: int) -> None:
     async def scenario(cluster: TwoShards) -> None:
@@ -394,6 +397,7 @@ def test_slots_return_across_several_moves(home: int) -> None:
     run_scenario(scenario, *LINES)
 
 
+@pytest.mark.long_except("granting", "taken")
 @pytest.mark.parametrize("step", list(ATOMIC_STEPS))
 def test_a_snapshot_from_the_middle_of_an_atomic_move_has_all_keys(step: str) -> None:
     """The slot moves on afterwards, so the catalog names neither side of the first move."""
@@ -493,6 +497,7 @@ def test_a_shard_that_had_no_slots_in_the_snapshot_gives_its_slots_back() -> Non
     run_scenario(scenario, *LINES, split=SLOTS)
 
 
+@pytest.mark.long_except("late")
 @pytest.mark.parametrize("fate", ["replicas", "removed", "late"])
 def test_a_shard_that_was_dissolved_gets_its_slots_back(fate: str) -> None:
     async def scenario(cluster: TwoShards) -> None:
@@ -656,7 +661,8 @@ async def snapshot_random_moves(cluster: TwoShards, draw: random.Random) -> list
     return snapshots
 
 
-@pytest.mark.parametrize("seed", [*range(4), *map(long, range(4, 100))])
+@pytest.mark.long_except("0", "1")
+@pytest.mark.parametrize("seed", range(100))
 def test_random_moves_and_faults_around_a_restore_lose_no_key(seed: int) -> None:
     draw = random.Random(seed)
 

@@ -49,6 +49,7 @@ async def lose_master(shard: OneShard, master: Node, replica: Node) -> None:
     await shard.verify(replica)
 
 
+@pytest.mark.long_except("appendfsync always")
 @pytest.mark.parametrize("line", ["appendfsync always", "min-replicas-to-write 1"])
 def test_a_master_that_was_set_up_by_hand_loses_no_write_in_a_failover(line: str) -> None:
     async def scenario(shard: OneShard, a: Node, b: Node) -> None:
@@ -60,6 +61,7 @@ def test_a_master_that_was_set_up_by_hand_loses_no_write_in_a_failover(line: str
     play(scenario, sentinels=0)
 
 
+@pytest.mark.long_except("replica-password", "master-network")
 @pytest.mark.parametrize("fault", ["network", "password"])
 @pytest.mark.parametrize("node", ["master", "replica"])
 def test_nothing_changes_while_a_node_cannot_use_a_sentinel(node: str, fault: str) -> None:
@@ -162,6 +164,7 @@ def test_the_settings_survive_a_power_cut_and_leave_the_config_file_alone() -> N
     play(scenario, "appendfsync always", sentinels=0)
 
 
+@pytest.mark.long
 def test_new_replicas_and_sentinels_are_taken_in() -> None:
     async def scenario(shard: OneShard, a: Node, b: Node) -> None:
         start_sentinels(shard, 2)

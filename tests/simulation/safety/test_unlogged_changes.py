@@ -94,6 +94,7 @@ REQUESTS: Final[dict[str, Pipeline]] = {
 }
 
 
+@pytest.mark.long_except("log-command", "barrier-command", "log-transaction")
 @pytest.mark.parametrize("kind", REQUESTS)
 @pytest.mark.parametrize("fault", [fail_in_log, fail_in_barrier], ids=["log", "barrier"])
 def test_a_request_that_cannot_be_logged_ends_one_master(

@@ -169,6 +169,7 @@ def test_the_idle_build_holds_up_nothing_and_ends_with_its_input(checkout: Check
     assert checkout.run() == []
 
 
+@pytest.mark.long_except("changed-")
 @pytest.mark.parametrize(("source", "kept"), [("", "step\n"), ("changed", "")])
 def test_an_interrupted_build_keeps_its_steps_for_the_same_sources(
     checkout: Checkout, source: str, kept: str
@@ -196,6 +197,7 @@ def test_a_failed_idle_build_harms_nothing(checkout: Checkout) -> None:
     assert "--background-job" in checkout.stdout
 
 
+@pytest.mark.long
 def test_a_wheel_whose_sources_changed_during_the_build_is_not_used(checkout: Checkout) -> None:
     checkout.run()
     build = checkout.start_until("mypyc", "install", "--when-idle")

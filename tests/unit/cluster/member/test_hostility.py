@@ -114,6 +114,7 @@ def node(tmp_path: Path) -> Iterator[LocalNode]:
     local.close()
 
 
+@pytest.mark.long_except("0", "1")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_random_packets_keep_the_cluster_state_valid(

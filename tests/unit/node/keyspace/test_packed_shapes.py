@@ -117,6 +117,7 @@ def draw_request(draw: Random, number: int) -> list[Argument]:
     return draw.choice(requests)
 
 
+@pytest.mark.long_except("0")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_packing_changes_no_reply(node: LocalServer, seed: int) -> None:

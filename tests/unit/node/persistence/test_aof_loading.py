@@ -92,7 +92,7 @@ def expected_digest(valid: int) -> object:
     return digest
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_only_the_last_file_may_be_cut_off(folder: Path) -> None:
     whole = b"".join(RECORDS)
     for size in range(1, len(whole)):

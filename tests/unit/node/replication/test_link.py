@@ -17,7 +17,6 @@ import trio.testing
 from sentrio.node.engine.guards import STAGE_DISK
 from sentrio.node.protocol.resp import encode_request
 from sentrio.testing import scale_timeout
-from tests.plugins.suites import long
 from tests.support.clients.wire import Error
 from tests.support.engine.inprocess import LocalClient
 from tests.support.engine.virtual_time import until
@@ -581,8 +580,8 @@ async def test_no_sentinel_promotes_a_replica_that_a_resync_has_emptied(
 FAILING = encode_request([b"NEWCOMMAND", b"counter", b"x"])
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("before", [UNIT, long(b""), long(INCR)])
+@pytest.mark.long
+@pytest.mark.parametrize("before", [UNIT, b"", INCR])
 async def test_a_failed_command_leads_to_a_full_resync(
     network: Network, autojump_clock: trio.testing.MockClock, before: bytes
 ) -> None:

@@ -185,9 +185,10 @@ def compute_bm25(documents: dict[bytes, Document], word: str) -> dict[bytes, flo
     }
 
 
+@pytest.mark.long_except("200-False")
 @pytest.mark.slow
 @pytest.mark.parametrize("is_json", [False, True])
-@pytest.mark.parametrize("rounds", [200, pytest.param(4000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("rounds", [200, 4000])
 def test_queries_equal_a_scan(
     is_json: bool, rounds: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

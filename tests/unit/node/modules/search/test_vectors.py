@@ -142,8 +142,7 @@ def test_equal_and_extreme_vectors_are_all_found(metric: str) -> None:
         assert [len(model.search(query, count=count)) for count in (70, 300)] == [70, 300]
 
 
-@pytest.mark.slow
-@pytest.mark.long_except("0")
+@pytest.mark.long
 @pytest.mark.parametrize("noise", [0, 1e-6])
 def test_duplicates_do_not_trap_a_search(noise: float, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(graph, "MAX_GRAPH_ROWS", 4096)
