@@ -170,7 +170,9 @@ def test_stalled_master_fails_requests_that_await_confirmation(group: Sentinels)
     master.call("SET", "large", "x" * 100_000)
     with Client(master) as first, Client(master) as writer, Client(master) as reader:
         with suspended(replica, *group.sentinels[1:]):
-            send_and_see_held(master, first, ["INCR", "other"])
+            # A read of a committed key would succeed while the lease lasts, unless the master
+            # happened to execute it in one batch with the write before it.
+            send_and_see_held(master, first, ["APPEND", "large", "x"], ["INCR", "other"])
             send_and_see_held(master, writer, ["STRLEN", "other"])
             writer.send_raw(
                 encode(["INCR", "k"]) + encode(["GET", "large"]) + encode(["ECHO", "kept"])
