@@ -259,7 +259,6 @@ def test_a_cluster_that_is_down_can_be_upgraded_but_not_shrunk(
     assert (done.returncode, done.stderr) == (code, "")
 
 
-@pytest.mark.long_except("True")
 @pytest.mark.parametrize("is_old", [False, True])
 def test_an_upgrade_to_another_protocol_version_is_refused(is_old: bool, tmp_path: Path) -> None:
     fields = b"sentrio_version:0.1.0\r\n"

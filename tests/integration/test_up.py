@@ -214,7 +214,8 @@ async def test_another_program_that_answers_is_not_taken_for_a_node(
 
 
 def test_up_finds_free_ports(tmp_path: Path) -> None:
-    # No other test may use `auto`, or it could take these ports while this cluster is stopped.
+    # Other tests must use `free_port_range`. With `--port auto`, a test that runs beside this one
+    # could take the ports of this cluster between its two starts.
     folder = tmp_path / "cluster"
     with up("auto", folder) as run:
         run.wait_for("Connect with")

@@ -165,7 +165,6 @@ def test_a_sparse_database_is_scanned_in_bounded_steps(implementation: Implement
     assert calls >= db.table.size // 100
 
 
-@pytest.mark.long_except("python")
 @pytest.mark.slow
 def test_random_key_is_uniform(implementation: Implementation) -> None:
     db = make_keyspace(7, implementation=implementation).databases[0]
