@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from sentrio.testing import scale_timeout
+
 PROGRAM = """
 from sentrio.node.native import heap
 from sentrio.node.system.usage import resident_memory
@@ -134,7 +136,7 @@ def test_allocation_and_freeing_workloads(program: str, tmp_path: Path) -> None:
         cwd=tmp_path,  # not in the checkout, whose modules would be imported
         capture_output=True,
         text=True,
-        timeout=100,
+        timeout=scale_timeout(100),
         check=False,
     )
     if done.returncode == 77:
