@@ -27,6 +27,11 @@ class Unit(NamedTuple):
     entry: bytes
 
 
+def transmit(argv: list[bytes]) -> TransactionRequest:
+    """Return a request as a shard parses it, whose words are not the protocol's own constants."""
+    return TransactionRequest([bytes(bytearray(word)) for word in argv])
+
+
 class Shard:
     """The driver of a participant. Its commands are ``LLEN slot`` and ``RPUSH slot token``."""
 
@@ -48,7 +53,7 @@ class Shard:
         self, argv: list[bytes], link: int, reply: Callable[[bytes], None], on_grant: Action
     ) -> None:
         """Process a coordinator's request."""
-        request = TransactionRequest(argv)
+        request = transmit(argv)
         replies: list[bytes] = []
         status = self.participant.receive(request, link, self._world.now_ms, replies)
         self._world.note(self.name, f"{b' '.join(argv[2:]).decode()}: {status.decode().strip()}")

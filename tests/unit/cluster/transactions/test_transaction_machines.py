@@ -30,7 +30,7 @@ from sentrio.cluster.transactions.protocol.steps import Round
 from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import encode_request
 from tests.simulation.cross_slot.router import CONTEXT, NO_REPLY, Router
-from tests.simulation.cross_slot.shard import Shard
+from tests.simulation.cross_slot.shard import Shard, transmit
 from tests.simulation.cross_slot.world import CrossSlotWorld
 
 KEY, NEIGHBOR = (key_lock(b"{%b}%d" % (slot_tag(1), number)) for number in range(2))
@@ -113,9 +113,37 @@ def send(
     if mode != m.MORE:
         m.add_step(argv, m.TOKEN, [b"%d" % shard.participant.token])
         m.add_step(argv, m.WRITE, [b"RPUSH", b"0", b"t"])
-    status = shard.participant.receive(m.TransactionRequest(argv), link, 0, [])
+    status = shard.participant.receive(transmit(argv), link, 0, [])
     shard.replicate()
     return status
+
+
+@pytest.mark.parametrize("ending", [m.COMMIT, m.RELEASE])
+@pytest.mark.parametrize("earlier", [None, m.KEEP, m.PREPARE])
+def test_a_part_ends_as_its_coordinator_says(world, earlier, ending):
+    shard = world.owners[0]
+    if earlier:
+        assert send(shard, m.TRY, earlier, [0, 1] if earlier == m.PREPARE else []) == m.DONE
+    assert send(shard, m.MORE if earlier else m.TRY, ending, [0]) == m.DONE
+    assert not shard.participant.parts
+    shard.fail_over()
+    assert shard.lists[0] == ((b"t",) if ending == m.COMMIT else ())
+
+
+@pytest.mark.parametrize("needs_commit", [False, True])
+@pytest.mark.parametrize("has_changes", [False, True])
+def test_readers_wait_only_for_a_part_that_may_be_acknowledged(world, has_changes, needs_commit):
+    shard = world.owners[0]
+    participant = shard.participant
+    shard.prepare = lambda part: setattr(part, "needs_commit", needs_commit)
+    argv = m.make_request(b"t", m.TRY, {0: True}, m.PREPARE, [0, 1], True)
+    m.add_step(argv, m.TOKEN, [b"%d" % participant.token])
+    if has_changes:
+        m.add_step(argv, m.WRITE, [b"RPUSH", b"0", b"t"])
+    status = participant.receive(transmit(argv), 1, 0, [])
+    assert status == (m.NEEDS_COMMIT if needs_commit else m.DONE)
+    is_awaited = participant.find_unapplied(participant.serial) is not None
+    assert is_awaited == (has_changes and not needs_commit)
 
 
 @pytest.mark.parametrize("event", ["question", "disconnection", "timeout", "failover"])

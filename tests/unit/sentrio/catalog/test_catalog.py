@@ -11,7 +11,7 @@ import pytest
 from sentrio.catalog.acceptor import CatalogAcceptor
 from sentrio.catalog.contents import MAX_RECENT_BATCHES, MAX_RECENT_BYTES, Batch, Catalog
 from sentrio.catalog.follower import BACKOFF_MS_PER_NODE, RESPONSE_VALIDITY_MS, CatalogFollower
-from sentrio.catalog.messages import CatalogRequest, CatalogResponse
+from sentrio.catalog.messages import CatalogRequest, CatalogResponse, NodeReport
 from sentrio.catalog.topology import (
     CatalogTopology,
     NodeEntry,
@@ -273,7 +273,8 @@ def test_only_a_recent_majority_of_the_voters_counts(seed):
     for _ in range(50):
         now += draw.choice([1, RESPONSE_VALIDITY_MS // 3, RESPONSE_VALIDITY_MS])
         name, down = draw.choice(follower.sentinels), draw.choice([(), (B,), (B,)])
-        follower.receive(name, CatalogResponse("id", name, vote, down), now)
+        report = NodeReport(name, "", "", 0, 0, False)
+        follower.receive(name, CatalogResponse("id", name, vote, down, (report,)), now)
         answers[name] = now, down
         since = now - RESPONSE_VALIDITY_MS
         recent = [answers[each][1] for each in answers.keys() & voters if answers[each][0] >= since]
@@ -281,4 +282,5 @@ def test_only_a_recent_majority_of_the_voters_counts(seed):
         failed = {B} if recent.count((B,)) > len(voters) / 2 else set()
         assert follower.has_quorum(since) == has_quorum
         assert follower.list_down(now) == (failed if has_quorum else None)
+        assert len(follower.list_reports(now)) == len(recent)
         assert follower.reaches(voters) == (len(answers.keys() & voters) > len(voters) / 2)

@@ -1,4 +1,4 @@
-"""The slot table's log and the validity of grants, for random inputs from seeds."""
+"""The slot table's log and the validity and expiry of grants, for random inputs from seeds."""
 
 from copy import deepcopy
 from random import Random
@@ -7,8 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from sentrio.catalog.topology import ShardEntry
-from sentrio.cluster.managed.protocol.slot_moves import is_grant_valid
+from sentrio.cluster.managed.protocol.slot_moves import HANDOVER_SYNCS, ManagedMoves, is_grant_valid
 from sentrio.cluster.managed.protocol.slot_table import MAPS, SLOT_SETS, SlotTable, apply_entry
+from sentrio.cluster.protocol.slot_moves import GRANTED, PAUSED, SlotMove
+from sentrio.node.replication.sync.protocol.timing import DECISION_TIMEOUT_MS
 
 SLOTS = (0, 1, 2, 300, 16382, 16383)
 
@@ -62,3 +64,22 @@ def test_a_grant_holds_until_its_source_sets_a_later_fence_or_loses_a_slot(seed)
         move = SimpleNamespace(source_shard=source, grant_epoch=epoch, slots=slots)
         expected = source == "source" and granted <= owned and not fence > epoch
         assert is_grant_valid(move, SimpleNamespace(shards={"source": entry})) == expected
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_an_unused_grant_is_revoked_in_time_on_any_disk(seed):
+    """Until then, no shard serves the slots of a target that hangs with its connection open."""
+    draw = Random(seed)
+    machine = SimpleNamespace(state=None, now=0)
+    for _ in range(60):
+        disk_ms = draw.choice([0, 1, 4, 50, 400])
+        shard = SimpleNamespace(driver=SimpleNamespace(measure_disk_ms=lambda ms=disk_ms: ms))
+        moves = ManagedMoves(machine, None, None, None, shard, None)
+        move = SlotMove("move", draw.random() < 0.8, [(0, 0)], "source", "target")
+        move.state, move.is_lost = draw.choice([GRANTED, GRANTED, PAUSED]), draw.random() < 0.2
+        move.updated = draw.randrange(1_000_000)
+        moves.all.append(move)
+        excess = draw.choice([-DECISION_TIMEOUT_MS, 0, 1, 60_000])
+        machine.now = move.updated + DECISION_TIMEOUT_MS + HANDOVER_SYNCS * disk_ms + excess
+        is_due = move.is_export and move.state == GRANTED and (move.is_lost or excess > 0)
+        assert moves.list_overdue() == ([move] if is_due else [])

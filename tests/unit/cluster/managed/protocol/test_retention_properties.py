@@ -5,11 +5,12 @@ The code works on all slots at once, as bits. Here each rule is stated for a sin
 
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from sentrio.catalog.topology import CatalogTopology, InventoryEntry, ShardEntry
-from sentrio.cluster.managed.protocol.driver import DataContinuity
+from sentrio.cluster.managed.protocol.driver import DataContinuity, Membership
 from sentrio.cluster.managed.protocol.inventory import Inventories
 from sentrio.cluster.managed.protocol.retention import SlotRetention
 from sentrio.cluster.managed.protocol.shard_slots import ShardSlots
@@ -57,7 +58,9 @@ class Master:
             released=some(0.15),
             retained_targets={},
             ensure_peer=lambda name: self.peers[name[0]],
+            is_sibling=lambda node: node.shard == "a",
             driver=SimpleNamespace(
+                membership=lambda: Membership.MASTER,
                 shard_id=lambda: "a",
                 is_cache=lambda: False,
                 data_continuity=lambda: DataContinuity.RELOADED,
@@ -67,6 +70,8 @@ class Master:
             granted=some(0.15),
             received=some(0.15),
             exported=some(0.15),
+            abandon_grants=lambda: None,
+            apply_pauses=lambda: None,
             driver=SimpleNamespace(is_changing=lambda slots: bool(slots & self.changing)),
         )
         topology = CatalogTopology()
@@ -75,8 +80,11 @@ class Master:
         self.own, self.others = draw_inventory(), {name: draw_inventory() for name in OTHERS}
         topology.inventories = {"a": self.own, **self.others}
         self.view = SimpleNamespace(topology=topology, epoch=4, invalidate=lambda: None)
+        self.bump_epoch = Mock()
         machine = SimpleNamespace(
             state=self.state,
+            bump_epoch=self.bump_epoch,
+            schedule_pong_broadcast=lambda: None,
             driver=SimpleNamespace(find_nonempty_slots=lambda slots: slots & self.nonempty),
             **dict.fromkeys(("save", "recheck_state", "log"), lambda *_: None),
         )
@@ -204,3 +212,25 @@ def test_a_successor_continues_the_migrations_of_its_own_and_its_retained_slots(
             assert (slot in state.migrating) == (is_open and is_mine)
             is_retained = has(shard.retained, slot) and not is_mine
             assert (str(slot) in shard.retained_targets) == (is_open and is_retained)
+
+
+@seeds
+@pytest.mark.parametrize("continuity", [DataContinuity.COMPLETE, DataContinuity.LOSSY])
+def test_a_successor_serves_only_logged_slots_and_announces_those_that_it_gains(seed, continuity):
+    draw = Random(seed)
+    for master in draw_masters(seed):
+        state, shard, sibling = master.state, master.shard, master.peers["b"]
+        sibling.shard = "a"
+        for peer in master.peers.values():
+            state.add(peer)
+            state.move(pack(draw.sample(SLOTS, 2)), peer)
+        had, inherited = slot_bits(state.myself.slots), slot_bits(sibling.slots)
+        shard.table = table = SlotTable("a", owned=pack(draw.sample(SLOTS, draw.randint(0, 3))))
+        shard.driver.data_continuity = lambda: continuity
+        master.slots.restore()
+        # A log that may lack its end does not prove that the shard still has a slot.
+        served = table.owned if continuity.is_lossless else table.owned & (had | inherited)
+        assert slot_bits(state.myself.slots) == served
+        assert shard.retained == table.owned - served
+        is_gain = any(has(served, slot) and not has(had, slot) for slot in SLOTS)
+        assert master.bump_epoch.called == is_gain

@@ -63,6 +63,14 @@ def test_unverified_claim_is_accepted_after_a_timeout() -> None:
     assert node.hear("2", Vote(BASE), 2, NOW + MAX_UNVERIFIED_MS) == NEXT
 
 
+def test_unverified_claim_is_accepted_as_soon_as_all_have_answered():
+    node = Node()
+    assert node.hear("1", Vote(NEXT)) is node.hear("2", Vote(BASE), 2) is None
+    # The sentinel that also accepted the value has lost its state, and so has a new ID.
+    response = VoteResponse("cache", "new", Vote(None), (), unverified=2)
+    assert node.claims.receive("3", response, ADDRESSES, NOW) == NEXT
+
+
 def test_lone_or_contradicted_claim_is_never_accepted() -> None:
     node, later = Node(), NOW + MAX_UNVERIFIED_MS
     assert node.hear("1", Vote(NEXT)) is node.hear("1", Vote(NEXT), 2, later) is None

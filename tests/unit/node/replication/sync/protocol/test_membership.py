@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from tests.simulation.in_sync.storage import EVERY_SECOND, NO_AOF, Disk
@@ -20,6 +22,29 @@ def test_the_first_record_needs_all_sentinels() -> None:
     assert "2 of the 3 sentinels" in shard["a"].machine.explain_failure(shard["a"].now())
     shard.voters["s3"].start()
     assert shard.run(1) == ["record a"]
+
+
+@pytest.mark.parametrize("stopped", range(4))
+def test_a_quiet_master_has_a_quorum_while_most_sentinels_answer(stopped):
+    shard = Scenario.start_in_sync("ab")
+    for name in SENTINELS[:stopped]:
+        shard.voters[name].kill()
+    shard.run(15)
+    assert shard["a"].machine.has_quorum(shard["a"].now()) == (stopped < 2)
+
+
+@pytest.mark.parametrize("has_record", [False, True])
+def test_promises_count_only_for_the_name_under_which_they_were_made(has_record):
+    """Once there is a record, its name applies, whatever the settings say."""
+    shard = Scenario("a")
+    if not has_record:
+        shard.voters["s3"].kill()
+    shard.run(6)
+    machine, now = shard["a"].machine, shard["a"].now()
+    answered = machine._proposer.count_voters(0)
+    assert answered
+    machine.configure(replace(machine.settings, shard="renamed"), now)
+    assert machine._proposer.count_voters(0) == (answered if has_record else 0)
 
 
 def test_a_master_does_not_begin_while_a_sentinel_monitors_another() -> None:

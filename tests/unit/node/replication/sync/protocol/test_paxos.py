@@ -131,6 +131,18 @@ def test_the_voters_are_lost_once_new_ids_leave_no_majority(
     assert a.proposer.has_lost_voters() == is_lost
 
 
+@pytest.mark.parametrize("count", range(1, 10))
+def test_any_number_of_voters_is_lost_with_its_majority(count):
+    addresses = tuple(map(str, range(count)))
+    base = replace(BASE, voters=tuple(f"v{each}" for each in addresses))
+    proposer = RecordProposer(base, addresses, "a", Random(1))
+    for replaced, address in enumerate(addresses, 1):
+        response = Acceptor(f"new{address}").handle(VoteRequest("cache", base, REPORT), NOW)
+        proposer.receive(address, response, NOW)
+        has_majority = count - replaced > count / 2
+        assert proposer.has_lost_voters() != has_majority
+
+
 def test_one_sentinel_at_two_addresses_counts_once() -> None:
     acceptors = make_acceptors()
     acceptors["2"] = acceptors["1"]
