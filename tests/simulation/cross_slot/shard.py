@@ -28,7 +28,10 @@ class Unit(NamedTuple):
 
 
 def transmit(argv: list[bytes]) -> TransactionRequest:
-    """Return a request as a shard parses it, whose words are not the protocol's own constants."""
+    """Parse a request from copies of its words, as if they had come from a socket.
+
+    Without copies, code that compares a word with a constant by `is` would work only in tests.
+    """
     return TransactionRequest([bytes(bytearray(word)) for word in argv])
 
 

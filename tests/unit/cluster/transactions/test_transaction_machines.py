@@ -172,7 +172,7 @@ def test_the_timeouts_of_a_part_count_from_its_request(world, began, is_prepared
     argv = m.make_request(b"t", m.TRY, {0: True}, ending, slots, True)
     m.add_step(argv, m.TOKEN, [b"%d" % participant.token])
     m.add_step(argv, m.WRITE, [b"RPUSH", b"0", b"t"])
-    assert participant.receive(m.TransactionRequest(argv), 1, began, []) == m.DONE
+    assert participant.receive(transmit(argv), 1, began, []) == m.DONE
     for age in (1, IN_DOUBT_MS - 1, IN_DOUBT_MS, MAX_OPEN_MS - 1, MAX_OPEN_MS):
         participant.tick(began + age)
         assert bool(participant.list_in_doubt(began + age)) == (is_prepared and age >= IN_DOUBT_MS)
@@ -190,7 +190,7 @@ def test_a_part_outlives_the_connections_of_other_coordinators(world: CrossSlotW
 def test_a_transaction_that_has_queued_for_its_locks_can_take_them(world: CrossSlotWorld) -> None:
     shard = world.owners[0]
     argv = m.make_request(b"t", m.WAIT, {0: True}, m.KEEP, [], True)
-    assert shard.participant.receive(m.TransactionRequest(argv), 1, 0, []) == m.READY
+    assert shard.participant.receive(transmit(argv), 1, 0, []) == m.READY
     assert send(shard, m.TRY, m.KEEP) == m.DONE
 
 
@@ -261,7 +261,7 @@ def test_the_replies_of_a_resolved_part_wait_for_a_late_coordinator(world: Cross
     argv = m.make_request(b"t", m.TRY, {0: True}, m.PREPARE, [0, 1], True)
     m.add_step(argv, m.TOKEN, [b"%d" % shard.participant.token])
     m.add_step(argv, m.DEFER, [b"RPUSH", b"0", b"t"])
-    shard.participant.receive(m.TransactionRequest(argv), 1, 0, [])
+    shard.participant.receive(transmit(argv), 1, 0, [])
     shard.participant.learn(1, b"t", m.IS_COMMITTED, 0)
     shard.replicate()
     shard.fail_over()
@@ -269,7 +269,7 @@ def test_the_replies_of_a_resolved_part_wait_for_a_late_coordinator(world: Cross
         shard.participant.learn(slot, b"t", m.IS_COMMITTED, world.now_ms)
     shard.participant.tick(world.now_ms)
     replies: list[bytes] = []
-    commit = m.TransactionRequest(m.make_request(b"t", m.MORE, {}, m.COMMIT, [0], True))
+    commit = transmit(m.make_request(b"t", m.MORE, {}, m.COMMIT, [0], True))
     assert shard.participant.receive(commit, 1, world.now_ms, replies) == m.DONE
     assert replies == [b":0\r\n"]
 

@@ -1,4 +1,7 @@
-"""The slot table's log and the validity and expiry of grants, for random inputs from seeds."""
+"""Logging the slot table, and accepting or revoking grants, for random inputs from seeds.
+
+A grant is the permission that the source of a slot move gives its target to take the slots.
+"""
 
 from copy import deepcopy
 from random import Random
@@ -68,7 +71,7 @@ def test_a_grant_holds_until_its_source_sets_a_later_fence_or_loses_a_slot(seed)
 
 @pytest.mark.parametrize("seed", range(5))
 def test_an_unused_grant_is_revoked_in_time_on_any_disk(seed):
-    """Until then, no shard serves the slots of a target that hangs with its connection open."""
+    """If the target hangs, no shard serves the slots until the source revokes its grant."""
     draw = Random(seed)
     machine = SimpleNamespace(state=None, now=0)
     for _ in range(60):

@@ -228,7 +228,8 @@ def test_a_successor_serves_only_logged_slots_and_announces_those_that_it_gains(
         shard.table = table = SlotTable("a", owned=pack(draw.sample(SLOTS, draw.randint(0, 3))))
         shard.driver.data_continuity = lambda: continuity
         master.slots.restore()
-        # A log that may lack its end does not prove that the shard still has a slot.
+        # If the log may have lost its last entries, one of them may have given a slot away. So the
+        # successor serves a logged slot only if the cluster state also lists it for this shard.
         served = table.owned if continuity.is_lossless else table.owned & (had | inherited)
         assert slot_bits(state.myself.slots) == served
         assert shard.retained == table.owned - served

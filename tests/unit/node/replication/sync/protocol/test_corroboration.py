@@ -66,7 +66,8 @@ def test_unverified_claim_is_accepted_after_a_timeout() -> None:
 def test_unverified_claim_is_accepted_as_soon_as_all_have_answered():
     node = Node()
     assert node.hear("1", Vote(NEXT)) is node.hear("2", Vote(BASE), 2) is None
-    # The sentinel that also accepted the value has lost its state, and so has a new ID.
+    # Sentinel 3 has lost its state and has a new ID, so it can neither confirm nor refute the claim
+    # of sentinel 1.
     response = VoteResponse("cache", "new", Vote(None), (), unverified=2)
     assert node.claims.receive("3", response, ADDRESSES, NOW) == NEXT
 

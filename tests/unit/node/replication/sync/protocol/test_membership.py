@@ -35,7 +35,7 @@ def test_a_quiet_master_has_a_quorum_while_most_sentinels_answer(stopped):
 
 @pytest.mark.parametrize("has_record", [False, True])
 def test_promises_count_only_for_the_name_under_which_they_were_made(has_record):
-    """Once there is a record, its name applies, whatever the settings say."""
+    """Renaming a shard discards the sentinels' answers, unless a record has fixed its name."""
     shard = Scenario("a")
     if not has_record:
         shard.voters["s3"].kill()

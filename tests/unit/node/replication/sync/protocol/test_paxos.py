@@ -140,7 +140,7 @@ def test_any_number_of_voters_is_lost_with_its_majority(count):
         response = Acceptor(f"new{address}").handle(VoteRequest("cache", base, REPORT), NOW)
         proposer.receive(address, response, NOW)
         has_majority = count - replaced > count / 2
-        assert proposer.has_lost_voters() != has_majority
+        assert proposer.has_lost_voters() == (not has_majority)
 
 
 def test_one_sentinel_at_two_addresses_counts_once() -> None:
