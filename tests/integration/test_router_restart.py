@@ -18,8 +18,10 @@ import httpx
 import pytest
 from redis import Redis, Sentinel
 
+from sentrio.node.client.address import Address
 from sentrio.node.server.succession import FAILURE
 from sentrio.node.system.parent import is_running
+from sentrio.sentinel.monitor.router_choices import choose_router
 from sentrio.testing import Cluster, RouterProcess, free_port, scale_timeout, wait_until
 from tests.support.clients.background import Background
 from tests.support.clients.wire import (
@@ -256,10 +258,13 @@ def test_redis_py_notices_no_restart_with_tls() -> None:
 @pytest.mark.long
 def test_sentinel_clients_move_to_a_live_router() -> None:
     with Cluster(shards=1, replicas=1) as cluster, ExitStack() as stack:
-        started = [
-            stack.enter_context(RouterProcess(cluster.nodes, *NO_DEADLINE)) for _ in range(3)
-        ]
-        routers = {router.port: router for router in started}
+        # A router that starts later may take over a client, depending on its port. So the one that
+        # is kept for later must not be the one that the sentinels prefer for this host.
+        planned = [RouterProcess(cluster.nodes, *NO_DEADLINE) for _ in range(4)]
+        preferred = choose_router([Address(*each.address) for each in planned], b"127.0.0.1:0")
+        unused, *others = sorted(planned, key=lambda each: each.port == preferred.port)
+        stack.callback(unused.stop)
+        routers = {each.port: stack.enter_context(each) for each in others}
         sentinel = cluster.sentinels[0]
         name = sentinel.call("SENTINEL", "CLUSTERS")[0][1]
         finder = Sentinel([sentinel.address], min_other_sentinels=2)
@@ -269,7 +274,7 @@ def test_sentinel_clients_move_to_a_live_router() -> None:
             address = sentinel.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", name)
             return int(address[1]) if address else 0
 
-        wait_until(find_port, "a router")
+        wait_until(lambda: all(f":{port}" in sentinel.log for port in routers), "all routers")
         client = stack.enter_context(finder.master_for(name, socket_timeout=None))
         events = stack.enter_context(Client(sentinel))
         events("SUBSCRIBE", "+switch-master")
@@ -280,7 +285,7 @@ def test_sentinel_clients_move_to_a_live_router() -> None:
 
         # A client hears nothing about the loss of a router that it does not use.
         first = find_port()
-        with RouterProcess(cluster.nodes) as unused:
+        with unused:
             wait_until(lambda: f":{unused.port}" in sentinel.log, "the new router")
         wait_until(
             lambda: f":{unused.port}" not in sentinel.log.rpartition("live routers")[2], "its loss"
