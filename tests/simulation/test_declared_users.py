@@ -21,6 +21,7 @@ from sentrio.node.services.access.commands import AccessControl
 from tests.simulation import secured
 from tests.simulation.routed import KEY
 from tests.simulation.secured import ACL_FILE, ALL, SECRET, SecuredScene
+from tests.simulation.verdicts import judge
 from tests.workload.deployment import NotYet, extend_config
 from tests.workload.platform import Process
 
@@ -50,6 +51,15 @@ async def works(scene: SecuredScene, user: str, password: str) -> bool:
     admitting = await scene.list_admitting(user, password)
     assert admitting in ([], scene.servers)
     return bool(admitting)
+
+
+def test_the_first_verdict_names_a_broken_acl_file_on_another_node_than_the_entry() -> None:
+    async def scenario(scene: SecuredScene) -> None:
+        scene.write_acl_file("ann on +no-such-command", nodes=[scene.master])
+        problems = [problem.text for problem in (await judge(scene)).problems]
+        assert [text for text in problems if "cannot read its ACL file" in text], problems
+
+    play(scenario)
 
 
 def test_a_declaration_applies_only_the_lines_that_have_changed() -> None:

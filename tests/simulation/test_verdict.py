@@ -8,17 +8,14 @@ from __future__ import annotations
 import re
 from contextlib import suppress
 from typing import NamedTuple
-from unittest.mock import patch
 
 import pytest
 import trio
 
-from sentrio.cluster.operator.observer.health import DEGRADED, DOWN, HEALTHY, NO_FAILOVER, assess
-from sentrio.cluster.operator.observer.observer import DeploymentObserver, observe_once
-from sentrio.node.client.address import Address
-from sentrio.node.client.connection import AsyncConnection
+from sentrio.cluster.operator.observer.health import DEGRADED, DOWN, HEALTHY, NO_FAILOVER
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from tests.simulation import routed
+from tests.simulation.verdicts import judge
 from tests.support.samples.strings import make_noise
 
 KEYS = ("{b}order", "{a}order")  # one on each shard
@@ -26,21 +23,6 @@ LIMIT = ("maxmemory", "2mb", "maxmemory-policy")
 LASTING_SECONDS = 20
 PATIENCE_SECONDS = 3
 NO_REPLICA = "cannot fail over: no replica is connected and up to date"
-
-
-async def judge(scene):
-    """Return the health, and check that asking for it has changed no data."""
-    cluster = scene.cluster
-    nodes = [node for node in cluster.nodes if node.is_running and not node.processor.is_stalled]
-    changes = [node.engine.keyspace.dirty for node in nodes]
-    entry = Address(nodes[-1].host, cluster.platform.port)
-    observer = DeploymentObserver(cluster.platform.connector, [entry], cluster.credentials, 2)
-    # A simulated socket has no descriptor to wait on.
-    with patch.object(AsyncConnection, "wait_closed", staticmethod(trio.sleep_forever)):
-        await observer.enter()
-        health = assess(await observe_once(observer))
-    assert [node.engine.keyspace.dirty for node in nodes] == changes
-    return health
 
 
 async def can_work(scene):

@@ -93,7 +93,7 @@ async def examine(pool: NodePool, request: CheckRequest, display: Display) -> tu
     display.table(["shard of", "guarantee"], [[m.address, m.sync.describe()] for m in masters])
     found = diagnose(topology, await pool.find_strays(topology) if request.strays else None)
     found += diagnose_replicas(topology) + diagnose_guarantees(topology)
-    routers = await fetch_routers(pool, [member.address for member in topology.in_order()]) or []
+    routers = await fetch_routers(pool, [member.address for member in topology.in_order()])
     if routers:
         display.table(["router", "state"], [list(each.as_json().values()) for each in routers])
     found += diagnose_routers(routers)

@@ -75,7 +75,7 @@ async def _list_servers(pool: NodePool) -> list[Address]:
     topology = await pool.survey()
     nodes = [member.address for member in topology.in_order()]
     absent = [line.address for line in topology.absent.values() if line.is_usable]
-    routers = [router.address for router in await fetch_routers(pool, nodes) or []]
+    routers = [router.address for router in await fetch_routers(pool, nodes)]
     settings = parse_pairs(await pool.call(pool.entry, "CONFIG", "GET", "sync-sentinels"))
     return [
         *nodes,

@@ -27,7 +27,7 @@ from sentrio.cluster.operator.admin.password_files import (
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.operator.model.node_pool import NodePool
-from sentrio.cluster.operator.model.routers import RouterReport, fetch_routers
+from sentrio.cluster.operator.model.routers import fetch_routers
 from sentrio.node.client.address import Address, parse_address
 from sentrio.node.client.codec import parse_pairs
 from sentrio.node.client.connection import AsyncConnection
@@ -242,10 +242,7 @@ class _Rotation:
         }
 
     async def _add_routers(self, nodes: Sequence[Address]) -> None:
-        # Use the longest list, because a node that has just started knows no routers yet.
-        lists = [await fetch_routers(self._pool, [node]) or [] for node in nodes]
-        routers: list[RouterReport] = max(lists, key=len)
-        for router in routers:
+        for router in await fetch_routers(self._pool, nodes):
             try:
                 await self._add_server("router", router.address)
             except Unreachable as error:

@@ -48,10 +48,9 @@ class ExternalTarget:
                 topology = await health.await_healthy(limit)
             except Failed as error:
                 raise Refused(f"No client was started: {error}") from None
-            # A node that has just restarted does not know the routers yet.
             with suppress(Unreachable):
-                for member in topology.in_order():
-                    self.router = self.router or await find_router(pool, [member.address])
+                nodes = [member.address for member in topology.in_order()]
+                self.router = self.router or await find_router(pool, nodes)
         masters = [master for master in topology.masters() if master.me.slots]
         replicas = min(len(topology.replicas_of(master.id)) for master in masters)
         self.size = ClusterSize(len(masters), replicas, 0)

@@ -59,7 +59,7 @@ class Fence:
             for probe in (READ_SETTINGS, ("CONFIG", "SET", MIN_REPLICAS, "probe")):
                 self.keeps_pause |= not await self._allows(master, *probe)
         try:
-            await self._find_router(masters[0])
+            await self._find_router(masters)
         except Unreachable as error:
             self.obstacle = str(error)
         return self._describe()
@@ -92,7 +92,7 @@ class Fence:
 
         The call may be repeated.
         """
-        await self._find_router(masters[0])
+        await self._find_router(masters)
         if self.keeps_pause:
             return []
         if self._is_shared:
@@ -150,13 +150,13 @@ class Fence:
         self._former.setdefault(address, former)
         return request
 
-    async def _find_router(self, master: ShardMaster) -> None:
+    async def _find_router(self, masters: Sequence[ShardMaster]) -> None:
         """Find a router that answers. Raises Unreachable if routers run, but none answers."""
         self._router, self._is_shared = None, False
-        if master.is_managed:
-            self._router = await find_router(self._pool, [master.address])
+        if masters[0].is_managed:
+            self._router = await find_router(self._pool, [each.address for each in masters])
         if self._router:
-            about = parse_info(await self._pool.call(master.address, "CLUSTER", "INFO"))
+            about = parse_info(await self._pool.call(masters[0].address, "CLUSTER", "INFO"))
             self._is_shared = about.get("cluster_catalog_sharing", "no") != "no"
 
     async def _allows(self, master: ShardMaster, *probe: str) -> bool:

@@ -13,7 +13,7 @@ from sentrio.cluster.managed.commands.routers import MAX_ROUTER_SILENCE_MS, UNRE
 from sentrio.cluster.operator.model.diagnosis import Finding
 from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.address import Address, parse_address
-from sentrio.node.client.codec import parse_pairs
+from sentrio.node.client.codec import Reply, parse_pairs
 from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 
@@ -103,29 +103,26 @@ async def find_answering(
     return found[0]
 
 
-async def fetch_routers(pool: NodePool, nodes: Iterable[Address]) -> list[RouterReport] | None:
-    """Return the routers known to the first of ``nodes`` that answers, or None if none answers.
+async def fetch_routers(pool: NodePool, nodes: Iterable[Address]) -> list[RouterReport]:
+    """Return the routers according to the one of ``nodes`` that knows the most.
+
+    A node that has just started or joined knows none yet. The lists are not merged, because two
+    nodes may see one router at different addresses.
 
     A router counts as up if that node reports it as up, so this program need not be able to reach
     the router. A router that is reported as down still counts as up if it answers a PING, since it
     may have only briefly lost its connection to the node.
     """
-    for node in nodes:
+    lists: dict[Address, list[RouterReport]] = {node: [] for node in nodes}
+
+    async def ask(node: Address) -> None:
         with suppress(ErrorReply, Unreachable):
-            reply = await pool.call(node, "CLUSTER", "ROUTERS")
-            break
-    else:
-        return None
-    reports = [
-        RouterReport(
-            parse_address(each["address"]),
-            each["state"] == "ok",
-            each["silent-ms"] // 1000,
-            each.get("clock-skew-ms", 0),
-            parse_info(each.get("times")),
-        )
-        for each in map(parse_pairs, reply)
-    ]
+            lists[node] = list(map(_read_report, await pool.call(node, "CLUSTER", "ROUTERS")))
+
+    async with trio.open_nursery() as nursery:
+        for node in lists:
+            nursery.start_soon(ask, node)
+    reports = max(lists.values(), key=_measure_knowledge, default=[])
 
     async def ping(number: int) -> None:
         connection = pool.open_anonymous(reports[number].address, PING_TIMEOUT_SECONDS)
@@ -140,12 +137,27 @@ async def fetch_routers(pool: NodePool, nodes: Iterable[Address]) -> list[Router
     return reports
 
 
+def _read_report(entry: Reply) -> RouterReport:
+    fields = parse_pairs(entry)
+    return RouterReport(
+        parse_address(fields["address"]),
+        fields["state"] == "ok",
+        fields["silent-ms"] // 1000,
+        fields.get("clock-skew-ms", 0),
+        parse_info(fields.get("times")),
+    )
+
+
+def _measure_knowledge(reports: Sequence[RouterReport]) -> tuple[int, int]:
+    return len(reports), sum(report.is_up for report in reports)
+
+
 async def find_router(pool: NodePool, nodes: Iterable[Address]) -> Address | None:
     """Return a router of the nodes' cluster that answers from here, or None if no router runs.
 
     Raises Unreachable if routers run, but none answers.
     """
-    running = [report.address for report in await fetch_routers(pool, nodes) or () if report.is_up]
+    running = [report.address for report in await fetch_routers(pool, nodes) if report.is_up]
     for address in running:
         with suppress(ErrorReply, Unreachable):
             await pool.call(address, "INFO", "router")

@@ -30,7 +30,7 @@ from sentrio.cluster.operator.observer.hello import HELLO_CHANNEL, HELLO_INTERVA
 from sentrio.cluster.operator.observer.monitoring import read_masters
 from sentrio.cluster.operator.observer.nodes import PROBE_INTERVAL_SECONDS, NodeTracker
 from sentrio.cluster.operator.observer.obstacles import list_obstacles, predict_failover
-from sentrio.cluster.operator.observer.probes import get_integer, read_master
+from sentrio.cluster.operator.observer.probes import NodeProbe, get_integer, read_master
 from sentrio.cluster.operator.observer.reading import (
     arrange,
     is_joining,
@@ -127,6 +127,7 @@ class DeploymentObserver:
         self._events: deque[LogEvent] = deque(maxlen=MAX_EVENTS)
         self._listeners: list[Callable[[LogEvent], None]] = []
         self._changed = trio.Event()
+        self._has_polled_all = trio.Event()  # set once all nodes are discovered, and have a result
         self.has_surveyed = trio.Event()  # set when the first survey is ready
 
     @property
@@ -319,6 +320,7 @@ class DeploymentObserver:
 
     async def _poll_routers(self) -> None:
         """Keep asking a managed cluster for its routers and users, and the owner for exits."""
+        await self._has_polled_all.wait()  # the entry may be the one node that knows no router
         while True:
             now = trio.current_time()
             probes = self._nodes.probes
@@ -332,12 +334,15 @@ class DeploymentObserver:
                 continue
             # Nodes forget a dead router when they restart, so the oldest one knows the most.
             nodes.sort(key=lambda each: -get_integer(probes[each].info, "uptime_in_seconds"))
+            others = [each for each in nodes[1:] if _expects_router(probes[each])]
             is_first = self._routers is None
             if nodes and now >= self._users_due:
                 self._users_due = now + USERS_INTERVAL_SECONDS
                 with trio.move_on_after(FAILED_NODE_TIMEOUT_SECONDS):
                     self._users = diagnose_users(await fetch_user_reports(self._pool, nodes))
-            self._routers = await fetch_routers(self._pool, nodes) or []
+            # One node usually suffices. If it has just started or joined, others know more.
+            found = await fetch_routers(self._pool, nodes[:1])
+            self._routers = found or await fetch_routers(self._pool, others)
             if is_first:
                 self._wake()
             while trio.current_time() < now + self._interval:  # noqa: ASYNC110 (it may shrink)
@@ -384,6 +389,7 @@ class DeploymentObserver:
             self._report(promotion)
         if not all(probe.has_result(now) for probe in self._nodes.probes.values()):
             return
+        self._has_polled_all.set()
         if self._routers is None:
             return
         before, after = self.survey, self._combine(down, now)
@@ -444,11 +450,7 @@ class DeploymentObserver:
             failovers=tuple(self._failovers),
             is_cluster=bool(lines),
             is_deployed=any(is_deployed(each.server) for each in self._nodes.probes.values()),
-            expects_router=any(
-                probe.info.get("expects_router") == "1"
-                for probe in self._nodes.probes.values()
-                if not probe.fault
-            ),
+            expects_router=any(map(_expects_router, self._nodes.probes.values())),
             outages=tuple(
                 each.text for each in problems if each.kind in (*STOPS, WAITING, MISSING_SLOTS)
             ),
@@ -561,6 +563,10 @@ async def observe_once(observer: DeploymentObserver) -> Survey:
 
         await observer.run(examine)
     return observer.survey
+
+
+def _expects_router(probe: NodeProbe) -> bool:
+    return not probe.fault and probe.info.get("expects_router") == "1"
 
 
 def _now() -> dt.datetime:
