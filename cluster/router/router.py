@@ -142,6 +142,7 @@ class Router(Component):
             siblings,
             self._describe_recent_times,
         )
+        self.discovery.on_growth.append(lambda: self._start(self._peers.announce))
         add_server_handlers(handlers, broadcasting)
         clients = ClusterClients(
             handlers, dispatcher, self._peers, broadcasting, scripts, self._start

@@ -10,8 +10,11 @@ from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.model.routers import fetch_routers
 from sentrio.cluster.operator.observer.health import HEALTHY
 from sentrio.node.client.address import Address
-from tests.simulation.routed import play
+from tests.simulation.routed import Scene, play
+from tests.simulation.two_shards import TwoShards, run_scenario
 from tests.simulation.verdicts import judge
+
+PROMPT_SECONDS = ANNOUNCE_INTERVAL_SECONDS / 4
 
 
 async def leave_one_informed(scene, informed):
@@ -46,3 +49,25 @@ def test_tools_find_a_router_that_only_one_node_knows():
         assert (found.address, found.is_up) == (Address(scene.router.host, port), True)
 
     play(scenario)
+
+
+def test_a_router_that_starts_before_the_nodes_meet_soon_reaches_them_all(monkeypatch):
+    async def count_informed(cluster):
+        return sum([len(await cluster.order(n, "CLUSTER", "ROUTERS")) for n in cluster.nodes])
+
+    async def assign_slots_under_a_router(cluster, ranges):
+        await assign_slots(cluster, ranges)
+        Scene(cluster).router.start()
+        await trio.sleep(PROMPT_SECONDS)
+        assert await count_informed(cluster) == 1
+        for node in cluster.nodes[1:]:
+            await cluster.meet(cluster.first[0], node)
+        await trio.sleep(PROMPT_SECONDS)
+        assert await count_informed(cluster) == len(cluster.nodes)
+
+    async def scenario(cluster):
+        assert await count_informed(cluster) == len(cluster.nodes)
+
+    assign_slots = TwoShards.assign_slots
+    monkeypatch.setattr(TwoShards, "assign_slots", assign_slots_under_a_router)
+    run_scenario(scenario)

@@ -41,6 +41,8 @@ if TYPE_CHECKING:
 # apply while a request is waiting for a refresh.
 REFRESH_INTERVAL_SECONDS: Final = 5.0
 MIN_REFRESH_INTERVAL_SECONDS: Final = 0.05
+# The interval while slots lack an owner, or nodes have just joined, as when a cluster is formed.
+FORMING_INTERVAL_SECONDS: Final = 0.5
 # After a quiet period, this many refreshes may follow at the shorter BURST_INTERVAL_SECONDS. That
 # is enough to last through a failover.
 BURST_REFRESHES: Final = 25
@@ -94,6 +96,8 @@ class Discovery:
         self.on_password_check: list[Callable[[bool], None]] = []
         # Called with a node, and the version of the users in its copy of the catalog.
         self.on_users_version: list[Callable[[UpstreamNode, int], None]] = []
+        # Called after a refresh, other than the first, has found more nodes than the one before.
+        self.on_growth: list[Callable[[], None]] = []
         self._auth_check_due = -math.inf
         self.successors = Successors(dispatcher, self.find_probe, start)
         dispatcher.slots.on_stale.append(self.refresh_soon)
@@ -157,7 +161,11 @@ class Discovery:
             while True:
                 self._refresh_requested = trio.Event()
                 waiting = len(dispatcher.slots.refresh_waiters)
+                former_size = self._count_nodes()
                 await self._refresh()
+                has_grown = 0 < former_size < self._count_nodes()
+                for notify in self.on_growth if has_grown else ():
+                    notify()
                 # During a burst of refreshes, look for masters that are importing their first slot
                 # only if a request is waiting or such a master is already known. After a failover,
                 # the search would wait for the unreachable former master.
@@ -166,7 +174,9 @@ class Discovery:
                 dispatcher.slots.finish_refresh(waiting)
                 dispatcher.flush()
                 ended = trio.current_time()
-                with trio.move_on_after(REFRESH_INTERVAL_SECONDS):
+                is_forming = has_grown or None in dispatcher.slots.owners
+                period = FORMING_INTERVAL_SECONDS if is_forming else REFRESH_INTERVAL_SECONDS
+                with trio.move_on_after(period):
                     await self._refresh_requested.wait()
                 burst = 0 if trio.current_time() - ended > QUIET_SECONDS else burst + 1
                 if burst and burst % BURST_REFRESHES == 0:
@@ -180,6 +190,9 @@ class Discovery:
         finally:
             for probe in self._probes.values():
                 probe.close()
+
+    def _count_nodes(self) -> int:
+        return sum(line.is_usable for line in self._lines)
 
     def _ask_another_first(self) -> None:
         """Move the first node to the end of the order in which nodes are asked.
