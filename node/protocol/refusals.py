@@ -212,8 +212,9 @@ MULTI_REVOKED: Final = (
     b"executed one by one."
 )
 ROUTER_LOGIN_DENIED: Final = (
-    b"REFUSED The nodes do not accept the router's own login, see its log. Give it their password "
-    b"with requirepass, or a user with masteruser and masterauth."
+    b"REFUSED The nodes do not accept the router's own login, see its log. Give it their "
+    b"cluster-secret. If they have none, give it their password with requirepass, or a user with "
+    b"masteruser and masterauth."
 )
 ROUTER_NEEDS_MANAGED_CLUSTER: Final = (
     b"REFUSED A router needs a managed cluster, and this one is plain. Use a cluster client at the "
