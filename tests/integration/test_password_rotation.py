@@ -8,6 +8,7 @@ import signal
 import subprocess
 from pathlib import Path
 
+import psutil
 import pytest
 
 from sentrio.testing import SENTRIO, SentinelProcess, scale_timeout, wait_until
@@ -119,6 +120,32 @@ def test_the_archiver_and_new_nodes_follow_the_secret(tmp_path: Path) -> None:
 
         ports = [node["port"] for node in cluster.describe()["nodes"][2:]]
         wait_until(lambda: any(map(is_archived, ports)), "the archiver at the new shard", 60)
+
+
+@pytest.mark.long
+def test_a_router_that_hangs_while_all_nodes_restart_is_reported(tmp_path: Path) -> None:
+    def is_reported() -> bool:
+        problems = json.loads(cluster.attempt("status", "--json").stdout)["problems"]
+        return any(text.startswith(f"Router 127.0.0.1:{cluster.router}: down") for text in problems)
+
+    with run_cluster(tmp_path / "up", 1) as cluster:
+        servers, secret = cluster.describe(), cluster.secret
+        router = psutil.Process(servers["router"]["process_id"])
+        router.suspend()
+        try:
+            for node in servers["nodes"]:
+                os.kill(node["process_id"], signal.SIGKILL)
+                wait_until(lambda node=node: not psutil.pid_exists(node["process_id"]), "its end")
+                cluster.run("up", "--start", str(node["port"]))
+            wait_until(is_reported, "a verdict that names the router", 60)
+            done = cluster.attempt(*ADD, "--secret")
+            assert done.returncode == REFUSED, done.stdout + done.stderr
+            assert "no router has connected" in done.stdout
+            assert cluster.secret == secret
+        finally:
+            router.resume()
+        wait_until(lambda: not is_reported(), "the router's return", 60)
+        assert "1 router" in cluster.run(*ADD, "--secret")
 
 
 @pytest.mark.long

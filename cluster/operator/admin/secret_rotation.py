@@ -27,11 +27,12 @@ from sentrio.cluster.operator.admin.password_files import (
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.operator.model.node_pool import NodePool
-from sentrio.cluster.operator.model.routers import fetch_routers
+from sentrio.cluster.operator.model.routers import fetch_routers, is_router_expected
 from sentrio.node.client.address import Address, parse_address
 from sentrio.node.client.codec import parse_pairs
 from sentrio.node.client.connection import AsyncConnection
 from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
+from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.config.credentials import ADD, RETIRE, SECRET, STAGES, USE, hash_value
 
@@ -242,7 +243,13 @@ class _Rotation:
         }
 
     async def _add_routers(self, nodes: Sequence[Address]) -> None:
-        for router in await fetch_routers(self._pool, nodes):
+        routers = await fetch_routers(self._pool, nodes)
+        # Nodes that restart forget a router's address, but not that there was one.
+        for node in () if routers else nodes:
+            if is_router_expected(parse_info(await self._pool.call(node, "INFO", "health"))):
+                reason = "no router has connected since the nodes started"
+                raise self._refuse_missing(reason, "send each node CLUSTER ROUTERS FORGET")
+        for router in routers:
             try:
                 await self._add_server("router", router.address)
             except Unreachable as error:

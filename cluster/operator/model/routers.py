@@ -152,6 +152,11 @@ def _measure_knowledge(reports: Sequence[RouterReport]) -> tuple[int, int]:
     return len(reports), sum(report.is_up for report in reports)
 
 
+def is_router_expected(info: Mapping[str, str]) -> bool:
+    """Return whether a node remembers that its cluster has had a router, given its INFO HEALTH."""
+    return info.get("expects_router") == "1"
+
+
 async def find_router(pool: NodePool, nodes: Iterable[Address]) -> Address | None:
     """Return a router of the nodes' cluster that answers from here, or None if no router runs.
 

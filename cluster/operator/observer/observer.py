@@ -17,7 +17,7 @@ from sentrio.cluster.operator.model.errors import Refused
 from sentrio.cluster.operator.model.guarantees import MISSING_SLOTS, NO_SPARE, STOPS, WAITING
 from sentrio.cluster.operator.model.node_pool import FAILED_NODE_TIMEOUT_SECONDS, NodePool
 from sentrio.cluster.operator.model.remedies import is_deployed
-from sentrio.cluster.operator.model.routers import RouterReport, fetch_routers
+from sentrio.cluster.operator.model.routers import RouterReport, fetch_routers, is_router_expected
 from sentrio.cluster.operator.model.users import UserFinding, diagnose_users, fetch_user_reports
 from sentrio.cluster.operator.observer.changes import compare
 from sentrio.cluster.operator.observer.failovers import (
@@ -493,9 +493,13 @@ class DeploymentObserver:
         """Return the routers that the nodes know, and the owner's even if they do not."""
         routers = self._routers or []
         own = None if self._owner is None else self._owner.router
-        if own and all(each.address != own for each in routers):
-            return [*routers, RouterReport(own, is_up=not self._describe_end(own), silent=0)]
-        return routers
+        if own is None or any(each.address == own for each in routers):
+            return routers
+        # A router that works announces itself to a restarted node within seconds.
+        waiting = filter(_expects_router, self._nodes.probes.values())
+        silent = max((get_integer(each.info, "uptime_in_seconds") for each in waiting), default=0)
+        is_up = not self._describe_end(own) and 1000 * silent <= MAX_ROUTER_SILENCE_MS
+        return [*routers, RouterReport(own, is_up, silent)]
 
     def _read_router(self, report: RouterReport, nodes: Sequence[NodeStatus]) -> NodeStatus:
         named = set(map(self._nodes.resolve, report.unreached))
@@ -566,7 +570,7 @@ async def observe_once(observer: DeploymentObserver) -> Survey:
 
 
 def _expects_router(probe: NodeProbe) -> bool:
-    return not probe.fault and probe.info.get("expects_router") == "1"
+    return not probe.fault and is_router_expected(probe.info)
 
 
 def _now() -> dt.datetime:
