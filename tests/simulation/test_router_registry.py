@@ -21,7 +21,7 @@ async def leave_one_informed(scene, informed):
     """Make all nodes but one forget the router, which counts as up for some more seconds."""
     await trio.sleep(ANNOUNCE_INTERVAL_SECONDS)
     scene.router.freeze(True)
-    await trio.sleep(0.1)
+    await trio.sleep(0.1)  # of virtual time, in which an announcement on its way arrives
     for node in scene.cluster.nodes:
         if node.name != informed:
             await scene.cluster.order(node, "CLUSTER", "ROUTERS", "FORGET")
@@ -47,6 +47,23 @@ def test_tools_find_a_router_that_only_one_node_knows():
         with closing(pool):
             (found,) = await fetch_routers(pool, nodes)
         assert (found.address, found.is_up) == (Address(scene.router.host, port), True)
+
+    play(scenario)
+
+
+def test_a_router_is_up_even_if_the_first_node_has_lost_it():
+    async def scenario(scene, _):
+        cluster, port = scene.cluster, scene.cluster.platform.port
+        await trio.sleep(ANNOUNCE_INTERVAL_SECONDS)
+        scene.router.freeze(True)  # so that it neither reconnects nor answers a PING
+        await trio.sleep(0.1)
+        await cluster.order(scene.master, "CLUSTER", "ROUTER_ANNOUNCE", scene.router.host, port)
+        nodes = [Address(node.host, port) for node in cluster.nodes]
+        pool = NodePool(cluster.platform.connector, nodes[0], cluster.credentials, 1)
+        with closing(pool):
+            # The connection of that announcement has closed, so the first node says down.
+            assert [each.is_up for each in await fetch_routers(pool, nodes[:1])] == [False]
+            assert [each.is_up for each in await fetch_routers(pool, nodes)] == [True]
 
     play(scenario)
 

@@ -244,9 +244,10 @@ class _Rotation:
 
     async def _add_routers(self, nodes: Sequence[Address]) -> None:
         routers = await fetch_routers(self._pool, nodes)
-        # Nodes that restart forget a router's address, but not that there was one.
-        for node in () if routers else nodes:
-            if is_router_expected(parse_info(await self._pool.call(node, "INFO", "health"))):
+        if not routers:
+            # A restarted node has lost the routers' addresses, but knows if there was a router.
+            replies = [await self._pool.call(node, "INFO", "health") for node in nodes]
+            if any(is_router_expected(parse_info(reply)) for reply in replies):
                 reason = "no router has connected since the nodes started"
                 raise self._refuse_missing(reason, "send each node CLUSTER ROUTERS FORGET")
         for router in routers:

@@ -340,7 +340,7 @@ class DeploymentObserver:
                 self._users_due = now + USERS_INTERVAL_SECONDS
                 with trio.move_on_after(FAILED_NODE_TIMEOUT_SECONDS):
                     self._users = diagnose_users(await fetch_user_reports(self._pool, nodes))
-            # One node usually suffices. If it has just started or joined, others know more.
+            # Ask the others only if the oldest node lists no router, as just after it has joined.
             found = await fetch_routers(self._pool, nodes[:1])
             self._routers = found or await fetch_routers(self._pool, others)
             if is_first:
@@ -495,7 +495,8 @@ class DeploymentObserver:
         own = None if self._owner is None else self._owner.router
         if own is None or any(each.address == own for each in routers):
             return routers
-        # A router that works announces itself to a restarted node within seconds.
+        # No node lists this router, so it has been silent since they started. A running process
+        # counts as up only until its announcement is overdue, because it may hang.
         waiting = filter(_expects_router, self._nodes.probes.values())
         silent = max((get_integer(each.info, "uptime_in_seconds") for each in waiting), default=0)
         is_up = not self._describe_end(own) and 1000 * silent <= MAX_ROUTER_SILENCE_MS
