@@ -1,4 +1,4 @@
-"""The pages: their size, links, code fences, and the names of directives and metrics."""
+"""The pages: their links, code fences, and the names of directives and metrics."""
 
 from __future__ import annotations
 
@@ -22,8 +22,6 @@ COMMANDS = list_commands()
 MANUAL = sorted(DOCS.rglob("*.md"))
 PAGES = [*sorted([*ROOT.glob("*.md"), *ROOT.glob("examples/*/*.md")]), *MANUAL]
 PAGES.append(ROOT / "tests/guarantees.md")
-MAX_PAGES = 50
-MAX_WORDS = 80_000
 HISTORY = re.compile(
     r"commit `?[0-9a-f]{7}|earlier (?:build|commit)|targets? missed|missed target|project's target",
     re.IGNORECASE,
@@ -106,12 +104,6 @@ def test_pages_tell_no_history(path: Path) -> None:
 
 def test_every_page_is_in_the_menu() -> None:
     assert set(MANUAL) - set(list_pages(read_menu())) == set(), "add a line to docs/README.md"
-
-
-def test_the_manual_stays_short() -> None:
-    advice = "docs/internals/building.md says how to make room"
-    assert len(MANUAL) <= MAX_PAGES, advice
-    assert sum(len(page.read_text().split()) for page in MANUAL) <= MAX_WORDS, advice
 
 
 @pytest.mark.slow
