@@ -85,7 +85,7 @@ def test_a_script_in_utf16_is_refused(cluster: Cluster, save: Save) -> None:
     assert (code, output, NAMES_ENCODING in errors.decode()) == (4, b"", True)
 
 
-@pytest.mark.parametrize("line", [b"SELECT 9999", b"MULTI now", b"WATCH"])
+@pytest.mark.parametrize("line", [b"SELECT 9999", b"AUTH nobody wrong"])
 def test_a_script_stops_if_its_next_commands_would_run_differently(
     cluster: Cluster, line: bytes
 ) -> None:

@@ -40,11 +40,21 @@ from sentrio.node.protocol.lines import EncodingError, read_lines
 
 DEFAULT_SERVER: Final = Address(LOOPBACK, ROUTER_PORT)
 CONSEQUENCES: Final = {
+    "auth": "as another user",
+    "reset": "with the former user and database",
+    "client|setname": "under another name",
     "select": "in another database",
+    "readonly": "on a master instead of this replica",
+    "readwrite": "on a replica instead of its master",
+    "asking": "on the source of a slot that is moving",
     "multi": "outside its transaction",
+    "discard": "inside the transaction that was to be discarded",
     "watch": "even if the keys had changed",
+    "unwatch": "with the keys still watched",
 }
-"""The commands whose failure stops a script, and how the following commands would run."""
+"""The commands that change who or where a connection is, so that their failure stops a script. Each
+has how the following commands would run. HELLO is absent, because it always stops a script.
+"""
 
 
 @click.command(
@@ -191,13 +201,16 @@ async def _run_all(client: PromptClient, requests: Iterable[list[bytes]]) -> int
 
     An error reply ends the run only if later commands depend on the failed one. Raises Failed.
     """
-    code, name = EXIT_DONE, ""
+    code, failed = EXIT_DONE, ""
     for words in requests:
-        if name in CONSEQUENCES:
+        if failed:
             raise Failed(
-                f"{name.upper()} has failed, so the rest of the input was not run. It would have "
-                f"run {CONSEQUENCES[name]}."
+                f"{failed.replace('|', ' ').upper()} has failed, so the rest of the input was not "
+                f"run. It would have run {CONSEQUENCES[failed]}."
             )
         if not await client.run(words):
-            code, name = EXIT_PROBLEMS, list_names(words)[0]
+            code = EXIT_PROBLEMS
+            failed = next((name for name in list_names(words) if name in CONSEQUENCES), "")
+            if failed == "discard" and not client.is_in_transaction:
+                failed = ""  # the connection is where the command was to take it
     return code
