@@ -561,7 +561,8 @@ def reshard(
 ) -> None:
     """Move slots to one master.
 
-    If a reshard with the same options was interrupted, this continues it.
+    If a reshard with the same options was interrupted, this continues it. It refuses a target that
+    lacks the memory for the slots.
     """
     from sentrio.cluster.operator.resharding import journal, reshaping
 

@@ -42,6 +42,38 @@ async def keep_within_memory(
     ``weights`` has the masters that take part, with 0 for those that are emptied. Raises Refused if
     their data fits nowhere.
     """
+    fitting = await _fit(pool, topology, moves, weights, display)
+    if count := len(moves) - len(fitting):
+        display.warn(
+            f"{count} of {len(moves)} slots stay where they are, because their targets lack the "
+            "memory. To move them too, raise `maxmemory`."
+        )
+    return fitting
+
+
+async def check_room(
+    pool: NodePool, topology: Topology, moves: list[Move], display: Display
+) -> None:
+    """Raise Refused unless all moves, which have one target, leave it within its memory."""
+    if not moves:
+        return
+    target = moves[0].target
+    masters = [each.id for each in topology.masters() if each.me.slots or each.id == target]
+    fitting = await _fit(pool, topology, moves, dict.fromkeys(masters, 1.0), display)
+    if count := len(moves) - len(fitting):
+        raise Refused(
+            f"{topology.name(target)} lacks the memory for {count} of the {len(moves)} slots, so "
+            "none was moved. Move fewer slots, choose another master, or raise its `maxmemory`."
+        )
+
+
+async def _fit(
+    pool: NodePool,
+    topology: Topology,
+    moves: list[Move],
+    weights: Mapping[str, float],
+    display: Display,
+) -> list[Move]:
     shards = await measure_shards(pool, (topology.members[node_id] for node_id in weights))
     sources = [topology.members[each] for each in sorted({move.source for move in moves})]
     targets = [topology.members[each] for each in weights if weights[each]]
@@ -55,11 +87,6 @@ async def keep_within_memory(
         plan = fit_moves(shards, moves, sizes, [each for each in weights if not weights[each]])
     except NoRoom as error:
         raise Refused(str(error)) from None
-    if count := len(moves) - len(plan.moves):
-        display.warn(
-            f"{count} of {len(moves)} slots stay where they are, because their targets lack the "
-            "memory. To move them too, raise `maxmemory`."
-        )
     return sorted(plan.moves, key=lambda move: move.slot)
 
 

@@ -31,6 +31,7 @@ from sentrio.cluster.operator.resharding.loads import measure_loads
 from sentrio.cluster.operator.resharding.memory import (
     balance_memory,
     check_relieved,
+    check_room,
     keep_within_memory,
 )
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
@@ -107,7 +108,10 @@ def current_slots(topology: Topology, repairs: Sequence[Repair]) -> dict[str, se
 async def reshard(
     pool: NodePool, request: ReshardRequest, options: MoveOptions, display: Display
 ) -> dict[str, Any]:
-    """Move slots to one master, or continue an interrupted reshard with the same options."""
+    """Move slots to one master, or continue an interrupted reshard with the same options.
+
+    Raises Refused if the master lacks the memory for them.
+    """
     topology, repairs = await survey_movable(pool, display)
     slots = current_slots(topology, repairs)
     target, sources = await _prompt_for_missing(request, topology, slots, display)
@@ -133,6 +137,7 @@ async def reshard(
         moves = plan_slots(slots, request.slots, target)
     else:
         moves = plan_reshard(slots, sources, target, request.count or 0)
+    await check_room(pool, topology, moves, display)
 
     def begin() -> None:
         if journal is not None and moves:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -10,6 +11,7 @@ from sentrio.cluster.operator.admin.forming import check_memory
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.model import slot_sizes
 from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.resharding import reshaping
 from sentrio.cluster.operator.resharding.memory import keep_within_memory
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
 from sentrio.cluster.operator.resharding.mover import Mover
@@ -53,3 +55,18 @@ async def test_a_plan_counts_plain_sizes_without_compression(
     assert await keep_within_memory(make_pool(compresses=True), *plan) == MOVES
     with pytest.raises(Refused):
         await keep_within_memory(make_pool(compresses=False), *plan)
+
+
+@pytest.mark.parametrize("choice", [{"slots": (0,)}, {"count": 1, "sources": "all"}], ids=["named", "counted"])
+async def test_a_reshard_moves_nothing_to_a_master_without_room(
+    monkeypatch: pytest.MonkeyPatch, choice: dict[str, Any]
+) -> None:
+    sizes, execute = {0: 100}, AsyncMock(return_value={"done": True})
+    monkeypatch.setattr(slot_sizes, "_measure_keys", AsyncMock(return_value=sizes))
+    monkeypatch.setattr(reshaping, "survey_movable", AsyncMock(return_value=(CLUSTER, [])))
+    monkeypatch.setattr(reshaping, "_execute_plan", execute)
+    request = reshaping.ReshardRequest(target=node_id(2), **choice)
+    await reshaping.reshard(make_pool(compresses=True), request, MoveOptions(), Display())
+    with pytest.raises(Refused, match="lacks the memory for 1 of the 1 slots"):
+        await reshaping.reshard(make_pool(compresses=False), request, MoveOptions(), Display())
+    execute.assert_called_once()
