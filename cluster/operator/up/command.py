@@ -51,6 +51,7 @@ from sentrio.cluster.operator.model.local.saved_options import (
     read_options,
 )
 from sentrio.cluster.operator.model.remedies import add_option
+from sentrio.cluster.operator.up.ambient_password import check_ambient_password
 from sentrio.cluster.operator.up.concealment import find_first_secret
 from sentrio.cluster.operator.up.foreground import Foreground, await_result
 from sentrio.cluster.operator.up.formats import check_format
@@ -204,9 +205,9 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     "--password",
     "secret",
     default="",
-    envvar=["SENTRIO_AUTH", "REDISCLI_AUTH"],
+    envvar="SENTRIO_AUTH",
     help="The password of the default user and of --user. A changed one replaces the old one. "
-    "It is safer to set SENTRIO_AUTH or REDISCLI_AUTH.",
+    "It is safer to set SENTRIO_AUTH.",
 )
 @click.option(
     "--unset",
@@ -296,6 +297,7 @@ def up(
             return
         check_format(folder)
         saved = move_options(folder, read_options(folder))
+        check_start = partial(check_ambient_password, folder, saved, dict(options))
         explicit = find_explicit(context, folder, options)
         merged = merge_options(saved, explicit, unset)
         options.update({"secret": "", **merged})
@@ -305,7 +307,7 @@ def up(
             click.echo(f"{warning}\n", err=True)
         try:
             pid, connected, plan = launch(
-                plan, folder, "ready" if wait else "follow", merged, unset
+                plan, folder, "ready" if wait else "follow", merged, unset, check_start
             )
         except FolderInUse:
             size = read_size(folder)

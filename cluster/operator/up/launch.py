@@ -13,7 +13,7 @@ import signal
 import socket
 import sys
 import traceback
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -84,6 +84,7 @@ def launch(
     request: str,
     options: Mapping[str, Any],
     unset: Collection[str],
+    check_start: Callable[[], None],
 ) -> tuple[int, socket.socket, ClusterPlan]:
     """Start the supervisor. Return its process ID, a connection to it, and the completed plan.
 
@@ -92,9 +93,11 @@ def launch(
     be called before threads or an event loop exist. Raises FolderInUse, Refused.
 
     ``options`` are saved once the nodes have accepted them. ``unset`` has the values of --unset.
+    ``check_start`` may refuse the start. It is not called for a cluster that is already running.
     """
     with contextlib.ExitStack() as claims:
         claims.enter_context(claim_folder(folder, plan))
+        check_start()
         check_protections(folder, plan, unset)
         check_sentinels(folder, plan)
         if plan.port:

@@ -57,7 +57,9 @@ async def test_a_plan_counts_plain_sizes_without_compression(
         await keep_within_memory(make_pool(compresses=False), *plan)
 
 
-@pytest.mark.parametrize("choice", [{"slots": (0,)}, {"count": 1, "sources": "all"}], ids=["named", "counted"])
+@pytest.mark.parametrize(
+    "choice", [{"slots": (0,)}, {"count": 1, "sources": "all"}], ids=["named", "counted"]
+)
 async def test_a_reshard_moves_nothing_to_a_master_without_room(
     monkeypatch: pytest.MonkeyPatch, choice: dict[str, Any]
 ) -> None:
