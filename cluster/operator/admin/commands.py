@@ -27,6 +27,7 @@ from sentrio.cluster.operator.archive import (
     DEFAULT_FOLLOW_PAUSE_SECONDS,
     DEFAULT_FOLLOW_TIMEOUT_SECONDS,
     DEFAULT_RETENTION,
+    RETENTION_VARIABLE,
 )
 from sentrio.cluster.operator.backup import DEFAULT_MAX_PAUSE_SECONDS
 from sentrio.cluster.operator.cli.options import (
@@ -802,7 +803,7 @@ def call(
     "--retention",
     default=DEFAULT_RETENTION,
     show_default=True,
-    envvar="SENTRIO_ARCHIVE_RETENTION",
+    envvar=RETENTION_VARIABLE,
     show_envvar=True,
     metavar="DURATION",
     help="With --follow, how far back the archive reaches: a number and s, m, h or d.",

@@ -77,6 +77,7 @@ from typing import Final
 
 S3_SCHEME: Final = "s3://"
 DEFAULT_RETENTION: Final = "7d"
+RETENTION_VARIABLE: Final = "SENTRIO_ARCHIVE_RETENTION"
 DEFAULT_FOLLOW_PAUSE_SECONDS: Final = 1.0
 DEFAULT_FOLLOW_TIMEOUT_SECONDS: Final = 2.0
 """The default timeout of `backup --follow`. It is short because the archive has a gap for as long

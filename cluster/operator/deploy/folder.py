@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-from sentrio.cluster.operator.archive import S3_SCHEME
+from sentrio.cluster.operator.archive import RETENTION_VARIABLE, S3_SCHEME
 from sentrio.cluster.operator.archive import variables as store
 from sentrio.cluster.operator.deploy.address import list_address_files
 from sentrio.cluster.operator.deploy.balancer import list_balancer_files
@@ -53,7 +53,6 @@ ADMIN_NAME: Final = "admin.env"
 UNAPPLIED_NAME: Final = "unapplied"
 AUTHORITY_NAMES: Final = ("ca.crt", "ca.key")
 CERTIFICATE_DAYS: Final = 2 * 365
-RETENTION_VARIABLE: Final = "SENTRIO_ARCHIVE_RETENTION"
 
 
 def read_plan(folder: Path) -> DeploymentPlan | None:

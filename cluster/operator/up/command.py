@@ -13,6 +13,7 @@ from typing import Any
 import click
 import trio
 
+from sentrio.cluster.operator.archive import DEFAULT_RETENTION, RETENTION_VARIABLE
 from sentrio.cluster.operator.cli.options import DEFAULT_FOLDER, describe_folder
 from sentrio.cluster.operator.cli.terminal import echo, is_interactive
 from sentrio.cluster.operator.model.errors import (
@@ -64,6 +65,7 @@ from sentrio.cluster.operator.up.options import (
     parse_directives,
     parse_optional_port,
     parse_port,
+    parse_retention,
 )
 from sentrio.cluster.operator.up.relocation import check_copy, move_options
 from sentrio.cluster.operator.up.supervisor import NOT_READY
@@ -164,6 +166,16 @@ def folder_option(help: str) -> Callable[[Callable[..., None]], Callable[..., No
     metavar="DEST",
     help="Archive all writes in this folder or at this s3:// URL, so that `sentrio cluster restore "
     "--to` can go back to any second.",
+)
+@click.option(
+    "--retention",
+    callback=parse_retention,
+    default=DEFAULT_RETENTION,
+    show_default=True,
+    envvar=RETENTION_VARIABLE,
+    show_envvar=True,
+    metavar="DURATION",
+    help="How far back the archive reaches: a number and s, m, h or d.",
 )
 @folder_option("The folder for the nodes' data. If it has a cluster, that cluster is resumed.")
 @click.option(

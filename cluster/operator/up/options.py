@@ -15,6 +15,7 @@ import click
 from click.core import ParameterSource
 
 from sentrio.cluster.operator.archive import S3_SCHEME
+from sentrio.cluster.operator.archive.times import parse_duration
 from sentrio.cluster.operator.model.local.directives import read_directives
 from sentrio.cluster.operator.model.local.folder import SAVED_FIELDS, read_size
 from sentrio.cluster.operator.model.local.plan import (
@@ -63,6 +64,15 @@ def parse_archive(_: click.Context, __: click.Parameter, value: str) -> str:
         return str(Path(value).absolute()) if value else ""
     if not value.startswith(S3_SCHEME):
         raise click.BadParameter(f"'{value}' is neither a folder nor an {S3_SCHEME} URL.")
+    return value
+
+
+def parse_retention(_: click.Context, __: click.Parameter, value: str) -> str:
+    """Return a duration as it was given. Raises BadParameter."""
+    try:
+        parse_duration(value)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
     return value
 
 

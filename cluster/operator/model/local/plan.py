@@ -72,7 +72,7 @@ class ClusterPlan:
       The router, the sentinels and the console have the ports from there on.
     - ``restart`` says that every process that ends by itself is started again.
     - ``router`` and ``console`` are ports, or 0 if that process does not run.
-    - ``archive`` is an absolute path or a URL, or empty.
+    - ``archive`` is an absolute path or a URL, or empty. ``retention`` is how far back it reaches.
     - ``directives`` are added to every node's command line. The router gets those for clients.
     - ``resolved`` has the values in effect of INSPECTED_DIRECTIVES, which may come from included
       files. It has the form of ``directives``, but stays off the command lines.
@@ -100,6 +100,7 @@ class ClusterPlan:
     cluster_secret: str = ""
     drops_password: bool = False
     archive: str = ""
+    retention: str = ""
     port_conflicts: tuple[str, ...] = ()
     resolved: tuple[str, ...] = ()
     default_flags: tuple[str, ...] = ()
@@ -290,7 +291,8 @@ class ClusterPlan:
 
     def archiver_words(self) -> list[str]:
         """Return the command line of the archiver, which runs in a folder inside the cluster's."""
-        return [*PROGRAM, "cluster", "backup", "--dir=..", "--follow", self.archive]
+        retention = [f"--retention={self.retention}"] if self.retention else []
+        return [*PROGRAM, "cluster", "backup", "--dir=..", *retention, "--follow", self.archive]
 
     @property
     def drain_seconds(self) -> float:

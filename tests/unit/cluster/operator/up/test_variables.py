@@ -74,3 +74,14 @@ def test_the_variable_yields_to_another_source_and_may_repeat_it(
     folder.up(REDISCLI_AUTH="operators")
     folder.up(REDISCLI_AUTH="sesame", SENTRIO_AUTH="shop")
     assert [plan.password for plan in folder.plans] == ["shop"] * 4
+
+
+def test_the_retention_outlasts_the_shell_that_has_set_it(folder: Folder) -> None:
+    folder.up("--archive archive", SENTRIO_ARCHIVE_RETENTION="90d")
+    folder.up()
+    assert folder.up(SENTRIO_ARCHIVE_RETENTION="90").exit_code == 2
+    folder.up("--retention 30d")
+    folder.up()
+    folder.up("--unset retention")
+    used = [plan.archiver_words()[-3].removeprefix("--retention=") for plan in folder.plans]
+    assert used == ["90d", "90d", "30d", "30d", "7d"]
