@@ -23,7 +23,10 @@ from typing import Final
 from tests.support.checkout.installation import ROOT
 from tests.support.clients.wire import OK, Argument, Client, Error
 
-RELEASES: Final = ("2203367", "5f93c53", "50190e3b", "6fe3e72c", "4664066d", "c1e83223", "0a4a408f")
+RELEASES: Final = (
+    *("2203367", "5f93c53", "50190e3b", "6fe3e72c"),
+    *("4664066d", "c1e83223", "0a4a408f", "255843547"),
+)
 """The commits of the releases, oldest first."""
 ARCHIVES: Final = ROOT / "tests/releases"
 ORIGIN: Final = "/srv/shop"
@@ -32,7 +35,7 @@ HOSTS: Final = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 FIRST_PASSWORD: Final = "the-first-password"
 SECOND_PASSWORD: Final = "the-second-password"
 """The password of `up-options`. The releases in ROTATING have retired the first in its favour."""
-ROTATING: Final = ("c1e83223", "0a4a408f")
+ROTATING: Final = ("c1e83223", "0a4a408f", "255843547")
 USER: Final = ("shop", "the-shops-password")
 
 _LIBRARY: Final = "#!lua name=shop\nredis.register_function('price', function() return 42 end)"
