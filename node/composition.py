@@ -27,9 +27,12 @@ from sentrio.node.persistence.aof_opening import AofOpening
 from sentrio.node.persistence.aof_retention import AofRetention
 from sentrio.node.persistence.aof_rewrites import AofRewrites
 from sentrio.node.persistence.aof_schedule import AofSchedule
+from sentrio.node.persistence.cache_snapshot import CacheSnapshot
 from sentrio.node.persistence.disk_health import DiskHealth
 from sentrio.node.persistence.format_file import check_folder_format
 from sentrio.node.persistence.loading import Loading
+from sentrio.node.persistence.markers import Markers
+from sentrio.node.persistence.snapshot_file import SnapshotFile
 from sentrio.node.persistence.snapshots import Snapshots
 from sentrio.node.replication.history import History
 from sentrio.node.replication.last_run import LastRun
@@ -187,13 +190,15 @@ def _make_components(
     functions = Functions(server, scripts)
 
     scheduler = SnapshotScheduler(server, pause)
-    snapshots = Snapshots(server, scheduler)
+    markers = Markers(server)
+    snapshot_file = SnapshotFile(server, CacheSnapshot(server, markers))
+    snapshots = Snapshots(server, scheduler, snapshot_file)
     loading = Loading(server, snapshots, modules.import_records)
-    aof = AppendOnlyFile(server, scheduler, history, exit_process)
+    aof = AppendOnlyFile(server, scheduler, history, markers, exit_process)
     retention = AofRetention(server, aof)
-    rewrites = AofRewrites(server, aof, scheduler, retention)
+    rewrites = AofRewrites(server, aof, scheduler, retention, snapshot_file)
     schedule = AofSchedule(server, aof, rewrites)
-    opening = AofOpening(server, aof, loading, rewrites, retention)
+    opening = AofOpening(server, aof, loading, rewrites, retention, snapshot_file)
     snapshots.aux_sources.append(aof.marker.describe)
     snapshots.redundancy_checks.append(aof.is_complete)
     server.shutdown_hooks += [

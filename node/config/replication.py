@@ -196,11 +196,12 @@ LINKS: Final[list[Directive]] = [
     ),
     Enum(
         "propagation-error-behavior",
-        "ignore",
+        "resync",
         ("ignore", "panic", "panic-on-replicas", "resync"),
-        "What happens when a command from the master or from the append-only file fails: nothing, "
-        "the server exits, or (`resync`, only in Sentrio) a replica drops the link and gets all "
-        "data again, after a pause that doubles from 1 second to 5 minutes.",
+        "What happens when a command from the master or from the append-only file fails. With "
+        "`resync`, which only Sentrio has, the start is refused, and a replica drops the link and "
+        "gets all data again, after a pause that doubles from 1 second to 5 minutes. `panic` ends "
+        "the server, and `ignore` skips the command. A failed SELECT is never skipped.",
     ),
     Text(
         "bind-source-addr",

@@ -344,6 +344,13 @@ class Files:
         """Return the inode number, which distinguishes a file or folder from its copies."""
         return self._stat(path).st_ino
 
+    def is_same(self, one: str, other: str) -> bool:
+        """Return whether two paths lead to the same file or folder."""
+        try:
+            return os.path.samestat(self._stat(one), self._stat(other))
+        except OSError:
+            return False
+
     def sync_folder(self, path: str) -> None:
         """Flush new names and renames in the folder to disk, where the system supports it."""
         descriptor = self.open(path)

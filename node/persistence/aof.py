@@ -19,6 +19,7 @@ import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from sentrio.node.config import ConfigError
 from sentrio.node.disk.syncer import Syncer
 from sentrio.node.engine.command import WRITE, Command
 from sentrio.node.engine.command_log import Reader
@@ -31,11 +32,13 @@ from sentrio.node.persistence.aof_outdated import OutdatedMarker
 from sentrio.node.persistence.aof_position import PositionAnnotator, ReplicationPosition
 from sentrio.node.persistence.aof_stream import AofStream
 from sentrio.node.persistence.aof_writer import ALWAYS, NEVER, POLICIES, SECOND_NS, AofWriter
+from sentrio.node.persistence.markers import Markers
 from sentrio.node.persistence.misconf import reject_writes
 from sentrio.node.protocol.resp import OK, Error, Reply
 from sentrio.node.server.barriers import BARRIER_AOF, BARRIER_DEBUG_SLEEP
 from sentrio.node.services.diagnostics.debugging import leading_integer
 from sentrio.node.snapshot.scheduler import SnapshotScheduler
+from sentrio.node.system.escaping import escape_text
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -61,6 +64,7 @@ class AppendOnlyFile(Component):
         server: Server,
         scheduler: SnapshotScheduler,
         position: ReplicationPosition,
+        markers: Markers,
         exit_process: Callable[[int], object],
     ) -> None:
         super().__init__(server.engine)
@@ -75,7 +79,8 @@ class AppendOnlyFile(Component):
         names = config.text("appendfilename"), config.text("appenddirname")
         self.directory = AofDirectory(server.disk, syncer, server.clock, server.log, *names)
         self.stream = AofStream(server.disk, self.directory)
-        self.marker = OutdatedMarker(server, self.directory)
+        self.markers = markers
+        self.marker = OutdatedMarker(server, self.directory, markers)
         self.writer = AofWriter(
             syncer,
             self.directory.lengths,
@@ -101,6 +106,7 @@ class AppendOnlyFile(Component):
         self._guarding = False  # whether the pre-command check `guard` is installed in the engine
         self._config.on_change(("appendfsync", "no-appendfsync-on-rewrite"), self.configure)
         self._config.on_change(TIMESTAMP_DIRECTIVES, self.configure)
+        self._config.on_change("dir", self._check_folder)
         self.configure()
 
     def end(self, code: int) -> object:
@@ -119,6 +125,16 @@ class AppendOnlyFile(Component):
         if self.writer.policy == ALWAYS and not was_always:
             with self._server.disk.blocking():
                 self.writer.make_durable()  # from now on, whatever is acknowledged is on disk
+
+    def _check_folder(self) -> None:
+        """Refuse another `dir`, where a restart would find no log. A renamed folder is the same."""
+        is_on = self._config.boolean("appendonly") and (self.state != OFF or self._server.loading)
+        parent = self.directory.parent
+        if is_on and not self._server.disk.files.is_same(parent, self._config.text("dir")):
+            raise ConfigError(
+                f"the append-only file is in {escape_text(parent)}. Set appendonly to no first, "
+                "and to yes afterwards, or stop the node and move its files"
+            )
 
     async def run(self) -> None:
         await self.writer.syncer.run(self._server.loop.read_handlers, self._server.log.warning)
@@ -162,7 +178,7 @@ class AppendOnlyFile(Component):
         """On a replica, log executed bytes of the stream. Call this before the offset advances."""
         writer = self.writer
         if not writer.is_open:
-            self.marker.check()  # a replica may acknowledge before the barriers run
+            self.markers.check()  # a replica may acknowledge before the barriers run
             return
         if self._guarding and not has_changes:
             self._has_skipped_messages = True  # as on a master, they must not pile up

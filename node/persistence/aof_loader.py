@@ -178,8 +178,8 @@ class AofLoader:
             log.warning(
                 f"{error.reason} reading the append only file {name}, before offset {error.offset}"
             )
-            if error.may_need_module:
-                log.warning("If a module has written this, start the node with its --loadmodule.")
+            if error.remedy:
+                log.warning(error.remedy)
             raise LoadFailed from None
         except OSError as error:
             log.warning(

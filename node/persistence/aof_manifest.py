@@ -12,6 +12,10 @@ The manifest has a line for each::
     file appendonly.aof.1.incr.aof seq 1 type h
     file appendonly.aof.2.incr.aof seq 2 type i
 
+Sentrio adds a comment, which says which snapshots have no write that the log lacks::
+
+    # covers <run ID> <fingerprint>
+
 This module does no I/O. Format, rules and errors follow aof.c of Redis.
 """
 
@@ -19,7 +23,7 @@ from __future__ import annotations
 
 import re
 from itertools import pairwise
-from typing import Final
+from typing import Final, NamedTuple
 
 from sentrio.node.protocol.words import quote, split_words
 from sentrio.node.system.assertions import fatal
@@ -35,6 +39,22 @@ MAX_LINE_BYTES: Final = 1022
 """The maximum line length without the line ending. Redis reads lines into a 1024-byte buffer."""
 
 _NUMBER: Final = re.compile(rb"[ \t\n\v\f\r]*([+-]?[0-9]+)")
+_COVERAGE: Final = re.compile(rb"# covers ([0-9a-f]+) ?([0-9a-f]*)")
+
+
+class Coverage(NamedTuple):
+    """The snapshots that a log supersedes: those of one run, and the one that this run found.
+
+    The run ID is recorded before that run saves, so the manifest also covers the snapshot in a copy
+    of a running node's folder. ``fingerprint`` may be empty (:mod:`.snapshot_file`).
+    """
+
+    run_id: str
+    fingerprint: str
+
+    def includes(self, run_id: bytes, fingerprint: str) -> bool:
+        """Return whether a snapshot with this run ID and fingerprint is one of them."""
+        return run_id == self.run_id.encode() or fingerprint == self.fingerprint != ""
 
 
 class ManifestError(Exception):
@@ -79,7 +99,10 @@ class AofManifest:
     To change the manifest in use, modify a copy, and switch to the copy once it is on disk.
     """
 
-    __slots__ = ("name", "base", "incremental", "history", "base_sequence", "incremental_sequence")
+    __slots__ = (
+        *("name", "base", "incremental", "history"),
+        *("base_sequence", "incremental_sequence", "coverage"),
+    )
 
     def __init__(self, name: str) -> None:
         self.name = name  # the directive `appendfilename`: prefix of all file names
@@ -90,6 +113,7 @@ class AofManifest:
         # The last sequence numbers in use. They only grow, so that no file name is used twice.
         self.base_sequence = 0
         self.incremental_sequence = 0
+        self.coverage: Coverage | None = None  # other programs drop it when they write a manifest
 
     @property
     def is_empty(self) -> bool:
@@ -109,6 +133,7 @@ class AofManifest:
         other.history = list(self.history)
         other.base_sequence = self.base_sequence
         other.incremental_sequence = self.incremental_sequence
+        other.coverage = self.coverage
         return other
 
     def add_base(self, *, snapshot: bool) -> AofFile:
@@ -184,6 +209,8 @@ def format_manifest(manifest: AofManifest) -> bytes:
             *manifest.incremental,
         )
     ]
+    if lines and manifest.coverage is not None:
+        lines.insert(0, f"# covers {' '.join(manifest.coverage)}".strip().encode() + b"\n")
     return b"".join(lines) or b"# The log has no files yet.\n"  # an empty file counts as damaged
 
 
@@ -202,6 +229,8 @@ def parse_manifest(content: bytes, name: str) -> AofManifest:
     if unfinished:
         lines.append(unfinished)
     for number, raw in enumerate(lines, 1):
+        if covered := _COVERAGE.fullmatch(raw):
+            manifest.coverage = Coverage(covered[1].decode(), covered[2].decode())
         if raw.startswith(b"#"):
             continue
         line = raw.strip(b" \t\r\n")

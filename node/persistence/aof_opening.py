@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -27,6 +27,7 @@ from sentrio.node.persistence.aof_unsynced import rewrite_unsynced
 from sentrio.node.persistence.damage import DamagedFile
 from sentrio.node.persistence.lineage import Position
 from sentrio.node.persistence.loading import Loading
+from sentrio.node.persistence.snapshot_file import SnapshotFile
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
 from sentrio.node.server.server import LoadFailed
 
@@ -61,9 +62,10 @@ class AofOpening:
         loading: Loading,
         rewrites: AofRewrites,
         retention: AofRetention,
+        snapshot: SnapshotFile,
     ) -> None:
         self.rewrites = rewrites
-        self.startup = AofStartup(server, loading, aof.directory, aof.marker)
+        self.startup = AofStartup(server, loading, aof.directory, aof.marker, snapshot)
         # Callbacks that run after loading, if the AOF records its replication position.
         self.on_position: list[Callable[[LoadedPosition], None]] = []
         self._engine = server.engine
@@ -75,10 +77,11 @@ class AofOpening:
         self._directory = aof.directory
         self._loading = loading
         self._retention = retention
+        self._snapshot = snapshot
         loading.sources.insert(0, self.load)
 
     async def load(self) -> bool:
-        """Load the AOF at startup and open it for appending. Return False if it is disabled.
+        """Load the AOF at startup and open it. Return False if the snapshot is to be loaded.
 
         If the AOF is damaged and the server may start anyway, the AOF is replaced by a new one with
         the data that precede the damage. A manifest that cannot be parsed aborts startup even if
@@ -90,11 +93,14 @@ class AofOpening:
         is_enabled = self._config.boolean("appendonly")
         damaged: list[str] = []
         try:
-            await complete(directory.read())
+            try:
+                await complete(directory.read())
+            finally:
+                self.startup.inspect_snapshot()
             if not is_enabled:
                 with contextlib.suppress(OSError):
                     await complete(self._retention.measure())
-                return False
+                return self.startup.must_start_empty()
             await complete(directory.upgrade_single_file())
             if await self.startup.load_snapshot():
                 await self._create_from_memory()
@@ -109,6 +115,7 @@ class AofOpening:
             damaged = await complete(directory.abandon())
             self._aof.stream.segments.clear()
             self._aof.writer.annotations.resume([], -1)
+        self.startup.pass_over_snapshot()
         await complete(self._open())
         for path in damaged:
             await complete(directory.set_aside(path))
@@ -147,7 +154,9 @@ class AofOpening:
         )
         raise LoadFailed
 
-    async def _replay(self, check: Callable[[Position | None], None] | None = None) -> None:
+    async def _replay(
+        self, check: Callable[[Position | None], Awaitable[None]] | None = None
+    ) -> None:
         """Load the files that the manifest lists. Raises DamagedFile and LoadFailed.
 
         ``check`` gets the replication position of the loaded data, and may raise either.
@@ -165,7 +174,7 @@ class AofOpening:
         try:
             await loader.load(self._config.boolean("aof-load-truncated"))
             if check is not None:
-                check(Position(*loader.position[:2]) if loader.position else None)
+                await check(Position(*loader.position[:2]) if loader.position else None)
         except DamagedFile:
             self._report_position(loader, None)
             raise
@@ -226,6 +235,7 @@ class AofOpening:
         if manifest.is_empty:
             yield from self._create_base(manifest)
         name = manifest.last_incremental().name
+        manifest.coverage = self._snapshot.coverage
         try:
             file = yield from self._open_incremental(name, existed)
             sizes = yield from directory.measure([each.name for each in manifest.files])

@@ -17,20 +17,14 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from sentrio.node.disk.errors import explain
-from sentrio.node.disk.queue import in_thread
 from sentrio.node.disk.replacement import read_file, replace_file
-from sentrio.node.disk.saver import Saver
-from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.persistence.aof_directory import AofDirectory
-from sentrio.node.server.barriers import BARRIER_OUTDATED_LOG
-from sentrio.node.server.saved_replies import hold_all_replies
+from sentrio.node.persistence.markers import Markers
 from sentrio.node.system.checksums import COMMENT_SEAL
-from sentrio.node.system.log import once_per_text
 
 if TYPE_CHECKING:
     from sentrio.node.server.server import Server
@@ -44,21 +38,14 @@ UNKNOWN_TOKEN: Final = b"unknown"
 """The token of a marker that cannot be read."""
 
 
-class OutdatedMarker(KeyspaceObserver):
-    """Watches for writes that the log on disk lacks, and reads and writes the file that says so."""
+class OutdatedMarker:
+    """Reads the marker of a log, and has it written and removed."""
 
-    def __init__(self, server: Server, directory: AofDirectory) -> None:
-        super().__init__()
+    def __init__(self, server: Server, directory: AofDirectory, markers: Markers) -> None:
         self._server = server
         self._directory = directory
-        self._warn = once_per_text(server.log.warning)
+        self._markers = markers
         self._relation = b""  # the value of STATE_FIELD while a log is watched, and else empty
-        self._dirty = 0  # the keyspace's change counter when the log last had all changes
-        self._token = ""  # for the marker that becomes due with the next change, if any
-        self._write: Callable[[], None] = self._remove  # makes the file what it should be now
-        self.saver = Saver(server.disk, lambda: in_thread(self._write), self._note_error)
-        server.shutdown_hooks.append(lambda _: self.check())
-        server.engine.keyspace.observe(self)
 
     @property
     def path(self) -> str:
@@ -67,20 +54,34 @@ class OutdatedMarker(KeyspaceObserver):
 
     def read_token(self) -> bytes:
         """Return the marker's token, or b"" unless the log in the manifest is outdated."""
+        token, is_extended = self._read()
+        return b"" if is_extended else token
+
+    def is_forked_from(self, state: bytes) -> bool:
+        """Return whether another program has extended the log that a snapshot had left behind.
+
+        ``state`` is that snapshot's STATE_FIELD. Each file then has writes that the other lacks.
+        """
+        token, is_extended = self._read()
+        return is_extended and state in (CONTINUES + token, IGNORES + token)
+
+    def _read(self) -> tuple[bytes, bool]:
+        """Return the token of this log's marker, if any, and whether the log has grown since."""
         directory = self._directory
         if directory.manifest.is_empty:
-            return b""
+            return b"", False
         last = directory.manifest.files[-1].name
         try:
             content = COMMENT_SEAL.check(read_file(self.path, self._server.disk.files))
             token, name, length = json.loads(content)
+            if name != last:
+                return b"", False
             # A power cut may have shortened the file, but only a server makes it longer.
-            is_void = name != last or directory.file_size(last) > length
-            return b"" if is_void else str(token).encode()
+            return str(token).encode(), directory.file_size(last) > length
         except FileNotFoundError:
-            return b""
+            return b"", False
         except OSError, ValueError, TypeError:
-            return UNKNOWN_TOKEN
+            return UNKNOWN_TOKEN, False
 
     def describe(self) -> dict[bytes, bytes]:
         """Return the auxiliary fields for a snapshot of the present data."""
@@ -109,64 +110,22 @@ class OutdatedMarker(KeyspaceObserver):
         directory = self._directory
         if directory.manifest.is_empty:
             return
-        self._token = f"{self._server.run_id}:{directory.manifest.base_sequence}"
-        self._relation, self._dirty = relation + self._token.encode(), dirty
-        self._server.loop.barriers.add(BARRIER_OUTDATED_LOG, self.check)
-        self.check()
-
-    def loaded(self) -> None:
-        """Note that the data were replaced, as in a full resync, which counts as no change."""
-        self._dirty = -1
-
-    def check(self) -> None:
-        """Have the marker written if the data have changed, and hold all replies until then.
-
-        If that fails, writes go on, because turning the log off is the remedy for a failing disk.
-        """
-        server, directory = self._server, self._directory
-        if self._token and server.engine.keyspace.dirty != self._dirty:
-            last = directory.manifest.files[-1].name
-            self._write = partial(self._create, self.path, self._token, last)
-            self._token = ""
-            self.saver.request()
-        if server.disk.is_blocking:
-            self.saver.flush()
-        if self.is_saving:
-            hold_all_replies(server.engine, self.saver)
-        elif not self._token and self.saver.is_saved:
-            server.loop.barriers.remove(BARRIER_OUTDATED_LOG)
-
-    @property
-    def is_saving(self) -> bool:
-        """Whether changes must not be acknowledged yet."""
-        return self._relation != b"" and self.saver.is_pending
+        token = f"{self._server.run_id}:{directory.manifest.base_sequence}"
+        self._relation = relation + token.encode()
+        last = directory.path_of(directory.manifest.files[-1].name)
+        self._markers.watch(self.path, dirty, partial(self._create, self.path, token, last))
 
     def clear(self) -> None:
         """Stop watching and remove the marker, because the log on disk is up to date."""
-        self._relation, self._token, self._write = b"", "", self._remove
-        self.saver.request()
-        if self._server.disk.is_blocking:
-            self.saver.flush()
+        self._relation = b""
+        self._markers.remove(self.path)
 
-    def _note_error(self, error: OSError) -> None:
-        self._warn(
-            f"Can't write {self.path}: {explain(error)}. Until that succeeds, a start with "
-            "`appendonly yes` would load outdated data."
-        )
-
-    # Methods that run in a thread.
-
-    def _create(self, path: str, token: str, last: str) -> None:
+    def _create(self, path: str, token: str, last_path: str) -> None:
+        """Write the marker. This runs in a thread."""
         try:
-            length = self._directory.file_size(last)
+            length = self._server.disk.files.length(last_path) or 0
         except OSError:
             length = 1 << 63  # the marker then lasts until the log is rewritten
-        content = COMMENT_SEAL.add(json.dumps([token, last, length]).encode())
+        content = COMMENT_SEAL.add(json.dumps([token, Path(last_path).name, length]).encode())
         with contextlib.suppress(FileNotFoundError):  # the operator has removed the log
             replace_file(path, content, files=self._server.disk.files)
-
-    def _remove(self) -> None:
-        files = self._server.disk.files
-        with contextlib.suppress(OSError):
-            files.remove(self.path)
-            files.sync_folder(self._directory.path)  # a damaged marker is never void

@@ -2,6 +2,9 @@
 
 Commands go straight to their handlers: they pass no guards, are not counted, logged or propagated,
 and never block. The commands of a transaction are executed once its EXEC has been read.
+
+A log has only commands that succeeded, so one that fails here would give other data than were
+acknowledged. It ends the replay, unless `propagation-error-behavior` says to skip it.
 """
 
 # Compiled by mypyc.
@@ -16,9 +19,10 @@ from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.session import Session
 from sentrio.node.engine.undo import keep_written_keys
 from sentrio.node.keyspace.key_table import PREFETCH_BATCH
+from sentrio.node.persistence.dataset import advise_databases
 from sentrio.node.persistence.dump import BAD_DATA
 from sentrio.node.persistence.unsupported import UNSUPPORTED, describe_omission
-from sentrio.node.protocol import refusals
+from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.resp import Error, ReplyError
 from sentrio.node.rdb.array import ARRAY_NAME
 from sentrio.node.rdb.format import ARRAY
@@ -27,18 +31,25 @@ from sentrio.node.rdb.omissions import Omissions
 
 MULTI: Final = b"multi"
 EXEC: Final = b"exec"
+SELECT: Final = b"select"
 # These requests are logged only because they are part of the replication stream.
 MESSAGES: Final = frozenset((b"ping", b"replconf", b"publish", b"spublish", b"cluster|failover"))
+LOAD_MODULE: Final = "If a module has written this, start the node with its --loadmodule."
+SKIP_FAILURES: Final = (
+    "Start the node with the settings and modules with which the file was written. To skip such "
+    "commands instead, and so accept other data, set `propagation-error-behavior ignore`."
+)
+SKIPPING_BEHAVIORS: Final = ("ignore", "panic-on-replicas")
 
 
 class ReplayError(Exception):
     """A command that cannot be executed; ``offset`` is the position after it."""
 
-    def __init__(self, reason: str, offset: int, may_need_module: bool = False) -> None:
+    def __init__(self, reason: str, offset: int, remedy: str = "") -> None:
         super().__init__(reason)
         self.reason = reason
         self.offset = offset
-        self.may_need_module = may_need_module
+        self.remedy = remedy
 
 
 class AofReplay:
@@ -107,7 +118,7 @@ class AofReplay:
                         self.valid_up_to = end
                     continue
                 name = argv[0].decode(errors="backslashreplace")
-                raise ReplayError(f"Unknown command '{name}'", end, may_need_module=True)
+                raise ReplayError(f"Unknown command '{name}'", end, LOAD_MODULE)
             assert isinstance(command, Command)
             command_name = command.name
             if transaction is not None:
@@ -142,6 +153,28 @@ class AofReplay:
             omissions.add(description)
         return description != ""
 
+    def _handle_error(self, command: Command, error: bytes, end: int) -> None:
+        """Raise ReplayError for a command that has failed, or else log that it is skipped."""
+        engine = self._engine
+        text = error.decode(errors="replace")
+        reason = f"The command '{command.name.decode()}' has failed ({text})"
+        is_unsupported = error.startswith((UNSUPPORTED, refusals.HASH_TEMPLATE))
+        if is_unsupported or error == BAD_DATA or command.flags & MODULE:
+            # A module is probably missing or has changed. If the command were skipped, the next
+            # rewrite would drop the module's data for good.
+            raise ReplayError(reason, end, LOAD_MODULE if error == BAD_DATA else "")
+        if command.name == SELECT:  # the commands that follow would change another database
+            raise ReplayError(reason, end, advise_databases(engine.keyspace))
+        if engine.config.text("propagation-error-behavior") not in SKIPPING_BEHAVIORS:
+            names_database = command.traits & (traits.OTHER_DATABASES | traits.SWAPS_DATABASES)
+            remedy = advise_databases(engine.keyspace) if names_database else SKIP_FAILURES
+            raise ReplayError(reason, end, remedy)
+        engine.statistics.count_error(error)
+        engine.log.warning(
+            "== CRITICAL == This server is sending an error to its AOF-loading-client: "
+            f"'-{text}' after processing the command '{command.name.decode()}'"
+        )
+
     def _execute(self, command: Command, argv: list[bytes], end: int) -> None:
         if not command.flags & WRITE and command.name in MESSAGES:
             return
@@ -156,28 +189,8 @@ class AofReplay:
             if type(reply) is Error:
                 raise ReplyError(reply.text)
         except ReplyError as error:
-            if self._omit(argv, error.text):
-                return
-            is_unsupported = error.text.startswith((UNSUPPORTED, refusals.HASH_TEMPLATE))
-            if is_unsupported or error.text == BAD_DATA or command.flags & MODULE:
-                # A module is probably missing or has changed. Abort loading. If the command were
-                # skipped instead, the next rewrite would drop the module's data for good.
-                text = b"The command '%b' has failed (%b)" % (command.name, error.text)
-                raise ReplayError(
-                    text.decode(errors="replace"), end, error.text == BAD_DATA
-                ) from None
-            engine.statistics.count_error(error.text)
-            engine.log.warning(
-                "== CRITICAL == This server is sending an error to its AOF-loading-client: "
-                f"'-{error.text.decode(errors='replace')}' after processing the command "
-                f"'{command.name.decode()}'"
-            )
-            if engine.config.text("propagation-error-behavior") == "panic":
-                raise ReplayError(
-                    "This server panicked sending an error to its AOF-loading-client after "
-                    f"processing the command '{command.name.decode()}'",
-                    end,
-                ) from None
+            if not self._omit(argv, error.text):
+                self._handle_error(command, error.text, end)
         except Exception:
             engine.log.unexpected_error(f"'{command.name.decode()}'", traceback.format_exc())
             raise ReplayError(

@@ -37,6 +37,7 @@ from sentrio.node.persistence.aof_manifest import (
 )
 from sentrio.node.persistence.aof_retention import AofRetention
 from sentrio.node.persistence.aof_writer import LogPosition
+from sentrio.node.persistence.snapshot_file import SnapshotFile
 from sentrio.node.server.server import ShutdownRequest, ShutdownTooEarly
 from sentrio.node.snapshot.job import SnapshotJob
 from sentrio.node.snapshot.scheduler import KIND_REWRITE, SnapshotScheduler
@@ -77,6 +78,7 @@ class AofRewrites:
         aof: AppendOnlyFile,
         scheduler: SnapshotScheduler,
         retention: AofRetention,
+        snapshot: SnapshotFile,
     ) -> None:
         self.current: Rewrite | None = None
         self.count = 0  # rewrites started since CONFIG RESETSTAT
@@ -100,6 +102,7 @@ class AofRewrites:
         self._writes = ProcedureQueue(server.disk)  # the log's own queue must not wait for a base
         self._numbers = count()  # a cancelled rewrite may still be removing its temporary file
         self._retention = retention
+        self._snapshot = snapshot
         self._ended = trio.Event()  # set at the end of the next rewrite, successful or not
         self._config.on_change("appendonly", self._apply_appendonly)
 
@@ -351,6 +354,7 @@ class AofRewrites:
         if is_first and manifest.is_empty and not (yield from directory.persist(manifest.copy())):
             return False
         added = [manifest.add_base(snapshot=rewrite.is_snapshot).name]
+        manifest.coverage = self._snapshot.coverage
         manifest.retire_incremental(keep_last=rewrite.state == ON)
         is_moved = yield from self._move("base", path, added[0])
         if is_moved and is_first and file is not None:

@@ -15,6 +15,23 @@ class DatasetError(Exception):
     """Well-formed records cannot be inserted into this keyspace. The message says why."""
 
 
+def advise_databases(keyspace: Keyspace) -> str:
+    """Return the remedy for data in a database that this node lacks."""
+    return (
+        f"Raise `databases`, or `cluster-databases` in a cluster, from {len(keyspace.databases)} "
+        "to the value with which the data were written."
+    )
+
+
+def check_database(keyspace: Keyspace, index: int) -> None:
+    """Raise DatasetError unless the keyspace has a database of a snapshot."""
+    if index >= len(keyspace.databases):
+        raise DatasetError(
+            "Data file was created with a server configured to handle more than "
+            f"{len(keyspace.databases)} databases. {advise_databases(keyspace)}"
+        )
+
+
 class RecordInserter:
     """Inserts the records of an RDB file into a keyspace.
 
@@ -101,11 +118,7 @@ class RecordInserter:
         recency = self._policy.endswith(("lru", "lrm"))
         frequency = self._policy.endswith("lfu")
         for record in records:
-            if record.db >= len(databases):
-                raise DatasetError(
-                    "Data file was created with a server configured to handle more than "
-                    f"{len(databases)} databases"
-                )
+            check_database(keyspace, record.db)
             deadline = record.deadline
             if deadline is not None and deadline < self._now and not self.keep_expired:
                 self.expired += 1

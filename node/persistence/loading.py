@@ -70,6 +70,7 @@ class Loading(Component):
         super().__init__(server.engine)
         self._server = server
         self._snapshots = snapshots
+        self.snapshot_file = snapshots.file
         self._import_records = import_records
         self._disk = server.disk
         self._files = server.disk.files
@@ -222,6 +223,7 @@ class Loading(Component):
         path = self._config.text("dbfilename")
         log = self._log
         started = self._clock.monotonic_ns()
+        fingerprint = await self._disk.call(self.snapshot_file.identify, path)
         try:
             source = await FileReader.open(self._disk, path)
         except FileNotFoundError:
@@ -244,6 +246,7 @@ class Loading(Component):
             return True
         self.finish_file(reader, inserter)
         self.check_capacity()
+        self.snapshot_file.adopt(fingerprint)
         taken = (self._clock.monotonic_ns() - started) / 1e9
         log.notice(f"DB loaded from disk: {taken:.3f} seconds")
         return True

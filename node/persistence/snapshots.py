@@ -1,8 +1,8 @@
 """Snapshots (RDB files): SAVE, BGSAVE, save points, and the final one at shutdown.
 
-A snapshot is written to a temporary file, synced, and renamed to ``dbfilename``; then the folder is
-synced. Until the rename, the previous snapshot stays untouched. A background save has the data as
-of its start (:mod:`sentrio.node.snapshot`).
+A snapshot is written to a temporary file, synced, and renamed to ``dbfilename``
+(:mod:`.snapshot_file`). Until the rename, the previous snapshot stays
+untouched. A background save has the data as of its start (:mod:`sentrio.node.snapshot`).
 
 With synchronous replication, the default save points are suspended while the append-only file is
 complete, because a restart would not read their snapshots.
@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.config.durability import DEFAULT_SAVE_POINTS
 from sentrio.node.disk.errors import explain
-from sentrio.node.disk.queue import Procedure, ProcedureQueue, attempt, in_thread, run_blocking
+from sentrio.node.disk.queue import Procedure, attempt, run_blocking
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
@@ -29,6 +29,7 @@ from sentrio.node.engine.proxies import ROUTER_NAME, serves_router
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.persistence.misconf import reject_writes
+from sentrio.node.persistence.snapshot_file import SnapshotFile
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
 from sentrio.node.snapshot.encoders import RdbEncoder
@@ -62,8 +63,9 @@ MISCONF: Final = (
 class Snapshots(Component):
     """Saves the data on request, at save points, and at shutdown."""
 
-    def __init__(self, server: Server, scheduler: SnapshotScheduler) -> None:
+    def __init__(self, server: Server, scheduler: SnapshotScheduler, file: SnapshotFile) -> None:
         super().__init__(server.engine)
+        self.file = file
         self._server = server
         self._disk = server.disk
         self._files = server.disk.files
@@ -71,7 +73,7 @@ class Snapshots(Component):
         self._log = server.log
         self._clock = server.clock
         self._scheduler = scheduler
-        self._queue = ProcedureQueue(server.disk)  # all saves use the same temporary file
+        self._queue = file.queue  # all saves use the same temporary file
         # Last successful save, or the start of the server; Unix seconds.
         self.last_save = int(self._clock.wall())
         # For routers: `last_save` at the last BGSAVE, and whether no save has succeeded since.
@@ -85,7 +87,7 @@ class Snapshots(Component):
         # BGSAVE SCHEDULE: a save starts as soon as no other snapshot is running.
         self.scheduled = False
         # Callbacks that return further auxiliary fields of every snapshot.
-        self.aux_sources: list[Callable[[], dict[bytes, bytes]]] = []
+        self.aux_sources: list[Callable[[], dict[bytes, bytes]]] = [file.describe]
         # Callbacks that return the auxiliary fields with the replication ID and offset.
         self.replication_aux_sources: list[Callable[[], dict[bytes, bytes]]] = []
         # Callbacks that return whether another file has all data, and is loaded at startup.
@@ -218,10 +220,11 @@ class Snapshots(Component):
         """
         with self._disk.blocking():
             self._queue.drain()  # a cancelled save may still be removing its temporary file
+            dirty = self.engine.keyspace.dirty
             job = self._scheduler.start_blocking(
                 self.make_encoder(between_commands=between_commands)
             )
-            if not run_blocking(self._write(job)):
+            if not run_blocking(self._write(job, dirty)):
                 return False
         self._note_success(self.engine.keyspace.dirty)
         return True
@@ -230,12 +233,13 @@ class Snapshots(Component):
         """Start a background save. No other snapshot may be running."""
         self.saves += 1
         self.last_try = int(self._clock.wall())
+        dirty = self.engine.keyspace.dirty  # the cut may undo uncommitted changes
         job = self._scheduler.start(KIND_SNAPSHOT, self.make_encoder())
         self._log.notice("Background saving started")
-        self._queue.start(self._save_in_background(job, self.engine.keyspace.dirty))
+        self._queue.start(self._save_in_background(job, dirty))
 
     def _save_in_background(self, job: SnapshotJob, dirty: int) -> Procedure[None]:
-        is_saved = yield from self._write(job)
+        is_saved = yield from self._write(job, dirty)
         self.last_cow = job.snapshot.peak_memory
         self.last_seconds = job.seconds
         if is_saved:
@@ -256,7 +260,7 @@ class Snapshots(Component):
         self.last_ok = True
         self._guard_writes()
 
-    def _write(self, job: SnapshotJob) -> Procedure[bool]:
+    def _write(self, job: SnapshotJob, dirty: int) -> Procedure[bool]:
         """Write the snapshot, and close ``job``. Return False, and log why, if that failed."""
         files, config = self._files, self._config
         # CONFIG SET may change the folder meanwhile, so the paths are absolute.
@@ -271,9 +275,7 @@ class Snapshots(Component):
                 f"Error moving temp DB file {temp_name} on the final destination {name} "
                 f"(in server root dir {folder})"
             )
-            yield from in_thread(files.rename, temp_path, f"{folder}/{name}")
-            fault = "Failed to fsync directory while saving DB"
-            yield from in_thread(files.sync_folder, folder)
+            yield from self.file.install(temp_path, f"{folder}/{name}", dirty)
         except OSError as error:
             if not job.is_cancelled:
                 self._log.warning(f"{fault}: {explain(error)}")

@@ -153,6 +153,11 @@ class Codecs:
         """Return whether the codec of a module's type reads this version of its encoding."""
         return version in self._by_module[name].versions
 
+    def list_module_versions(self) -> list[tuple[str, int]]:
+        """Return the name of each module type with each version of its encoding, in order."""
+        codecs = self._by_module.values()
+        return sorted((codec.module, version) for codec in codecs for version in codec.versions)
+
     def _find_module(self, source: RdbInput) -> Codec:
         start = source.at
         name = module_name(source.read_length())

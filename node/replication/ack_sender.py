@@ -99,10 +99,10 @@ class AckSender:
         """
         has_offset = not self._is_pre_psync and self._reader is not None
         aof = self._aof
-        if aof.state != OFF or not aof.marker.is_saving:
+        if aof.state != OFF or not aof.markers.is_saving:
             self._offset = self._history.offset
         else:
-            aof.marker.saver.call_after_attempt(self.send_soon)
+            aof.markers.saver.call_after_attempt(self.send_soon)
         argv = [b"REPLCONF", b"ACK", b"%d" % (self._offset if has_offset else -1)]
         lease = self._membership.lease
         is_always = aof.writer.syncs_each_write

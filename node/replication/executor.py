@@ -2,8 +2,8 @@
 
 Requests go to their handlers, and are counted like the requests of clients. But the master's
 requests pass no guards, get no replies, and never block. Directives decide what happens if the disk
-fails, or if a command that succeeded on the master fails here. In the second case,
-``propagation-error-behavior`` may demand that no further request is executed.
+fails, or if a command that succeeded on the master fails here. In the second case, no further
+request is executed, unless ``propagation-error-behavior`` is `ignore`.
 
 Each chunk of the stream is executed without a pause, so that no other code sees data that is ahead
 of the offset. Behaviour follows ``processCommandAndResetClient`` and
@@ -26,14 +26,17 @@ from sentrio.node.engine.session import Session
 from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
 from sentrio.node.keyspace.key_table import PREFETCH_BATCH
+from sentrio.node.persistence.dataset import advise_databases
 from sentrio.node.persistence.unsupported import SKIP_DIRECTIVE, describe_omission
 from sentrio.node.protocol import traits
+from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Error
 from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.replication.stream import StreamParser
 from sentrio.node.replication.sync.frames import FRAME, SCRUB
 
 MULTI: Final = b"multi"
+SELECT: Final = b"select"
 # The requests of a stream that change no data, as masters spell them.
 MESSAGES: Final = frozenset(
     (b"PING", b"ping", b"REPLCONF", b"PUBLISH", b"publish", b"SPUBLISH", b"spublish", b"SELECT")
@@ -80,6 +83,7 @@ class StreamExecutor:
         "_end",
         "_on_failure",
         "_compare",
+        "_select",
         "_parser",
         "_open",
         "_open_size",
@@ -113,6 +117,7 @@ class StreamExecutor:
         self._disk_fails = False  # whether writes are refused with MISCONF; checked once per chunk
         self._next_warning_ns = 0  # monotonic time of the next warning about the failing disk
         self._omissions = Omissions()  # what has been skipped, so that it is logged only once
+        self._select = engine.table.find([SELECT])
         self._parser = StreamParser()
         # The bytes of a transaction whose EXEC has not arrived. They count towards the offset once
         # the transaction has been executed.
@@ -138,7 +143,7 @@ class StreamExecutor:
         """Execute the complete requests, and return the bytes to append to the backlog.
 
         The returned bytes end with a complete request, and exclude a transaction whose EXEC has not
-        arrived. If a command fails and sets `halted`, they end with that command. Raises
+        arrived. If a command fails and sets `halted`, nothing after it is included. Raises
         StreamError.
         """
         requests = self._parser.feed(data)
@@ -179,11 +184,10 @@ class StreamExecutor:
             for argv in requests:
                 if not count % PREFETCH_BATCH and len(requests) >= MIN_PREFETCHED:
                     self.session.db.table.prefetch_requests(requests, count)
-                count += 1
-                if argv:
-                    self._execute(argv)
-                    if self.halted:
-                        break
+                if not argv or self._execute(argv):
+                    count += 1
+                if self.halted:
+                    break
         finally:
             keyspace.inhibit_expiry(APPLYING_MASTER_STREAM, False)
         if self.halted:
@@ -195,28 +199,31 @@ class StreamExecutor:
         frames, self.frames = self.frames, []
         return frames
 
-    def _execute(self, argv: list[bytes]) -> None:
+    def _execute(self, argv: list[bytes]) -> bool:
+        """Execute a request, and return whether the offset may advance past it."""
         engine = self._engine
         session = self.session
         if argv[0] == FRAME and session.transaction is None:
             self.frames.append(argv)
             if len(argv) > 2 and argv[1] == SCRUB:
                 self.halted = self._compare(argv)
-            return
+            return True
         command = engine.table.prefer_foreign(argv, engine.table.find(argv))
         if type(command) is not Command:
             assert type(command) is Error
             self._handle_error(command, argv[0])
-            return
+            return True
         if not command.accepts(len(argv)):
             self._handle_error(wrong_arity(command), argv[0])
-            return
+            return True
+        if command is self._select and not self._admit_database(argv[1]):
+            return False
         session.last_command = command
         if self._disk_fails and command.flags & WRITE:
             self._handle_disk_error()
         if session.transaction is not None and not command.traits & traits.NEVER_QUEUED:
             session.transaction.queue.append(QueuedCommand(command, argv))
-            return
+            return True
         reply = engine.call(session, command, argv)
         if type(reply) is Error:
             self._handle_error(reply, command.name)
@@ -224,6 +231,26 @@ class StreamExecutor:
             for part in reply:
                 if type(part) is Error:
                     self._handle_error(part, command.name)
+        return True
+
+    def _admit_database(self, word: bytes) -> bool:
+        """Return whether this node has a database that the master selects, and else halt.
+
+        The commands that follow would change another one. So this SELECT is neither skipped nor
+        queued, and the offset stays before it, where any partial resync meets it again.
+        """
+        keyspace = self._engine.keyspace
+        index = parse_integer(word)
+        if index is not None and 0 <= index < len(keyspace.databases):
+            return True
+        self._engine.log.warning(
+            f"Replication stops, because the master writes to database {index}, which this replica "
+            f"lacks. {advise_databases(keyspace)}"
+        )
+        self._log_verbatim = None
+        self._on_failure()
+        self.halted = True
+        return False
 
     def _handle_disk_error(self) -> None:
         """Handle a write from the master that this replica cannot persist.

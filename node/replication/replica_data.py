@@ -229,6 +229,7 @@ class ReplicaData:
             await self._loader.report_progress(self.transfer.payload.received)
             return await sock.receive(LARGE_READ_BYTES)
 
+        self.opening.startup.pass_over_snapshot()
         try:
             await self._run_transfer(resync, sock.unread, receive, needs_file=True)
         finally:

@@ -37,6 +37,7 @@ from sentrio.node.replication.restart import Restart
 from sentrio.node.replication.role import Role
 from sentrio.node.replication.safeguard import Safeguard
 from sentrio.node.replication.shutdown import Shutdown
+from sentrio.node.replication.snapshot_check import describe_needs
 from sentrio.node.replication.supervision import Supervision
 from sentrio.node.replication.sync.component import SyncReplication
 from sentrio.node.replication.sync.replica_side import SyncReplicaSide
@@ -148,6 +149,7 @@ class Replication(Component):
         role.on_change.insert(0, master_side.role_changed)
         role.on_change.append(sync.poke)
         sync.on_promotion.append(self._on_promotion)
+        snapshots.aux_sources.append(lambda: describe_needs(server.engine.keyspace))
         snapshots.replication_aux_sources.append(self._snapshot_aux_fields)
         loading.on_header.append(self._restore_from_aux)
         loading.on_damage.append(self._note_damage)

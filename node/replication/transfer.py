@@ -36,7 +36,7 @@ from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.replication.history import read_failures
 from sentrio.node.replication.link_errors import TransferError
 from sentrio.node.replication.payload import Payload, PayloadError
-from sentrio.node.replication.snapshot_check import SnapshotCheck
+from sentrio.node.replication.snapshot_check import SnapshotCheck, read_stream_database
 from sentrio.node.server.waiting import wait_for_script
 from sentrio.node.snapshot.scheduler import KIND_SNAPSHOT
 
@@ -213,11 +213,10 @@ class Transfer:
 
     async def _load_as_dump(self, temp_name: str) -> None:
         log = self._log
-        disk = self._disk
         name = self._config.text("dbfilename")
+        file = self._loader.snapshot_file
         try:
-            await disk.bulk.call(disk.files.rename, temp_name, name)
-            await disk.bulk.call(disk.files.sync_folder, self._config.text("dir"))
+            file.adopt(await file.queue.complete(file.install(temp_name, file.path, -1)))
         except OSError as error:
             log.warning(
                 f"Failed trying to rename the temp DB into {name} in MASTER <-> REPLICA "
@@ -341,6 +340,7 @@ class Transfer:
                 chunk = payload.feed(await self._receive())
                 self.loading = True
             loader.admit_omissions(loader.end_reading(reader))
+            read_stream_database(self._keyspace, reader.aux)
             if reader.rest:
                 raise RdbError("Unexpected data after the end of the snapshot", reader.offset)
         except (RdbError, DatasetError) as error:
@@ -399,10 +399,8 @@ class Transfer:
         self._loader.finish_file(reader, inserter)
         self._loader.warn_of_capacity()
         self._is_incomplete = False
-        selected = reader.aux.get(b"repl-stream-db", b"")
-        is_valid = selected.isdigit() and int(selected) < len(self._keyspace.databases)
         history = self._history
-        history.selected = int(selected) if is_valid else 0
+        history.selected = read_stream_database(self._keyspace, reader.aux)
         history.failures = read_failures(reader.aux)
         history.lacks_data = False
         history.has_own_changes = bool(reader.omissions)

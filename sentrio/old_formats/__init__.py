@@ -8,6 +8,7 @@
 | :mod:`.logs` | entries of the command log that nothing writes any more |
 | :mod:`.passwords` | changes of the password in `credentials.json` |
 | :mod:`.sentinel` | config files that list a cluster's nodes instead of its catalog |
+| :mod:`.snapshots` | snapshots that do not name their log |
 | :mod:`.up` | the folders of `sentrio up` |
 
 All layers may import this package, so it imports them for types only. File names are spelled out

@@ -55,9 +55,10 @@ OWN = {
     *("sync-master-name", "sync-state-file"),
 }
 # Defaults that differ on purpose: memory is defragmented without being asked, and sooner,
-# renewed certificates are loaded, and writes survive a power cut.
+# renewed certificates are loaded, writes survive a power cut, and no failed command is skipped.
 OWN_DEFAULTS = {
     "appendonly": "yes",
+    "propagation-error-behavior": "resync",
     "appendfsync": "always",
     "activedefrag": "yes",
     "active-defrag-ignore-bytes": "4194304",

@@ -238,7 +238,7 @@ def test_takeover_before_the_sentinels_act(shell: Shell) -> None:
 
 @pytest.mark.long
 def test_diverged_replica(shell: Shell) -> None:
-    shell.start(1, "--enable-debug-command", "yes")
+    shell.start(1, "--enable-debug-command", "yes", "--propagation-error-behavior", "ignore")
     replica = ("cli", "-p", shell.nodes[1])
     shell.run(*replica, "DEBUG", "POPULATE", 1)
     shell.run("cli", "LPUSH", "key:0", "item")

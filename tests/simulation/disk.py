@@ -516,6 +516,9 @@ class DiskFiles(Files):
     def identify(self, path: str) -> int:
         return 1
 
+    def is_same(self, one: str, other: str) -> bool:
+        return self._place(one) == self._place(other)
+
     def sync_folder(self, path: str) -> None:
         self._flushes += 1
         self._do(lambda: self.disk.settle(self._place(path)))

@@ -51,13 +51,16 @@ class IdleThread:
 class LoggedNode:
     """A node that has loaded its append-only file from the current folder. Its tasks do not run."""
 
-    def __init__(self, *options: str, load: bool = True) -> None:
+    def __init__(self, *options: str, load: bool = True, is_explicit: bool = True) -> None:
+        """Unless ``is_explicit``, the log is on as if by default."""
         self.files = FaultyFiles()
         options = ("--save", "", "--enable-debug-command", "yes", *options)
         if "--appendonly" not in options:
             options = ("--appendonly", "yes", *options)
         self.node = LocalServer(*options, files=self.files, exit_process=self._end)
         self.server = self.node.server
+        if not is_explicit:
+            self.server.config.loaded.discard("appendonly")
         self.log_path = Path("log")
         self.log_path.touch()
         log = self.server.log

@@ -48,9 +48,14 @@ def test_the_first_start(fixture: LoggedNode, folder: Path) -> None:
         "appendonly.aof.1.incr.aof",
         "appendonly.aof.manifest",
     ]
-    assert content(folder, "appendonly.aof.manifest") == (
-        b"file appendonly.aof.1.base.rdb seq 1 type b\n"
-        b"file appendonly.aof.1.incr.aof seq 1 type i\n"
+    assert (
+        content(folder, "appendonly.aof.manifest")
+        == (
+            b"# covers %b\n"
+            b"file appendonly.aof.1.base.rdb seq 1 type b\n"
+            b"file appendonly.aof.1.incr.aof seq 1 type i\n"
+        )
+        % fixture.server.run_id.encode()
     )
     assert content(folder, "appendonly.aof.1.base.rdb").startswith(b"REDIS")
     assert content(folder, "appendonly.aof.1.incr.aof") == b""

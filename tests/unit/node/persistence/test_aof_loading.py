@@ -18,6 +18,7 @@ from tests.unit.node.persistence.logged import (
     snapshot_of,
     wire,
 )
+from tests.unit.node.persistence.starts import read_refusal, run
 
 RECORDS = [
     wire("SELECT", "0"),
@@ -158,9 +159,12 @@ def test_an_unknown_command_stops_the_start(folder: Path) -> None:
     made.close()
 
 
-def test_failed_command_is_logged_and_stops_loading_only_with_panic(folder: Path) -> None:
+def test_a_failed_command_stops_the_start_unless_it_is_to_be_ignored(folder: Path) -> None:
     put_log(folder, ("b", wire("SET", "a", "1") + wire("LPUSH", "a", "x") + wire("SET", "b", "2")))
-    made = LoggedNode()
+    refusal = read_refusal()
+    assert "The command 'lpush' has failed (WRONGTYPE" in refusal
+    assert "`propagation-error-behavior ignore`" in refusal
+    made = LoggedNode("--propagation-error-behavior", "ignore")
     assert made.client("GET", "b") == b"2"
     assert (
         "This server is sending an error to its AOF-loading-client: '-WRONGTYPE Operation against "
@@ -170,12 +174,24 @@ def test_failed_command_is_logged_and_stops_loading_only_with_panic(folder: Path
     made.batch("GET a")
     assert content(folder, "appendonly.aof.1.incr.aof") == b""
     made.close()
-    made = LoggedNode("--propagation-error-behavior", "panic", load=False)
-    with pytest.raises(LoadFailed):
-        made.load()
-    text = "This server panicked sending an error to its AOF-loading-client after processing"
-    assert f"{text} the command 'lpush'" in made.log
-    made.close()
+
+
+@pytest.mark.parametrize(
+    ("requests", "behavior"),
+    [
+        (["SELECT 20", "FLUSHDB"], "resync"),
+        (["SELECT 20", "FLUSHDB"], "ignore"),
+        (["MULTI", "SET b 1", "SELECT 20", "SET a 0", "EXEC"], "ignore"),
+        (["SWAPDB 0 20"], "resync"),
+        (["MOVE a 20"], "resync"),
+        (["COPY a b DB 20"], "resync"),
+    ],
+)
+def test_a_log_with_a_missing_database_is_not_replayed(folder: Path, requests, behavior) -> None:
+    run("SET a 1", *requests, options=("--databases", "32"))
+    before = snapshot_of(folder)
+    assert "Raise `databases`" in read_refusal("--propagation-error-behavior", behavior)
+    assert snapshot_of(folder) == before
 
 
 def test_a_missing_file_stops_the_start(folder: Path) -> None:

@@ -14,41 +14,13 @@ from sentrio.node.server.server import LoadFailed
 from sentrio.node.snapshot.scheduler import SnapshotScheduler
 from tests.support.clients.wire import OK
 from tests.unit.node.persistence.logged import LoggedNode, snapshot_of
+from tests.unit.node.persistence.starts import read_order, read_refusal, run, start
 
 OFF: Final = "CONFIG SET appendonly no"
-WITHOUT_LOG: Final = ("--appendonly", "no")
+WITHOUT_LOG: Final = ("--appendonly", "no", "--save", "3600 1")
 MARKER: Final = "appendonlydir/appendonly.aof.outdated"
 
 pytestmark = pytest.mark.usefixtures("folder")
-
-
-def start(*options: str) -> closing[LoggedNode]:
-    node = LoggedNode(*options)
-    for hook in node.server.loaded_hooks:
-        hook()
-    return closing(node)
-
-
-def run(*requests: str, options: tuple[str, ...] = ()) -> None:
-    """Start a node, execute each request to its end, and kill the node."""
-    with start(*options) as node:
-        for request in requests:
-            node.batch(request)
-            node.settle()
-
-
-def read_order(*options: str) -> object:
-    with start(*options) as node:
-        return node.client("GET", "order")
-
-
-def read_refusal() -> str:
-    """Return the log of a start that fails."""
-    Path("log").write_text("")
-    with closing(LoggedNode(load=False)) as node:
-        with pytest.raises(LoadFailed):
-            node.load()
-        return node.log
 
 
 @pytest.mark.parametrize("preamble", ["yes", "no"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import re
 import shutil
 from collections.abc import Callable
 from contextlib import closing
@@ -174,7 +175,9 @@ def test_the_manifest_and_its_copy_repair_each_other(folder: Path, name: str, da
         kept = {"flip": len(whole), "cut": whole.rindex(b"file "), "empty": 0}[damage]
         path.write_bytes(whole.replace(b"2.incr", b"3.incr")[:kept])
     assert load()[0] == ALL
-    assert path.read_bytes() == whole
+    # Each start records its own run ID, and so another checksum.
+    of_run = re.compile(rb"# (covers|checksum) .*")
+    assert of_run.sub(b"", path.read_bytes()) == of_run.sub(b"", whole)
 
 
 def test_a_log_that_has_lost_its_only_manifest_is_not_overwritten(folder: Path) -> None:

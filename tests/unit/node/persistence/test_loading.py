@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from sentrio.node.disk.files import SYSTEM_FILES
+from sentrio.node.persistence.snapshot_file import FINGERPRINTED_BYTES
 from sentrio.node.rdb.writer import RdbWriter
 from sentrio.node.server.server import LoadFailed
 from tests.support.clients.wire import OK, Error, Null
@@ -160,6 +161,8 @@ async def test_clients_get_loading_errors_while_loading(
 
     def look(descriptor: int, size: int, offset: int) -> bytes:
         nonlocal asked
+        if size == FINGERPRINTED_BYTES:
+            return SYSTEM_FILES.read_at(descriptor, size, offset)
         asked += 1
         for request in ("GET key", "SET key x", "PING", "SAVE", "DBSIZE", "BGSAVE", "MULTI x"):
             reply = client(*request.split())

@@ -256,7 +256,7 @@ def test_flushall_aborts_bgsave_and_empties_the_snapshot(fixture: Fixture, folde
     assert client("FLUSHALL") == OK
     assert not fixture.saving()
     assert names(folder) == ["dump.rdb"]
-    assert (folder / "dump.rdb").stat().st_size < 200
+    assert fixture.snapshots.file.read_header("dump.rdb").is_empty
     assert fixture.snapshots.changes == 0
     assert client("CONFIG", "SET", "save", "") == OK
     (folder / "dump.rdb").unlink()

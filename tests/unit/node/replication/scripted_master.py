@@ -18,6 +18,7 @@ from sentrio.node.rdb.format import CHECKSUM_FIELD
 from sentrio.node.rdb.writer import RdbWriter
 from sentrio.node.replication.link import MasterLink
 from sentrio.node.replication.replication import Replication
+from sentrio.node.replication.snapshot_check import NEEDS_FIELD
 from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
 from tests.support.engine.inprocess import FakeClock, LocalClient
@@ -32,7 +33,8 @@ def snapshot(value: int, **others: bytes) -> bytes:
     """Return an RDB file of Sentrio with the counter and other strings."""
     parts: list[bytes] = []
     writer = RdbWriter(CODECS, parts.append, compress=True, checksum=True)
-    writer.begin({b"redis-ver": b"7.2.4", b"repl-stream-db": b"0", CHECKSUM_FIELD: b"1"})
+    aux = {b"redis-ver": b"7.2.4", b"repl-stream-db": b"0", CHECKSUM_FIELD: b"1", NEEDS_FIELD: b"1"}
+    writer.begin(aux)
     writer.select(0, 1 + len(others), 0)
     writer.entry(b"counter", b"%d" % value, None, None, None)
     for key, text in others.items():

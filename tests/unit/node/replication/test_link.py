@@ -15,10 +15,12 @@ import trio
 import trio.testing
 
 from sentrio.node.engine.guards import STAGE_DISK
+from sentrio.node.persistence.snapshots import Snapshots
 from sentrio.node.protocol.resp import encode_request
 from sentrio.testing import scale_timeout
-from tests.support.clients.wire import Error
-from tests.support.engine.inprocess import LocalClient
+from tests.support.checkout.installation import ROOT
+from tests.support.clients.wire import OK, Error
+from tests.support.engine.inprocess import LocalClient, LocalServer
 from tests.support.engine.virtual_time import until
 from tests.unit.node.replication.scripted_master import (
     ID,
@@ -35,6 +37,8 @@ from tests.unit.node.replication.scripted_master import (
 )
 
 MARK = b"m" * 40
+IGNORING = ("--propagation-error-behavior", "ignore")
+TALLY = str(ROOT / "examples/modules/tally.py")
 INCR = encode_request([b"INCR", b"counter"])
 UNIT = (
     encode_request([b"MULTI"]) + INCR + encode_request([b"SELECT", b"0"]) + INCR
@@ -539,7 +543,7 @@ async def test_no_sentinel_promotes_a_replica_whose_data_differ(
         fields = dict(replica.link.fields())
         return fields["slave_failed_commands"], fields["slave_priority"]
 
-    async with running(network, "--replica-priority", "7") as replica:
+    async with running(network, "--replica-priority", "7", *IGNORING) as replica:
         master = await network.accept()
         await synchronize(master, 1, 0)
         await until(lambda: replica.link.connected)
@@ -587,7 +591,7 @@ async def test_a_failed_command_leads_to_a_full_resync(
 ) -> None:
     """Nothing after it is executed. The pauses become longer, until commands fail rarely."""
     timeout = ("--repl-timeout", "10000")
-    async with running(network, "--propagation-error-behavior", "resync", *timeout) as replica:
+    async with running(network, *timeout) as replica:
         master = await network.accept()
         await master.introduce()
         pauses: list[float] = []
@@ -612,7 +616,7 @@ async def test_a_failed_command_leads_to_a_full_resync(
 async def test_a_failed_part_of_a_transaction_leads_to_a_full_resync(
     network: Network, autojump_clock: trio.testing.MockClock
 ) -> None:
-    async with running(network, "--propagation-error-behavior", "resync") as replica:
+    async with running(network) as replica:
         master = await network.accept()
         await synchronize(master, 1, 1000)
         await until(lambda: replica.link.connected)
@@ -621,6 +625,68 @@ async def test_a_failed_part_of_a_transaction_leads_to_a_full_resync(
         await master.say(unit + INCR)
         await until(lambda: not replica.link.connected)
         assert (replica.offset, replica.counter) == (1000 + len(unit), 2)
+
+
+@pytest.mark.parametrize("options", [(), IGNORING, ("--replica-read-only", "no")])
+@pytest.mark.parametrize("is_in_transaction", [False, True])
+async def test_a_replica_stops_before_a_database_that_it_lacks(
+    network: Network, autojump_clock: trio.testing.MockClock, options, is_in_transaction
+) -> None:
+    async with running(network, *options) as replica:
+        master = await network.accept()
+        await synchronize(master, 1, 1000)
+        await until(lambda: replica.link.connected)
+        elsewhere = encode_request([b"SELECT", b"20"]) + encode_request([b"FLUSHDB"])
+        if is_in_transaction:
+            elsewhere = encode_request([b"MULTI"]) + INCR + elsewhere + encode_request([b"EXEC"])
+        await master.say(INCR + elsewhere + INCR)
+        await until(lambda: not replica.link.connected)
+        assert (replica.offset, replica.counter) == (1000 + len(INCR), 2)
+        assert "Raise `databases`" in replica.log
+
+
+@pytest.mark.parametrize("how", ["disabled", "swapdb"])
+@pytest.mark.parametrize(
+    ("requests", "aux", "advice"),
+    [
+        (["SELECT 20", "SET a 1"], {}, "Raise `databases`"),
+        (["SET a 1"], {b"repl-stream-db": b"20"}, "Raise `databases`"),
+        (["TALLY.ADD votes ada"], {}, "--loadmodule"),
+    ],
+)
+async def test_a_replica_keeps_its_data_if_it_lacks_what_its_master_has(
+    network: Network, autojump_clock: trio.testing.MockClock, how, requests, aux, advice
+) -> None:
+    with contextlib.closing(LocalServer("--databases", "32", "--loadmodule", TALLY)) as source:
+        client = source.connect()
+        for request in requests:
+            assert not isinstance(client(*request.split()), Error)
+        snapshots = next(part for part in source.engine.components if type(part) is Snapshots)
+        snapshots.aux_sources.append(lambda: aux)
+        assert client("SAVE") == OK
+    data = read_file("dump.rdb")
+    async with running(network, "--repl-diskless-load", how) as replica:
+        master = await network.accept()
+        await synchronize(master, 7, 0)
+        await until(lambda: replica.link.connected)
+        await master.close()
+        master = await network.accept()
+        await master.introduce()
+        await master.say(b"+FULLRESYNC %b 0\r\n$%d\r\n%b" % (OTHER_ID, len(data), data))
+        await until(lambda: advice in replica.log)
+        await network.accept()
+        assert replica.counter == 7
+
+
+async def test_a_resync_does_not_overwrite_an_unknown_snapshot(
+    network: Network, autojump_clock: trio.testing.MockClock
+) -> None:
+    async with running(network, "--save", "3600 1") as replica:
+        Path("dump.rdb").write_bytes(snapshot(5))  # noqa: ASYNC240
+        await synchronize(await network.accept(), 1, 0)
+        await until(lambda: replica.link.connected)
+        [kept] = [name for name in list_files() if name.startswith("dump.rdb.unread-")]
+        assert (read_file(kept), read_file("dump.rdb")) == (snapshot(5), snapshot(1))
 
 
 async def test_a_cache_never_has_the_masters_snapshot_as_its_own(
@@ -653,7 +719,7 @@ async def test_a_full_resync_leaves_the_saved_snapshot_of_a_cache_alone(
 async def test_bad_commands_are_logged_and_protocol_errors_reconnect(
     network: Network, autojump_clock: trio.testing.MockClock
 ) -> None:
-    async with running(network) as replica:
+    async with running(network, *IGNORING) as replica:
         master = await network.accept()
         await synchronize(master, 0, 0)
         wrong = encode_request([b"LPUSH", b"counter", b"x"])
