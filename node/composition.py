@@ -70,6 +70,7 @@ from sentrio.node.services.memory.defragmentation import Defragmentation
 from sentrio.node.services.memory.eviction import Eviction
 from sentrio.node.services.memory.lazy_free import LazyFree
 from sentrio.node.services.memory.page_release import PageRelease
+from sentrio.node.services.pop_returns import PopReturns
 from sentrio.node.services.pubsub import PubSub
 from sentrio.node.services.slow_reads.child import ForkedReadChild
 from sentrio.node.services.slow_reads.component import SlowReads, StartChild
@@ -239,6 +240,7 @@ def _make_components(
         ClientLimits(server),
         pubsub,
         Transactions(server),
+        PopReturns(server),
         Monitor(server),
         pause,
         Configuration(server),

@@ -163,7 +163,9 @@ class Router(Component):
         self._monitoring = MonitorRouting(handlers, dispatcher, self._peers, scripts, self._start)
         affinity = self.coordination.affinity
         self._colocation = Colocation(dispatcher, self.discovery, affinity, self._start)
-        self._drain = Drain(server, self._peers, self.coordination, siblings)
+        self._drain = Drain(
+            server, self._peers, self.coordination, self.blocking.registry, siblings
+        )
         self._totals: WorkerTotals | None = None
         if siblings is None:
             pause = partial(clients.begin, clients.pause)
@@ -222,7 +224,8 @@ class Router(Component):
             ("router_script_mispredictions", self.coordination.mispredictions),
             ("router_colocated_slots", self._colocation.moved_slots),
             ("router_awaited_keys", len(self.blocking.registry.awaited)),
-            ("router_abandoned_pops", self.blocking.registry.abandoned_pops),
+            ("router_returned_pops", self.blocking.registry.returns.returned),
+            ("router_abandoned_pops", self.blocking.registry.returns.lost),
             ("router_recoveries", self.supervisor.recoveries.count),
             ("router_slow_reads", len(self.supervisor.claims.running)),
             *collect_router_times(self.engine.times, self.engine.clock.monotonic_ns()),

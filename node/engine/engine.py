@@ -30,6 +30,7 @@ from sentrio.node.engine.command import (
     BLOCKING,
     PROTECTED,
     READONLY,
+    WRITE,
     Command,
     wrong_arity,
 )
@@ -44,6 +45,7 @@ from sentrio.node.engine.meter import OVERSIZED, SizeMeter, is_oversized
 from sentrio.node.engine.observers import NEVER_NS, EngineObservers
 from sentrio.node.engine.offloading import Offloading, SlowRead
 from sentrio.node.engine.output_limits import OutputLimits
+from sentrio.node.engine.pop_journal import PopJournal
 from sentrio.node.engine.propagation import Propagation
 from sentrio.node.engine.proxies import CROWDED, is_shared
 from sentrio.node.engine.recording import RecordedStream, Recorder
@@ -175,6 +177,7 @@ class Engine:
         self.recorder = Recorder(self.command_log, stall_watch)
         self.output_limits = OutputLimits(keyspace, log)
         self.uncommitted = UncommittedKeys()
+        self.pops = PopJournal(keyspace)
         self.meter = SizeMeter(self.observers)
 
         # Components and their commands. At run time, only MODULE LOAD and UNLOAD change them.
@@ -470,6 +473,8 @@ class Engine:
             session.marks.next |= command.mark
         if self.keyspace.undo_log is not None or self.keyspace.snapshot is not None:
             keep_written_keys(session.db, command, argv)
+        if self.pops.size and command.flags & WRITE:
+            self.pops.note_write(session.db, command, argv)
         try:
             if command.reserved_at and session.lacks_secret(command.reserved_at):
                 raise _refuse_application(command, argv)

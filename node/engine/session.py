@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from sentrio.node.engine.command import Command
     from sentrio.node.engine.engine import Engine
     from sentrio.node.engine.late_replies import LateReplies
+    from sentrio.node.engine.pop_journal import UnsentPop
     from sentrio.node.engine.promises import Promises
     from sentrio.node.engine.recording import RecordedStream
     from sentrio.node.engine.tracker import TrackingClient
@@ -128,6 +129,7 @@ class Session:
         "promises",
         "marks",
         "late",
+        "unsent_pops",
         "stream",
         "deferred",
         "defers_messages",
@@ -194,6 +196,8 @@ class Session:
         self.promises: Promises | None = None
         self.marks = ReplyMarks()
         self.late: LateReplies | None = None  # set if a router takes replies out of order
+        # The blocking pops whose replies have not been sent, by the `id` of the encoded reply.
+        self.unsent_pops: dict[int, UnsentPop] | None = None
         # The replies that are recorded for a router. Not None exactly if GATE_STREAM is set.
         self.stream: RecordedStream | None = None
         # Messages that the running command has caused for this client. They follow its reply.

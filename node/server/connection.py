@@ -17,6 +17,7 @@ from sentrio.node.system.wire import SecureWire, SocketWire, Wire
 # A client that half-closes its socket does so right after its last request. A close that comes
 # later than this means that the client has given up.
 MAX_HALF_CLOSE_DELAY_MS: Final = 500
+MAX_PROMPT_REPLY_MS: Final = 100
 # A parsed request takes about so many bytes more than on the wire. They count for
 # `maxmemory-clients`, but not for `client-query-buffer-limit`, which Redis applies to the wire.
 BACKLOG_OVERHEAD_BYTES: Final = 112
@@ -133,6 +134,15 @@ class Connection:
             return True
         delay_ms = self.input_ended_ms - self.session.last_read_ms
         return self.input_ended and (self.session.is_proxy or delay_ms > MAX_HALF_CLOSE_DELAY_MS)
+
+    @property
+    def has_left(self) -> bool:
+        """True if an element that is sent now would probably be lost.
+
+        A client that has only closed its sending side, as `nc` does, still gets a prompt reply.
+        """
+        waited_ms = self.session.engine.keyspace.now - self.session.last_read_ms
+        return self.is_abandoned or (self.input_ended and waited_ms > MAX_PROMPT_REPLY_MS)
 
     @property
     def is_paused(self) -> bool:

@@ -432,7 +432,7 @@ class EventLoop(ConnectionOwner):
                 continue
             session = connection.session
             try:
-                self.sender.withhold(session)
+                self.sender.withhold(connection)
                 if session.out:
                     self.sender.send(connection)
                 if session.is_congested and not connection.unsent and session.no_pending_replies:

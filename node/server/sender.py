@@ -4,10 +4,11 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 from typing import Final
 
 from sentrio.node.engine.engine import Engine
-from sentrio.node.engine.session import CLASS_REPLICA, LARGE_REPLY, Session
+from sentrio.node.engine.session import CLASS_REPLICA, LARGE_REPLY
 from sentrio.node.server.backpressure import Backpressure
 from sentrio.node.server.confirmer import Confirmer
 from sentrio.node.server.connection import Connection
@@ -42,9 +43,12 @@ class ReplySender:
         # After the barriers, the confirmer decides whether replies that depend on the data may be
         # sent. Without one, they always may.
         self.confirmer: Confirmer | None = None
+        # Called when `PopJournal.undelivered` may have grown.
+        self.on_undelivered: list[Callable[[], None]] = []
 
-    def withhold(self, session: Session) -> None:
+    def withhold(self, connection: Connection) -> None:
         """Leave only the replies in ``session.out`` that may be sent now."""
+        session = connection.session
         if session.marks.combined:
             if self.confirmer is None:
                 session.marks.clear()
@@ -54,6 +58,11 @@ class ReplySender:
             session.promises.settle()
         if session.late is not None:
             session.late.defer_notices()
+        if session.unsent_pops is not None:
+            self._engine.pops.settle_replies(session, connection.has_left)
+            if self._engine.pops.undelivered:
+                for notify in self.on_undelivered:
+                    notify()
 
     def send(self, connection: Connection) -> None:
         """Send the replies that :meth:`withhold` has left in ``session.out``."""
@@ -201,7 +210,7 @@ class ReplySender:
 
     def send_rest_and_drop(self, connection: Connection) -> None:
         """Close the connection after one attempt to send the remaining replies."""
-        self.withhold(connection.session)
+        self.withhold(connection)
         rest = b"".join([*connection.unsent, *connection.session.out])
         if rest:
             with contextlib.suppress(OSError):

@@ -554,6 +554,13 @@ TRAFFIC: Final[Declarations] = [
     Metric(
         "last_slow_execution_duration_seconds", GAUGE, "Duration of the slow log's newest entry."
     ),
+    _counter("returned_pops", "", "Blocking pops of direct clients that were undone."),
+    _counter(
+        "abandoned_pops",
+        "",
+        "Blocking pops of direct clients that could not be undone.",
+    ),
+    InfoField("pop_journal_size", add),
     _counter("acl_access_denied_auth", "", "Failed authentication attempts.", kind=GAUGE),
     _counter(
         "acl_access_denied_cmd",
@@ -961,6 +968,7 @@ ROUTING: Final[Declarations] = [
     InfoField("router_transaction_batches", add, ROUTER, is_cumulative=True),
     InfoField("router_transaction_retries", add, ROUTER, is_cumulative=True),
     InfoField("router_script_mispredictions", add, ROUTER, is_cumulative=True),
+    InfoField("router_returned_pops", add, ROUTER, is_cumulative=True),
     InfoField("router_abandoned_pops", add, ROUTER, is_cumulative=True),
     InfoField("router_colocated_slots", add, ROUTER, is_cumulative=True),
 ]

@@ -98,6 +98,7 @@ NEW: Final = frozenset(
         *(b"cluster|completions", b"cluster|coverage", b"cluster|feed"),  # our own
         *(b"cluster|bootstrap", b"cluster|catalog", b"cluster|slot-table"),
         *(b"cluster|accept-loss", b"cluster|await_abandon", b"syncsetup"),
+        b"cluster|await_return",
         *(b"cluster|await_acks", b"cluster|await_cancel", b"cluster|await_keys"),
         *(b"cluster|transaction", b"cluster|transaction_ro"),
         *(b"cluster|transaction_forget", b"cluster|transaction_status", b"cluster|slot_memory"),

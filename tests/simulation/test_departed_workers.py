@@ -153,7 +153,7 @@ def test_the_requests_behind_the_pop_of_a_departed_worker_take_no_later_job() ->
 
 
 @pytest.mark.parametrize("fails_over", [False, True])
-def test_a_job_that_was_already_on_its_way_is_counted(fails_over: bool) -> None:
+def test_a_job_that_was_on_its_way_to_the_router_goes_back_or_is_counted(fails_over: bool) -> None:
     async def scenario(scene: Scene, client: AsyncConnection, workers: Workers) -> None:
         await workers.add(POP, 2)
         scene.simulation.delay(scene.master.host, scene.router.host, 2 * SETTLE_SECONDS)
@@ -162,7 +162,10 @@ def test_a_job_that_was_already_on_its_way_is_counted(fails_over: bool) -> None:
         if fails_over:
             scene.kill()
         await send(client, "LLEN {b}q")
-        assert await read_counter(client, "router_abandoned_pops") == 1
+        await trio.sleep(4 * SETTLE_SECONDS)
+        # A successor does not know what has happened to the key since the pop.
+        assert await client.call("LLEN", "{b}q") == (not fails_over)
+        assert await read_counter(client, "router_abandoned_pops") == fails_over
 
     play_with_workers(scenario)
 

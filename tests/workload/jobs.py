@@ -1,8 +1,8 @@
 """Job queues behind the routers, whose workers time out, leave and reconnect.
 
-Each acknowledged job is delivered once, is still queued, or was already on its way when its worker
-left. A worker leaves by closing its sending side. A router cannot tell that from a full close, but
-the worker can still read which job it would have lost.
+Each acknowledged job is delivered once, is still queued, was already on its way when its worker
+left, or is counted by a router that could not put it back. A worker leaves by closing its sending
+side. A router cannot tell that from a full close, but the worker can still read what it is sent.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Sequence
 from contextlib import suppress
+from math import inf
 from typing import Final
 
 import trio
@@ -36,14 +37,19 @@ class Jobs:
         self.delivered: list[bytes] = []
         self.on_their_way: list[bytes] = []
         self.unknown_pops = 0  # each has got no reply or UNCONFIRMED, and may have taken a job
+        self.departures = 0  # the pops that have ended without a job after their worker had left
 
-    def check(self, queued: Collection[bytes]) -> None:
-        """Raise Broken unless every job is accounted for."""
+    def check(self, queued: Collection[bytes], abandoned: int | None) -> None:
+        """Raise Broken unless every job is accounted for.
+
+        ``abandoned`` is the routers' count for this round, or None if one of them has restarted.
+        """
+        doubts = self.unknown_pops + min(self.departures, inf if abandoned is None else abandoned)
         found = Counter([*self.delivered, *self.on_their_way, *queued])
         if doubled := [job for job, count in found.items() if count > 1]:
             raise Broken(f"the jobs {doubled} exist twice")
-        if len(lost := sorted(self.acknowledged - found.keys())) > self.unknown_pops:
-            raise Broken(f"the jobs {lost} are lost, with {self.unknown_pops} pops in doubt")
+        if len(lost := sorted(self.acknowledged - found.keys())) > doubts:
+            raise Broken(f"the jobs {lost} are lost, with {doubts} pops in doubt")
 
 
 class JobClient(Client):
@@ -111,7 +117,9 @@ class JobClient(Client):
         async with link.stream:
             await self._attempt(reconnect, tag)
             with suppress(Disconnected):
-                for job in self._take_job(await self._read(link)):
+                reply = await self._read(link)
+                self._jobs.departures += reply is None
+                for job in self._take_job(reply):
                     if has_left and job in self._pushed[earlier:]:
                         raise Broken(f"{job!r} has gone to {link.name}, which had left before")
                     self._jobs.on_their_way.append(job)

@@ -21,6 +21,7 @@ from typing import ClassVar, Final
 import trio
 
 from sentrio.node.client.codec import Reply
+from sentrio.node.client.info import parse_info
 from tests.workload.accounts import Accounts
 from tests.workload.administrator import Administrator
 from tests.workload.backups import SOURCE as BACKUP
@@ -91,6 +92,7 @@ class SyncWorkload(Workload):
         self._observations = Observations()
         self._losses: list[str] = []  # what each shard had reported before the round
         self._jobs = Jobs(0)  # of the current round
+        self._abandoned_pops: dict[str, int] = {}  # by the run ID of each router
         self._read_at = 0.0  # when the journals were last read
         self._taken: dict[bytes, set[bytes]] = {}  # what consumers have taken, by journal
 
@@ -209,13 +211,26 @@ class SyncWorkload(Workload):
     async def _check_jobs(self, jobs: Jobs, *, has_lost: bool) -> None:
         """Account for a round's jobs, and delete their keys."""
         order = partial(self._deployment.order, self._deployment.routers[0])
+        queued = [job for key in jobs.queues for job in await order("LRANGE", key, 0, -1)]
+        abandoned = await self._count_abandoned_pops()
         if not has_lost:
-            jobs.check([job for key in jobs.queues for job in await order("LRANGE", key, 0, -1)])
+            jobs.check(queued, abandoned)
             self.counts["jobs delivered"] += len(jobs.delivered)
             self.counts["jobs on their way"] += len(jobs.on_their_way)
             self.counts["pops in doubt"] += jobs.unknown_pops
         for key in (*jobs.queues, jobs.counter):
             await order("DEL", key)
+
+    async def _count_abandoned_pops(self) -> int | None:
+        """Return what the routers have counted since the last call, unless one has restarted."""
+        earlier, self._abandoned_pops = self._abandoned_pops, {}
+        for router in self._deployment.routers:
+            info = parse_info(await self._deployment.order(router, "INFO", "server", "router"))
+            self._abandoned_pops[info["run_id"]] = int(info["router_abandoned_pops"])
+            self.counts[f"pops returned by {router.name}"] = int(info["router_returned_pops"])
+        if earlier.keys() != self._abandoned_pops.keys():
+            return None
+        return sum(self._abandoned_pops.values()) - sum(earlier.values())
 
     async def _check_shop(self, shop: Shop, *, has_lost: bool) -> None:
         """Check a round's shop, and delete its keys."""

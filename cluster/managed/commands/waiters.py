@@ -17,12 +17,13 @@ from sentrio.cluster.managed.waits.messages import report
 from sentrio.cluster.managed.waits.queues import WaitQueues
 from sentrio.cluster.managed.waits.waiter import RemoteWaiter
 from sentrio.node.engine.arguments import SYNTAX_ERROR, bounded_integer, integer
-from sentrio.node.engine.command import Command, Group, keys_counted
+from sentrio.node.engine.command import Command, Group, key, keys_counted
 from sentrio.node.engine.component import SLOW_TICK_SECONDS, Component
 from sentrio.node.engine.engine import Engine
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Error, Reply, ReplyError
+from sentrio.node.services.pop_returns import put_back
 
 if TYPE_CHECKING:
     from sentrio.node.replication.acknowledgements import Acknowledgements, WaitCondition
@@ -172,6 +173,27 @@ class WaiterRegistry(Component):
             raise refuse_unmanaged(self.engine)
         self._departures.add(argv[2], integer(argv[3]), integer(argv[4]))
         return OK
+
+    @GROUP.command(
+        "cluster|await_return",
+        -5,
+        f"write {FLAGS}",
+        keys=[key("RW insert", 2)],
+        since="8.8.0",
+        complexity="O(N) for N writes since the pop",
+        summary="Puts back what was popped for a router's client that has left.",
+        syntax="key id:integer element [element ...]",
+        categories="-write",
+        doc_flags=("syscmd",),
+    )
+    def await_return(self, ctx: Session, argv: list[bytes]) -> Reply:
+        """Return 1 if the pop is undone, and else 0. A score follows each member of a sorted set.
+
+        ``id`` is that of the wait if the node has served it, or 0 after an attempt by the router.
+        """
+        self._require_queues()
+        pop = self.engine.pops.find_pop(ctx.db, argv[2], integer(argv[3]), argv[4:])
+        return int(pop is not None and put_back(ctx, pop, argv[2], argv[4:]))
 
     @GROUP.command(
         "cluster|await_acks",

@@ -44,7 +44,7 @@ Anywhere else            The node reads the connections of waits first, and find
                          client's FIN must at Redis
 
 The router follows the wait to its end, through a failover if necessary. If the node had already
-popped, the router logs that, and counts it in `router_abandoned_pops`.
+popped, the router asks it to undo that, with `CLUSTER AWAIT_RETURN`.
 
 At the commit
 =============

@@ -156,7 +156,11 @@ class WaitExecutor:
     def _call_handler(self, waiter: RemoteWaiter, argv: list[bytes]) -> Reply:
         engine, session, command = self._engine, self._session, waiter.command
         if waiter.is_write:
-            return engine.call(session, command, argv)
+            engine.pops.tag = waiter.id
+            try:
+                return engine.call(session, command, argv)
+            finally:
+                engine.pops.tag = 0
         read = partial(engine.call, session, command, argv)
         return engine.offloading.run_step(waiter.link.session, session, command, argv, read, False)
 

@@ -15,6 +15,7 @@ from sentrio.node.engine.session import Session
 
 SERVED: Final = b">3\r\n+served\r\n"
 ABANDON: Final = [b"CLUSTER", b"AWAIT_ABANDON"]  # see `departures.py`
+RETURN: Final = [b"CLUSTER", b"AWAIT_RETURN"]  # undoes the pop of a client that has left
 # The index of a wait's completion record is this number plus the wait's ID. No request gets there.
 FIRST_WAIT_INDEX: Final = 1 << 56
 # A node executes the commands of a router's clients only while it hears from the router. What it

@@ -33,6 +33,7 @@ from sentrio.node.server.server import ShutdownRequest
 if TYPE_CHECKING:
     from sentrio.cluster.router.administration.peers import Peers
     from sentrio.cluster.router.execution.coordination import Coordination
+    from sentrio.cluster.router.sessions.blocking.registry import Registry
     from sentrio.node.server.connection import Connection
     from sentrio.node.server.server import Server
 
@@ -50,12 +51,18 @@ class Drain:
     """
 
     def __init__(
-        self, server: Server, peers: Peers, coordination: Coordination, siblings: Siblings | None
+        self,
+        server: Server,
+        peers: Peers,
+        coordination: Coordination,
+        waits: Registry,
+        siblings: Siblings | None,
     ) -> None:
         self._main = siblings if isinstance(siblings, MainProcess) else None
         self._server = server
         self._peers = peers
         self._coordination = coordination
+        self._waits = waits
         self._requested = trio.Event()
         self._request = ShutdownRequest()
         self._connections: dict[Connection, ClosingConnection] = {}
@@ -92,7 +99,7 @@ class Drain:
             if self._main is not None:
                 await self._main.drain(began + timeout)
             while trio.current_time() < began + timeout and (
-                server.count_clients() or self._coordination.batches
+                server.count_clients() or self._coordination.batches or self._waits.holds_elements
             ):
                 self._advance((trio.current_time() - began) / timeout)
                 await trio.sleep(POLL_INTERVAL_SECONDS)

@@ -13,6 +13,7 @@ from sentrio.node.engine.arguments import find_typed_for_write, timeout_ms
 from sentrio.node.engine.blocking_arguments import LIST, BlockingArguments
 from sentrio.node.engine.command import Group, key, keys_counted
 from sentrio.node.engine.options import await_many, await_one, parse_multi_pop
+from sentrio.node.engine.pop_journal import LEFT, RIGHT
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_LIST
 from sentrio.node.protocol.resp import NULL_ARRAY, Reply
@@ -99,6 +100,7 @@ def _pop_or_wait(ctx: Session, argv: list[bytes], left: bool) -> Reply:
         value = find_typed_for_write(db, name, List)
         if value is None:
             continue
+        deadline = db.deadline(name)
         if left:
             element = value.pop_left()
             db.changed(name, value, EVENT_LIST, b"lpop")
@@ -108,7 +110,8 @@ def _pop_or_wait(ctx: Session, argv: list[bytes], left: bool) -> Reply:
             db.changed(name, value, EVENT_LIST, b"rpop")
             ctx.propagate([b"RPOP", name])
         db.delete_if_empty(name, value)
-        return [name, element]
+        end = LEFT if left else RIGHT
+        return ctx.engine.pops.note_pop(ctx, name, end, deadline, [name, element])
     return ctx.engine.blocking.wait_for_keys(ctx, argv, keys, List, timeout, NULL_ARRAY)
 
 
@@ -127,9 +130,11 @@ def _pop_or_wait(ctx: Session, argv: list[bytes], left: bool) -> Reply:
 def blmpop(ctx: Session, argv: list[bytes]) -> Reply:
     keys, left, count = parse_multi_pop(argv, 2, ENDS)
     timeout = timeout_ms(argv[1], ctx.now)
-    reply = pop_from_first_key(ctx, keys, left, count)
-    if reply is not None:
-        return reply
+    for name in keys:
+        deadline = ctx.db.deadline(name)
+        reply = pop_from_first_key(ctx, [name], left, count)
+        if isinstance(reply, list):
+            return ctx.engine.pops.note_pop(ctx, name, LEFT if left else RIGHT, deadline, reply)
     return ctx.engine.blocking.wait_for_keys(ctx, argv, keys, List, timeout, NULL_ARRAY)
 
 

@@ -17,6 +17,7 @@ from sentrio.node.engine.arguments import (
 from sentrio.node.engine.blocking_arguments import SORTED_SET, BlockingArguments
 from sentrio.node.engine.command import Group, key, keys_counted
 from sentrio.node.engine.options import await_many, await_one, parse_multi_pop
+from sentrio.node.engine.pop_journal import BY_SCORE
 from sentrio.node.engine.session import Session
 from sentrio.node.keyspace.database import EVENT_ZSET
 from sentrio.node.protocol.number import format_double
@@ -133,9 +134,11 @@ def _await_multi_pop(argv: list[bytes], now: int) -> BlockingArguments:
 def bzmpop(ctx: Session, argv: list[bytes]) -> Reply:
     names, highest, count = parse_multi_pop(argv, 2, SCORE_ENDS)
     timeout = timeout_ms(argv[1], ctx.now)
-    reply = _pop_first(ctx, names, highest, count)
-    if reply is not None:
-        return reply
+    for name in names:
+        deadline = ctx.db.deadline(name)
+        reply = _pop_first(ctx, [name], highest, count)
+        if isinstance(reply, list):
+            return ctx.engine.pops.note_pop(ctx, name, BY_SCORE, deadline, reply)
     return ctx.engine.blocking.wait_for_keys(ctx, argv, names, SortedSet, timeout, NULL_ARRAY)
 
 
@@ -145,9 +148,10 @@ def _pop_or_wait(ctx: Session, argv: list[bytes], highest: bool) -> Reply:
     for name in names:
         value = find_typed_for_write(ctx.db, name, SortedSet)
         if value is not None:
+            deadline = ctx.db.deadline(name)
             score, member = _take(ctx, name, value, 1, highest)[0]
             ctx.propagate([b"ZPOPMAX" if highest else b"ZPOPMIN", name])
-            return [name, member, score]
+            return ctx.engine.pops.note_pop(ctx, name, BY_SCORE, deadline, [name, member, score])
     return ctx.engine.blocking.wait_for_keys(ctx, argv, names, SortedSet, timeout, NULL_ARRAY)
 
 

@@ -99,7 +99,7 @@ def test_a_master_serves_a_replica_only_once_a_restart_would_expect_it():
 def test_the_first_unlogged_write_waits_for_the_marker():
     async def scenario(shard, a):
         await shard.order(a, "CONFIG", "SET", "appendonly", "no")
-        jam = Jam(a.log_file.marker.saver.queue)
+        jam = Jam(a.log_file.markers.saver.queue)
         assert not await attempt(a, ("SET", "unlogged", 1))
         assert await attempt(a, ("PING",))
         jam.end()

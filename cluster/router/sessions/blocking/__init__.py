@@ -6,6 +6,7 @@ wait with the nodes, which serve it, or report when it can end.
 - :mod:`.routing`: the handlers.
 - :mod:`.registry`: keeps the waits registered, through failovers and slot moves.
 - :mod:`.waiter`: connects a command that waits for keys with its client and the nodes.
+- :mod:`.returns`: has the pops of clients that have left undone.
 - :mod:`.wait_machine`: the rules of such a command, without I/O.
 - :mod:`.replicas`: WAIT and WAITAOF.
 
@@ -18,14 +19,12 @@ What a client can notice
   round trip longer, and waits for a failover to end. If the node has not decided within a second,
   CLIENT UNBLOCK replies 1, although the client may still get an element.
 - Once the router has seen a client leave, no later push goes to that client. For pushes through
-  another worker or router, that holds as soon as the news has reached the node. As in Redis, an
-  element that was already on its way is lost. The router logs a warning, and counts those that it
-  knows of in `router_abandoned_pops` of `INFO router`. That includes replies to clients that have
-  closed only their sending side. Requests that were pipelined behind the blocked one are dropped,
+  another worker or router, that holds as soon as the news has reached the node. An element that
+  was already popped goes back. Requests that were pipelined behind the blocked one are dropped,
   unless the client closed its side right after sending them.
 - A pop with keys on several shards cannot be recalled once the router has sent it. If the node
   postpones it, it can take an element that was pushed through another worker or router after its
-  client left. That element is counted too.
+  client left. That element goes back too.
 - The router cannot tell a client that has closed only its sending side from one that has left. Such
   a client can get nil although there is data, where Redis would pop. Keep the connection open until
   the reply arrives.

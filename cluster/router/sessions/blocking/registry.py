@@ -25,6 +25,7 @@ from sentrio.cluster.managed.waits.messages import (
     SERVED,
 )
 from sentrio.cluster.router.encoded import read_items, read_number, read_text
+from sentrio.cluster.router.sessions.blocking.returns import Returns
 from sentrio.cluster.router.upstream.dispatcher import Dispatcher
 from sentrio.cluster.router.upstream.errors import UNCERTAIN
 from sentrio.cluster.router.upstream.identity import ROUTER, ROUTER_LOGIN, Identity
@@ -32,7 +33,6 @@ from sentrio.cluster.router.upstream.node import UpstreamNode
 from sentrio.cluster.router.upstream.pool import Upstream
 from sentrio.cluster.router.upstream.recovery import Recoveries
 from sentrio.cluster.router.upstream.request import Callback, Receiver, Request
-from sentrio.node.engine.blocking import Wait
 from sentrio.node.protocol import refusals, retries
 from sentrio.node.protocol.replies import ERROR
 from sentrio.node.protocol.resp import encode_error
@@ -40,7 +40,6 @@ from sentrio.node.protocol.resp import encode_error
 # How long requests to a slot's new owner wait for the blocked commands of that slot. The former
 # owner may not give those back, or their keys may be locked until a request has been sent.
 MAX_ARRIVAL_NS: Final = 200_000_000
-WARNING_INTERVAL_NS: Final = 1_000_000_000
 CANCEL: Final = [b"CLUSTER", b"AWAIT_CANCEL"]  # without IDs, it is a heartbeat
 
 
@@ -200,7 +199,7 @@ class Registry:
         self._recoveries = recoveries
         # A successor knows waits only by their IDs, so the IDs of different routers must differ.
         self.last_id = dispatcher.engine.keyspace.random.randrange(FIRST_WAIT_INDEX // 2)
-        self.abandoned_pops = 0  # the writes that have been executed for clients that had left
+        self.returns = Returns(dispatcher)
         self.active: dict[int, Registration] = {}  # by ID
         self.postponed: dict[Registration, None] = {}
         # The number of blocked clients that wait for a key, by database and key.
@@ -211,7 +210,6 @@ class Registry:
         self._arriving: dict[Registration, tuple[UpstreamNode, int]] = {}
         self._refusing: set[bytes] = set()  # the streams that have refused a cancellation
         self._heartbeat_ns = 0
-        self._next_warning_ns = 0
         dispatcher.slots.on_move.append(self._note_move)
         dispatcher.on_open.append(self._greet)
 
@@ -235,18 +233,11 @@ class Registry:
         if stream and wire[0] == ERROR:
             self._refusing.add(stream)
 
-    def count_abandoned(self, wait: Wait) -> None:
-        """Count a write that was executed for a client that had left, and log one a second."""
-        engine = self.dispatcher.engine
-        self.abandoned_pops += 1
-        if engine.ended_ns >= self._next_warning_ns:
-            self._next_warning_ns = engine.ended_ns + WARNING_INTERVAL_NS
-            address = wait.session.socket.address.decode(errors="replace")
-            engine.log.warning(
-                f"The client at {address} left while the reply to its "
-                f"{wait.command.name.upper().decode()} was on its way, and may not have received "
-                f"it ({self.abandoned_pops} so far). BLMOVE and XREADGROUP keep such elements."
-            )
+    @property
+    def holds_elements(self) -> bool:
+        """Whether an element could be lost if the router ended now."""
+        may_pop = any(registration.may_change_data() for registration in self.active.values())
+        return may_pop or self.returns.unanswered > 0
 
     def find_origin(self) -> Upstream:
         """Return the connection whose reply is being handled."""

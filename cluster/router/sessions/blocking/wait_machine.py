@@ -23,7 +23,7 @@ Rules:
    STOPPING, and an element still wins over the timeout or CLIENT UNBLOCK. If its node does not
    decide within ``router-timeout``, the reply says that the outcome is unknown.
 3. **A departure comes before all later requests.** A write whose client has left is fenced at once,
-   and is followed to its end, so that an element which was already on its way is reported.
+   and is followed to its end. What a pop has taken meanwhile goes back, and is then not sent.
 4. **A timeout misses no data.** It waits until each node has looked at the keys, for up to
    GRACE_MS. If there were elements for earlier clients, it makes one last attempt.
 5. **A client counts as blocked only when all nodes have queued it,** and have resolved XREAD's
@@ -108,8 +108,11 @@ class WaitDriver:
         """Count the client as blocked."""
         raise NotImplementedError
 
-    def report_loss(self) -> None:
-        """Report that the command has taken an element for a client that had left."""
+    def give_back(self, wire: bytes) -> bool:
+        """Handle what a write took for a client that has left, and return whether it goes back.
+
+        If so, the client must not get the encoded reply ``wire``.
+        """
         raise NotImplementedError
 
     def answer(self, ending: str, wire: bytes) -> None:
@@ -266,9 +269,10 @@ class WaitMachine:
 
     def take_result(self, wire: bytes) -> None:
         """End with the encoded reply of the executed command."""
-        if self._has_left and self.is_write and wire[0] != ERROR:
-            self._driver.report_loss()
-        self._end(REPLIED, wire)
+        if self._has_left and self.is_write and wire[0] != ERROR and self._driver.give_back(wire):
+            self._end(UNBLOCKED, b"")
+        else:
+            self._end(REPLIED, wire)
 
     def end_attempt(self, wire: bytes) -> None:
         """Handle the encoded reply to the attempt in progress."""

@@ -61,6 +61,7 @@ class KeyRegistration(Registration):
 
     def take_result(self, wire: bytes) -> None:
         self.end(False)
+        self._waiter.served_id = self.id
         self._machine.take_result(wire)
 
     def take_back(self) -> None:
@@ -101,6 +102,7 @@ class Waiter(WaitDriver):
     ) -> None:
         self.arguments = arguments
         self.db = client.session.db.index
+        self.served_id = 0  # of the registration for which a node has executed the command
         self._registry = registry
         self._coordination = coordination
         self._client = client
@@ -236,8 +238,13 @@ class Waiter(WaitDriver):
         if request is not None and isinstance(request.connection, Upstream):
             self._coordination.masters.hold_new(request.connection.target, request)
 
-    def report_loss(self) -> None:
-        self._registry.count_abandoned(self._wait)
+    def give_back(self, wire: bytes) -> bool:
+        is_answered = self._client.session.blocked is not self._wait
+        if self.arguments.is_pop and (is_answered or self._client.connection.has_left):
+            self._registry.returns.send(self._wait, self.db, self.served_id, wire)
+            return True
+        self._registry.returns.count_loss(self._wait)
+        return False
 
     def set_timer(self, delay_ms: int) -> None:
         self._engine.blocking.resume_after(self._wait, delay_ms, self._expire)

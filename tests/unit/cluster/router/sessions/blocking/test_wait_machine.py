@@ -78,8 +78,9 @@ class RecordedWait(WaitDriver):
     def note_blocked(self) -> None:
         self._actions.append("blocked")
 
-    def report_loss(self) -> None:
-        self._actions.append("loss")
+    def give_back(self, wire: bytes) -> bool:
+        self._actions.append("give back")
+        return True
 
     def answer(self, ending: str, wire: bytes) -> None:
         self._actions.append(ending)
@@ -124,14 +125,14 @@ def test_a_pop_that_its_node_does_not_decide_is_fenced_and_followed_to_its_end()
     wait.machine.expire()
     assert wait.take() == f"recall, timer {DECISION_MS}, undecided, fence"
     wait.machine.take_result(ELEMENT)
-    assert wait.take() == "loss, release"
+    assert wait.take() == "give back, release"
 
 
 def test_a_client_that_has_closed_its_side_is_fenced_first_and_still_answered() -> None:
     wait = RecordedWait(shards=1).block()
     wait.machine.leave()
     wait.machine.take_result(ELEMENT)
-    assert wait.take() == f"fence, recall, timer {DECISION_MS}, loss, replied, release"
+    assert wait.take() == f"fence, recall, timer {DECISION_MS}, give back, unblocked, release"
 
 
 def test_a_killed_client_gets_no_answer_and_is_not_registered_again() -> None:
