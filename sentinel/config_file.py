@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.catalog.acceptor import CatalogAcceptor
 from sentrio.node.config.rewriting import Line, describe_directives, describe_statements, merge
+from sentrio.node.config.secrets import adds_secret
 from sentrio.node.config.settings import DEPRECATED, STATEMENTS, ConfigFileError
 from sentrio.node.config.syntax import decode, encode, parse_lenient_integer
 from sentrio.node.consensus import codec
@@ -666,7 +667,8 @@ class ConfigFile:
         text = add_checksums(body, self._sums)
         self._lines = lines
         if text != self._written or text != content:
-            replace_file(self.path, text, FILE_MODE, self._files, self._warn)
+            is_secret = adds_secret(self._config, content, text)
+            replace_file(self.path, text, FILE_MODE, self._files, self._warn, adds_secret=is_secret)
             self._written, self._body, self._set_aside = text, body, None
 
     def _repair(self, content: bytes) -> bytes:

@@ -168,7 +168,6 @@ class OptionCommands(Component):
             if not self._set_value(options, option, name, value):
                 raise _unknown(name, "SET")
         if option == "auth-pass":
-            args.redact()
             value = HIDDEN
         self._emit_set(subject, f"{name} {value}")
 
@@ -245,8 +244,6 @@ class OptionCommands(Component):
             if option not in self._getters:
                 raise ReplyError(encode(f"ERR Invalid argument '{name}' to SENTINEL CONFIG SET"))
             value = decode(args.take())
-            if option == "sentinel-pass":
-                args.redact()
             if option.startswith("announce-"):
                 _require_secret(ctx, option)  # other sentinels log in at the announced address
             detail = _validate(option, value)

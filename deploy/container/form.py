@@ -213,7 +213,7 @@ def run_tool(*words: str) -> None:
     """Run `sentrio cluster`. Raises FormationError if it failed."""
     command = [sys.executable, "-m", "sentrio", "cluster", *words, "--yes"]
     if TLS:
-        command += ["--tls", "--cacert", f"{TLS}/ca.crt"]
+        command += ["--tls", "--cacert", f"{TLS}/ca.crt", "--skip-name-check"]
         command += ["--cert", f"{TLS}/tls.crt", "--key", f"{TLS}/tls.key"]
     say("$ sentrio " + " ".join(command[3:]))
     environment = os.environ | ({"SENTRIO_AUTH": PASSWORD} if CREDENTIALS.password else {})

@@ -7,7 +7,8 @@
 - A line that cannot be parsed, or whose directive is unknown, becomes a comment that starts with
   `# ???`.
 
-The behaviour is that of `rewriteConfig` in Redis (config.c), except that the file keeps its mode.
+The behaviour is that of `rewriteConfig` in Redis (config.c), except that the file keeps its mode,
+unless it gains a secret (:mod:`.secrets`).
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, TypeAlias
 
 from sentrio.node.config.directive import Directive
+from sentrio.node.config.secrets import adds_secret
 from sentrio.node.config.settings import STATEMENTS, Config
 from sentrio.node.config.syntax import decode
 from sentrio.node.disk.files import Files
@@ -176,8 +178,8 @@ def rewrite_file(config: Config, files: Files, everything: bool = False) -> None
         content = b""
     if b"\0" in content:
         raise OSError(errno.EILSEQ, f"The file has a NUL character, so {SAVE_AS_UTF8}")
-    replace_file(
-        config.file, rewrite_text(config, content, everything), files=files, warn=config.warn
-    )
+    new = rewrite_text(config, content, everything)
+    is_secret = adds_secret(config, content, new)
+    replace_file(config.file, new, files=files, warn=config.warn, adds_secret=is_secret)
     for notify in config.on_rewrite:
         notify()

@@ -37,6 +37,9 @@ WRITE_SIZE: Final = 1 << 20
 # would limit the throughput to 32 MB/s.
 PIPE_SIZE: Final = 1 << 18
 
+CANNOT_RESTRICT: Final = (
+    "All users could read the password in the file. Make the server's user its owner, or chmod o-r"
+)
 MAX_LINKS: Final = 40  # symbolic links in a row, as in Linux
 
 # The standard library has only posix_fallocate, which changes the length of the file.
@@ -156,10 +159,10 @@ class Files:
         """Lock the file until it is closed. Raises BlockingIOError if it is already locked."""
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
-    def inherit(self, descriptor: int, path: str) -> None:
+    def inherit(self, descriptor: int, path: str, *, is_private: bool = False) -> None:
         """Give a new file the mode and, if permitted, the owner of the file at ``path``.
 
-        Do nothing if there is no file at ``path``.
+        With ``is_private``, only the owner gets rights. Do nothing if there is no such file.
         """
         try:
             status = self._stat(path)
@@ -167,7 +170,20 @@ class Files:
             return
         with contextlib.suppress(PermissionError):
             os.fchown(descriptor, status.st_uid, status.st_gid)
-        os.fchmod(descriptor, status.st_mode & 0o7777)
+        os.fchmod(descriptor, status.st_mode & (0o7700 if is_private else 0o7777))
+
+    def restrict(self, descriptor: int) -> None:
+        """Take all rights to a file from the group and from others.
+
+        Only its owner may do that. Raises PermissionError if all users can still read it.
+        """
+        mode = stat.S_IMODE(os.fstat(descriptor).st_mode)
+        try:
+            if mode & 0o077:
+                os.fchmod(descriptor, mode & ~0o077)
+        except PermissionError:
+            if mode & stat.S_IROTH:
+                raise PermissionError(errno.EPERM, CANNOT_RESTRICT) from None
 
     def read(self, descriptor: int, size: int) -> bytes:
         """Read up to ``size`` bytes. Return ``b""`` at the end of the file."""

@@ -101,15 +101,17 @@ def replace_file(
     mode: int = FILE_MODE,
     files: Files = SYSTEM_FILES,
     warn: Callable[[str], None] | None = None,
+    *,
+    adds_secret: bool = False,
 ) -> None:
     """Replace the file's content. The new content is on disk when this returns.
 
-    An existing file keeps its mode and, if permitted, its owner. A symbolic link remains, and the
-    file that it points to is replaced. A new file gets `mode` minus the umask. `warn` is called if
-    the file is written in place. Raises OSError; the file then has its previous content, unless
-    only the last flush failed (:meth:`Replacement.sync_folder`).
+    An existing file keeps its owner if permitted, and its mode unless the content ``adds_secret``.
+    A symbolic link remains, and the file that it points to is replaced. A new file gets `mode`
+    minus the umask. `warn` is called if the file is written in place. Raises OSError; the file then
+    has its previous content, unless only the last flush failed (:meth:`Replacement.sync_folder`).
     """
-    install_file(path, content, files, warn, mode).sync_folder()
+    install_file(path, content, files, warn, mode, adds_secret=adds_secret).sync_folder()
 
 
 def install_file(
@@ -118,9 +120,11 @@ def install_file(
     files: Files,
     warn: Callable[[str], None] | None,
     mode: int = FILE_MODE,
+    *,
+    adds_secret: bool = False,
 ) -> Replacement:
     """Do all of :func:`replace_file` but its last flush, which the caller must do."""
-    replacement = Replacement(path, content, files, mode)
+    replacement = Replacement(path, content, files, mode, adds_secret=adds_secret)
     try:
         replacement.install(warn)
     finally:
@@ -136,10 +140,22 @@ class Replacement:
     written. Only :meth:`install` and :meth:`sync_folder` raise OSError.
     """
 
-    __slots__ = ("descriptor", "_temp_path", "_content", "_files", "_rename_error", "_path")
+    __slots__ = (
+        *("descriptor", "_temp_path", "_content", "_files"),
+        *("_rename_error", "_path", "_adds_secret"),
+    )
 
-    def __init__(self, path: str, content: bytes, files: Files, mode: int = FILE_MODE) -> None:
+    def __init__(
+        self,
+        path: str,
+        content: bytes,
+        files: Files,
+        mode: int = FILE_MODE,
+        *,
+        adds_secret: bool = False,
+    ) -> None:
         self.descriptor = -1
+        self._adds_secret = adds_secret
         self._content = content
         self._files = files
         self._path = files.resolve(path)
@@ -147,7 +163,7 @@ class Replacement:
         self._rename_error: OSError | None = None
         try:
             self.descriptor = files.create_new(self._temp_path, mode)
-            files.inherit(self.descriptor, self._path)
+            files.inherit(self.descriptor, self._path, is_private=adds_secret)
             files.write_all(self.descriptor, content)
             files.fsync(self.descriptor)
         except OSError as error:
@@ -169,7 +185,7 @@ class Replacement:
                 self._temp_path = ""
                 return True
         try:
-            _write_in_place(self._path, self._content, self._files)
+            _write_in_place(self._path, self._content, self._files, self._adds_secret)
         except FileNotFoundError:
             raise self._rename_error from None
         if warn is not None:
@@ -206,9 +222,11 @@ class Replacement:
         self.descriptor = -1
 
 
-def _write_in_place(path: str, content: bytes, files: Files) -> None:
+def _write_in_place(path: str, content: bytes, files: Files, adds_secret: bool) -> None:
     descriptor = files.edit(path)
     try:
+        if adds_secret:
+            files.restrict(descriptor)
         found = files.read_all(path)
         before = recover(found)
         if found != before:

@@ -11,7 +11,6 @@ from typing import Final, TypeVar
 from mypy_extensions import mypyc_attr
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR
-from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.protocol.number import is_integer, to_integer
 from sentrio.node.protocol.resp import ReplyError
 
@@ -99,10 +98,6 @@ class ArgumentCursor:
     def skip(self, count: int = 1) -> None:
         """Pass over ``count`` arguments, or as many as remain."""
         self.position += min(count, self.remaining())
-
-    def redact(self, count: int = 1) -> None:
-        """Overwrite the last ``count`` arguments taken, to hide them from SLOWLOG and MONITOR."""
-        self._argv[self.position - count : self.position] = [REDACTED] * count
 
     # Taking keywords.
 

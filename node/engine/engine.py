@@ -49,7 +49,6 @@ from sentrio.node.engine.pop_journal import PopJournal
 from sentrio.node.engine.propagation import Propagation
 from sentrio.node.engine.proxies import CROWDED, is_shared
 from sentrio.node.engine.recording import RecordedStream, Recorder
-from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.engine.reply_marks import ACCESS_COMMITTED, ACCESS_READ
 from sentrio.node.engine.session import (
     GATE_CACHING,
@@ -328,7 +327,7 @@ class Engine:
         """Execute one request, and append its encoded reply, if any, to ``session.out``.
 
         ``argv`` is the command name followed by the arguments, and must not be empty. The engine
-        takes ownership of the list: it may be queued or redacted. A rejected or failed command
+        takes ownership of the list: it may be queued. A rejected or failed command
         produces an error reply, not an exception.
 
         Before passing the next request, the caller must check the session. While ``blocked`` is
@@ -477,7 +476,7 @@ class Engine:
             self.pops.note_write(session.db, command, argv)
         try:
             if command.reserved_at and session.lacks_secret(command.reserved_at):
-                raise _refuse_application(command, argv)
+                raise _refuse_application(command)
             reply = command.handler(session, argv)
         except ReplyError as error:
             command.failed += 1
@@ -753,10 +752,7 @@ class Engine:
         )
 
 
-def _refuse_application(command: Command, argv: list[bytes]) -> ReplyError:
-    if command.name == b"migrate":
-        # Redact the password here, because the handler that would do so does not run.
-        argv[6:] = [REDACTED] * len(argv[6:])
+def _refuse_application(command: Command) -> ReplyError:
     return ReplyError(NEEDS_CLUSTER_SECRET % (b"The command '%b'" % command.name))
 
 

@@ -15,7 +15,6 @@ from mypy_extensions import mypyc_attr
 from sentrio.node.engine.command import BLOCKING, Command
 from sentrio.node.engine.durations import SLOW_NS
 from sentrio.node.engine.meter import request_size
-from sentrio.node.engine.redaction import redact_request
 from sentrio.node.protocol.replies import ERROR, split_aggregate
 from sentrio.node.protocol.resp import ARRAY, NO_REPLY, Encoded, Reply, encode
 
@@ -82,10 +81,9 @@ class ForwardedCall:
         meter, request = engine.meter, request_size(argv)
         reply: Encoded | None = None
         if self.spent_ns > engine.observers.slow_ns:
-            argv, reply = redact_request(engine.config, command, argv), Encoded(wire)
+            reply = Encoded(wire)
         engine.count_call(session, command, argv, self.spent_ns, reply)
         if request > meter.large_request or size > meter.large_reply:
-            argv = redact_request(engine.config, command, argv)
             meter.report(session, command, argv, request, size)
 
     def finish_with(self, reply: Reply) -> None:

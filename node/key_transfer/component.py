@@ -232,10 +232,7 @@ class TargetConnection:
 
 
 class MigrateOptions:
-    """The parsed arguments of MIGRATE. The constructor raises ReplyError if they are invalid.
-
-    Passwords in ``argv`` are redacted, since the slow log and MONITOR may show the request.
-    """
+    """The parsed arguments of MIGRATE. The constructor raises ReplyError if they are invalid."""
 
     __slots__ = (
         "host",
@@ -264,7 +261,6 @@ class MigrateOptions:
                 self.replace = True
             elif option in AUTH_OPTIONS:
                 self.credentials = args.take_many(AUTH_OPTIONS[option])
-                args.redact(len(self.credentials))
             elif option == b"keys":
                 if argv[3]:
                     raise ReplyError(MISPLACED_KEY)

@@ -77,8 +77,9 @@ The start
 =========
 
 `aof_startup.py` decides which file a node starts from. It goes by evidence, never by file times:
-the marker that the first unlogged write creates (`aof_outdated.py`), the replication positions in
-the files, and a member's state file.
+the snapshots that the manifest covers, the markers that the first unlogged write creates
+(`markers.py`), the replication positions in the files, a member's state file, and at last the data
+themselves (`snapshot_comparison.py`).
 
 Damage
 ======

@@ -351,8 +351,11 @@ class DiskFiles(Files):
     def lock(self, descriptor: int) -> None:
         """Do nothing: a host has one server."""
 
-    def inherit(self, descriptor: int, path: str) -> None:
+    def inherit(self, descriptor: int, path: str, *, is_private: bool = False) -> None:
         """Do nothing: files here have neither mode nor owner."""
+
+    def restrict(self, descriptor: int) -> None:
+        """Do nothing, for the same reason."""
 
     def append(self, path: str, mode: int = 0o644) -> int:
         return self._create(path, empty=False, appending=True)

@@ -27,7 +27,6 @@ from sentrio.node.acl.user import User, digest_password
 from sentrio.node.acl.users import UsersFileError
 from sentrio.node.config.syntax import decode
 from sentrio.node.engine.interception import Interception
-from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.resp import NO_REPLY, OK, Error, Reply, ReplyError
 from sentrio.node.server.tasks import TaskComponent
@@ -58,7 +57,6 @@ MAX_FREE_LINE_BYTES: Final = 2048
 MIN_USER_BYTES: Final = 159
 MIN_LINE_BYTES: Final = 40
 USER_LINE: Final = re.compile(rb"^[ \t]*user[ \t]", re.MULTILINE)
-SENSITIVE_ARGUMENTS: Final = {b"acl|setuser": slice(3, None), b"config|set": slice(3, None, 2)}
 PAUSE_SECONDS: Final = 0.001  # long enough for the event loop to serve the clients that wait
 USERS_PER_TURN: Final = 250  # of a file that is being parsed
 
@@ -112,14 +110,9 @@ class UserCommands(TaskComponent):
         is_unrelated = command.traits & traits.SETS_DIRECTIVES and find_new_password(argv) is None
         if is_unrelated or not self.engine.users.is_shared:
             return handler(ctx, argv)
-        is_postponed = False
-        try:
-            is_postponed = not self._prepare(ctx, argv)
-            return NO_REPLY if is_postponed else self._handlers[command.name](handler, ctx, argv)
-        finally:
-            # The slow log records the arguments after this function has run.
-            if not is_postponed and (hidden := SENSITIVE_ARGUMENTS.get(command.name)):
-                argv[hidden] = [REDACTED] * len(argv[hidden])
+        if not self._prepare(ctx, argv):
+            return NO_REPLY
+        return self._handlers[command.name](handler, ctx, argv)
 
     def _prepare(self, ctx: Session, argv: list[bytes]) -> bool:
         """Return True if a change may begin now, or else postpone it. Raises ReplyError."""
@@ -277,10 +270,7 @@ class UserCommands(TaskComponent):
             draft.retire(kept)
             return OK
 
-        try:
-            return self._begin(ctx, argv, edit)
-        finally:
-            argv[2] = REDACTED
+        return self._begin(ctx, argv, edit)
 
     # Making a change.
 

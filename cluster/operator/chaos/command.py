@@ -275,7 +275,7 @@ def chaos(
 
     if entries:
         adopt_url(entries[0], access)
-    given = take_network(dict(access))
+    given = take_network(dict(access), entries)
     credentials = take_credentials(dict(access))
 
     def log(text: str) -> None:

@@ -33,6 +33,8 @@ answers is used.
 """
 FILE_PARAMETERS: Final = {"ssl_ca_certs": "cacert", "ssl_certfile": "cert", "ssl_keyfile": "key"}
 """Maps redis-py's URL parameters for TLS files to the equivalent command-line options."""
+FALSE_WORDS: Final = ("0", "f", "false", "n", "no")
+"""The values with which a URL for redis-py turns a parameter off."""
 
 
 class _NoCluster(click.ClickException):
@@ -61,6 +63,7 @@ def choose_entries(
     if entry is None and source is ParameterSource.COMMANDLINE:
         return _find_local_cluster(folder, options, prefers_router)
     urls = _read_variable()
+    options["typed_entries"] = urls if entry is None else [entry] if entry.host else []
     if entry is not None:
         entry = entry.on(LOOPBACK)
         urls = [url for url in urls if url.host == entry.host]
@@ -89,6 +92,8 @@ def adopt_url(url: Address, options: dict[str, Any]) -> None:
     if url.is_secure:
         options["tls"] = True
         options["insecure"] |= url.parameters.get("ssl_cert_reqs") == "none"
+        check = url.parameters.get("ssl_check_hostname", "")
+        options["skip_name_check"] |= check.lower() in FALSE_WORDS
         for parameter, option in FILE_PARAMETERS.items():
             options[option] = options[option] or url.parameters.get(parameter, "")
 

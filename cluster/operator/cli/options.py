@@ -203,31 +203,55 @@ def tls_options(function: F) -> F:
         click.option("--cert", default="", metavar="FILE", help="The certificate to present."),
         click.option("--key", default="", metavar="FILE", help="The certificate's private key."),
         click.option("--insecure", is_flag=True, help="Do not verify the server's certificate."),
-        click.option("--sni", default="", metavar="HOST", help="The server name for SNI."),
+        click.option(
+            "--sni",
+            default="",
+            metavar="HOST",
+            help="The name that the certificate must have, if it is not the host's.",
+        ),
+        click.option(
+            "--skip-name-check",
+            is_flag=True,
+            help="Accept a certificate for any name, if the CA has signed it.",
+        ),
         click.option("--tls-ciphers", default="", metavar="LIST", help="Ciphers up to TLS 1.2."),
         click.option("--tls-ciphersuites", default="", metavar="LIST", help="TLS 1.3 suites."),
     ]
     return add_options(function, options)
 
 
-def take_network(options: dict[str, Any]) -> Connector:
+def take_network(options: dict[str, Any], entries: Sequence[Address]) -> Connector:
     """Remove the options for TLS from ``options``, and return the network to use.
 
-    Raises UsageError.
+    ``entries`` are the servers that the command starts from. Raises UsageError.
     """
     from sentrio.cluster.operator.model.encryption import open_network
     from sentrio.node.system.network import SystemNetwork
 
-    names = ("cacert", "cacertdir", "cert", "key", "insecure", "sni")
+    names = ("cacert", "cacertdir", "cert", "key", "insecure", "sni", "skip_name_check")
     values = {name: options.pop(name) for name in names}
     ciphers = options.pop("tls_ciphers"), options.pop("tls_ciphersuites")
+    typed = options.pop("typed_entries", ())
     if not options.pop("tls"):
         if any(values.values()) or any(ciphers):
             raise click.UsageError("The options for certificates and ciphers need --tls.")
         return SystemNetwork()
     if bool(values["cert"]) != bool(values["key"]):
         raise click.UsageError("--cert and --key are only useful together.")
-    return open_network(ciphers=ciphers, **values)
+    # A port alone names no host, so there is a name to check only if --sni gives one.
+    named = {*typed, *_list_typed_addresses(), *(entries if values["sni"] else ())}
+    return open_network(ciphers=ciphers, named=named, **values)
+
+
+def _list_typed_addresses() -> set[Address]:
+    """Return the addresses with a host among the arguments and options of the running command."""
+    from sentrio.node.client.address import Address
+
+    given: list[object] = []
+    for value in click.get_current_context().params.values():
+        is_many = isinstance(value, (list, tuple)) and not isinstance(value, Address)
+        given += value if is_many else [value]
+    return {each for each in given if isinstance(each, Address) and each.host}
 
 
 def confirmation_options(function: F) -> F:

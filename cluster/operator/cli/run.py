@@ -50,7 +50,7 @@ class CommandRunner:
         self.display.folder_option = describe_folder(options["up_folder"])
         self._processes = SupervisedProcesses(options["up_folder"], self.display.folder_option)
         self.entries = choose_entries(entry, options, fallback)
-        self.network = take_network(options)
+        self.network = take_network(options, self.entries)
         credentials = take_credentials(options)
         self._askpass = options.pop("askpass")
         self.pool = NodePool(self.network, self.entries[0], credentials, options.pop("timeout"))

@@ -46,6 +46,7 @@ def _source_options(function: F) -> F:
         click.option("--source-cert", default="", metavar="FILE", help="Like --cert."),
         click.option("--source-key", default="", metavar="FILE", help="Like --key."),
         click.option("--source-sni", default="", metavar="HOST", help="Like --sni."),
+        click.option("--source-skip-name-check", is_flag=True, help="Like --skip-name-check."),
         click.option("--source-insecure", is_flag=True, help="Like --insecure."),
         click.option(
             "--source-master",
@@ -172,9 +173,11 @@ def _open_source(source: Address, options: dict[str, Any]) -> NodePool:
     from sentrio.node.client.address import LOOPBACK
     from sentrio.node.client.login import Credentials
 
-    names = ("user", "password", "tls", "cacert", "cert", "key", "sni", "insecure")
+    names = ["user", "password", "tls", "cacert", "cert", "key"]
+    names += ["sni", "insecure", "skip_name_check"]
     access = {name: options.pop(f"source_{name}") for name in names}
     access |= {"cacertdir": "", "tls_ciphers": "", "tls_ciphersuites": ""}
     adopt_url(source, access)
+    entry = source.on(LOOPBACK)
     credentials = Credentials(access["user"], access["password"])
-    return NodePool(take_network(access), source.on(LOOPBACK), credentials, options["timeout"])
+    return NodePool(take_network(access, [entry]), entry, credentials, options["timeout"])

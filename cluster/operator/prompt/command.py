@@ -122,7 +122,7 @@ def cli(
             raise click.UsageError("-h and -u both name a host. Leave out one of them.")
         server = Address(host, ROUTER_PORT if server is None else server.port)
     entries = choose_entries(server, options, DEFAULT_SERVER, prefers_router=True)
-    network = take_network(options)
+    network = take_network(options, entries)
     credentials = take_credentials(options)
     if options["askpass"]:
         password = click.prompt("Password", hide_input=True, err=True)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from sentrio.node.client.address import name_port
 from sentrio.node.engine.impersonation import WRONG_PASSWORD
-from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import ReplyError, Status
 from sentrio.node.protocol.scram import HEADER, ScramError, ScramServer, WrongBinding
@@ -33,8 +32,7 @@ class Challenges:
 
     def answer(self, session: Session, argv: list[bytes]) -> tuple[Status, bytes]:
         """Return the reply to a message, and the secret once it is proved. Raises ReplyError."""
-        # Whoever reads a proof in MONITOR or the slow log could try out secrets offline.
-        message, argv[-1] = argv[-1], REDACTED
+        message = argv[-1]
         exchange = self._open.pop(session.id, None)
         if not self.secrets:
             raise ReplyError(refusals.NO_CLUSTER_SECRET)

@@ -8,6 +8,7 @@ of a user with restricted permissions. Behaviour and texts follow ``aclCommand``
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
@@ -22,6 +23,7 @@ from sentrio.node.acl.users import (
     UsersFileError,
     has_bad_name,
 )
+from sentrio.node.config.secrets import adds_secret
 from sentrio.node.config.syntax import encode
 from sentrio.node.disk.replacement import read_file, replace_file
 from sentrio.node.engine.arguments import (
@@ -34,7 +36,6 @@ from sentrio.node.engine.arguments import (
 from sentrio.node.engine.command import Command, Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Section
-from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.engine.session import GATE_RESTRICTED, Session
 from sentrio.node.protocol import traits
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
@@ -542,7 +543,11 @@ class AccessControl(Component):
         try:
             with self._disk.blocking():
                 warn = self.engine.log.warning
-                replace_file(path, self.users.write(), files=self._disk.files, warn=warn)
+                files, old, new = self._disk.files, b"", self.users.write()
+                with contextlib.suppress(OSError):
+                    old = read_file(path, files)
+                is_secret = adds_secret(self._config, old, new)
+                replace_file(path, new, files=files, warn=warn, adds_secret=is_secret)
         except OSError as error:
             self.engine.log.warning(f"Writing the ACL file {path} failed: {error.strerror}")
             raise ReplyError(
@@ -574,9 +579,6 @@ class AccessControl(Component):
     def set(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Create or change a user. If any rule is invalid, no rule is applied."""
         name, *rules = argv[2:]
-        # Redact the rules in place, because the slow log records the arguments after the handler
-        # has run.
-        argv[3:] = [REDACTED] * len(rules)
         self.put([self.edit(self.users.draft(name), rules)])
         return OK
 

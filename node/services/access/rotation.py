@@ -31,7 +31,6 @@ from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.command import Group
 from sentrio.node.engine.component import MAX_IDLE_SECONDS, Component
 from sentrio.node.engine.information import Fields, Section
-from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.resp import OK, Map, Reply, ReplyError
 from sentrio.node.server.process import CannotStart
@@ -237,7 +236,6 @@ class SecretRotation(Component):
         returns whether its argument is the new value of the last change.
         """
         words = [decode(word) for word in argv]
-        argv[2:] = [REDACTED] * len(argv[2:])
         self.authorize(ctx)
         if words[1].lower() != SECRET or len(words) not in (2, 4):
             raise ReplyError(SYNTAX_ERROR)

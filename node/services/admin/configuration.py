@@ -140,9 +140,6 @@ class Configuration(Component):
         while args.remaining():
             name = decode(args.take())
             pairs.append((name, decode(args.take())))
-            directive = config.find(name)
-            if directive is not None and directive.sensitive:
-                args.redact()
         for directive in filter(None, (config.find(name) for name, _ in pairs)):
             is_reserved = ctx.is_application and directive.name not in APPLICATION_DIRECTIVES
             if is_reserved or (directive.needs_secret and ctx.lacks_secret(SECRET)):

@@ -26,7 +26,6 @@ from sentrio.node.engine.proxies import (
     is_sentinel,
     may_be_sentinel,
 )
-from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.engine.session import (
     CLASS_REPLICA,
     GATE_NO_TOUCH,
@@ -365,13 +364,7 @@ class Connections(Component):
         if len(argv) > 3:
             raise ReplyError(SYNTAX_ERROR)
         password = argv[-1]
-        user = b"default"
-        # Redact in place, because MONITOR and the slow log record the arguments after the handler
-        # has run.
-        if len(argv) == 3:
-            user = argv[1]
-            argv[1] = REDACTED
-        argv[-1] = REDACTED
+        user = argv[1] if len(argv) == 3 else b"default"
         users = self._users
         if (
             len(argv) == 2
@@ -420,7 +413,6 @@ class Connections(Component):
             option = args.take_keyword()
             if option == b"auth" and args.remaining() >= 2:
                 credentials = args.take(), args.take()
-                args.redact(2)
             elif option == b"setname" and args.remaining():
                 name = args.take()
                 if not is_valid_name(name):

@@ -1,10 +1,8 @@
 """MONITOR: streams every command that the server executes to the clients that ask for it.
 
-A line is formatted once for all monitors. The line is sent after the command has run, because
-handlers redact their secret arguments. It is sent before any clients that the command unblocks are
-served.
-Administrative commands are not shown, nor is a blocked command that is retried. Behaviour follows
-``replicationFeedMonitors`` in Redis's replication.c.
+A line is formatted once for all monitors. It is sent after the command has run, and before any
+clients that the command unblocks are served. Administrative commands are not shown, nor is a
+blocked command that is retried. Behaviour follows ``replicationFeedMonitors`` in Redis.
 """
 
 from __future__ import annotations
@@ -15,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from sentrio.node.engine.command import ADMIN, SKIP_MONITOR, Command, Group
 from sentrio.node.engine.component import Component
 from sentrio.node.engine.proxies import ROUTER_NAME, is_internal
+from sentrio.node.engine.redaction import redact_request
 from sentrio.node.engine.session import (
     GATE_NO_KEYSPACE,
     GATE_REPLY,
@@ -59,7 +58,8 @@ class Monitor(Component):
         """Send a command to all monitors."""
         if command.flags & (ADMIN | SKIP_MONITOR) or is_greeting(argv):
             return
-        line = format_line(session, session.db.index, argv)
+        shown = redact_request(self.engine.config, command, argv)
+        line = format_line(session, session.db.index, shown)
         for monitor in self.sessions:
             # Routers report their clients' requests themselves, so a router that monitors this node
             # is sent only the commands that did not come through a router or another internal

@@ -21,6 +21,7 @@ from sentrio.node.engine.meter import (
     NO_LIMIT,
     array_head_size,
 )
+from sentrio.node.engine.redaction import redact_request
 from sentrio.node.engine.session import Session
 from sentrio.node.protocol.resp import OK, Reply, ReplyError
 
@@ -217,6 +218,8 @@ class SlowLog(Component):
         self, log: ThresholdLog, session: Session, command: Command, argv: list[bytes], value: int
     ) -> None:
         if not command.flags & SKIP_SLOWLOG:
+            if value >= log.threshold >= 0:
+                argv = redact_request(self.engine.config, command, argv)
             log.add(session, argv, value, self.engine.clock.wall())
 
     def _add_slow(

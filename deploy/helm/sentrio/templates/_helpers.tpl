@@ -210,7 +210,8 @@ env:
   - {name: PROTECTED_CONTROL, value: "yes"}
   {{- $url := "redis://%s:6379" }}
   {{- if $root.Values.tls.enabled }}
-  {{- $url = "rediss://%s:6379?ssl_ca_certs=$(TLS)/ca.crt&ssl_certfile=$(TLS)/tls.crt&ssl_keyfile=$(TLS)/tls.key" }}
+  {{- /* No certificate names the nodes' headless Service, and a user's own may name neither. */}}
+  {{- $url = "rediss://%s:6379?ssl_check_hostname=false&ssl_ca_certs=$(TLS)/ca.crt&ssl_certfile=$(TLS)/tls.crt&ssl_keyfile=$(TLS)/tls.key" }}
   - {name: TLS, value: /tls}
   {{- end }}
   {{- /* The tools fall back on the nodes, ready or not, when no router answers. */}}
