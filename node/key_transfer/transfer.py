@@ -30,6 +30,7 @@ from sentrio.node.client.errors import InvalidReply
 from sentrio.node.client.lines import LineReader
 from sentrio.node.keyspace.database import EVENT_GENERIC, Database
 from sentrio.node.protocol.resp import encode_request
+from sentrio.node.rdb.dialects import FOR_ANY, FOR_VALKEY_9_0
 from sentrio.node.rdb.format import HASH_METADATA, VALKEY_HASH
 from sentrio.node.rdb.payload import dump, dump_chunks
 from sentrio.node.structures.collection import Collection, Value
@@ -258,10 +259,10 @@ class KeyTransfer:
             frozen: Value = value
             if isinstance(value, Collection) and value.has_expiring_elements():
                 frozen = value.copy()
-            self._large = dump_chunks(codecs, frozen, False, self.valkey)
+            self._large = dump_chunks(codecs, frozen, False, self._choose_dialect(frozen))
             self._large_value = value
             return 0
-        payload = dump(codecs, value, False, self.valkey)
+        payload = dump(codecs, value, False, self._choose_dialect(value))
         request = self._head(key, ttl, len(payload)) + payload + self._tail
         chunks.append(request)
         self._add_pending(key, value, payload[0], len(request))
@@ -358,6 +359,12 @@ class KeyTransfer:
         """Keep the target's first error."""
         if self.error is None:
             self.error = line[1:]
+
+    def _choose_dialect(self, value: Value) -> int:
+        """Return a value's dialect. A refused hash does not tell which streams a Valkey reads."""
+        if self.valkey and isinstance(value, Collection) and value.has_expiring_elements():
+            return FOR_VALKEY_9_0
+        return FOR_ANY
 
     def _should_retry_in_other_format(self, rdb_type: int) -> bool:
         """Return whether to resend a refused value in the other hash format (Redis or Valkey).

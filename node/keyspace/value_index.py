@@ -24,16 +24,14 @@ class ValueIndex:
     has keys, so it costs nothing otherwise. It belongs to the data: SWAPDB moves it.
 
     memory        its size in bytes; part of ``Database.value_memory``
-    rdb_version   the oldest version of RDB files that can hold its values
     expires       true if elements of its values expire. Active expiry then calls :meth:`expire`,
                   and INFO counts the index's keys as `subexpiry`
     """
 
-    __slots__ = ("memory", "rdb_version", "expires")
+    __slots__ = ("memory", "expires")
 
-    def __init__(self, rdb_version: int = DEFAULT_VERSION, expires: bool = False) -> None:
+    def __init__(self, expires: bool = False) -> None:
         self.memory = 0
-        self.rdb_version = rdb_version
         self.expires = expires
 
     def __len__(self) -> int:
@@ -46,6 +44,10 @@ class ValueIndex:
     def discard(self, key: bytes) -> None:
         """Remove a key if it is present."""
         raise NotImplementedError
+
+    def find_rdb_version(self, db: Database, dialect: int) -> int:
+        """Return the oldest version of RDB files that can hold the values for this reader."""
+        return DEFAULT_VERSION
 
     def expire(self, db: Database, is_time_up: Callable[[], bool]) -> bool:
         """Delete expired elements until ``is_time_up()``, but always make some progress.

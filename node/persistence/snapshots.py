@@ -31,6 +31,7 @@ from sentrio.node.keyspace.observer import KeyspaceObserver
 from sentrio.node.persistence.misconf import reject_writes
 from sentrio.node.persistence.snapshot_file import SnapshotFile
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
+from sentrio.node.rdb.dialects import FOR_ANY
 from sentrio.node.server.server import ShutdownRefused, ShutdownRequest
 from sentrio.node.snapshot.encoders import RdbEncoder
 from sentrio.node.snapshot.file import write_file
@@ -292,7 +293,7 @@ class Snapshots(Component):
         data: bool = True,
         functions: bool = True,
         between_commands: bool = True,
-        valkey: bool = False,
+        dialect: int = FOR_ANY,
     ) -> RdbEncoder:
         """Return the encoder of a snapshot whose cut is now.
 
@@ -307,7 +308,7 @@ class Snapshots(Component):
             sources = sources + self.replication_aux_sources
         aux = {name: text for describe in sources for name, text in describe().items()}
         return RdbEncoder(
-            keyspace, self._config, aux, data=data, functions=functions, valkey=valkey
+            keyspace, self._config, aux, data=data, functions=functions, dialect=dialect
         )
 
     # Periodic work.

@@ -71,7 +71,7 @@ class Codec:
     rdb_types     the type bytes that `load` reads
     load          ``(source, type byte, limits)``: reads a value or its header, and returns the
                   value or a reader for its elements. Raises ValueError for invalid data
-    choose_type   ``(value, for Valkey)``: returns the type byte with which a value is saved
+    choose_type   ``(value, dialect)``: returns the type byte with which a value is saved
     save          ``(out, value, type byte, compress)``: a generator that appends the value to
                   ``out``. It yields after each chunk, so that the caller can empty the buffer
     module        the name in the header of a module type's values, otherwise ""
@@ -84,7 +84,7 @@ class Codec:
         self,
         rdb_types: Sequence[int],
         load: Callable[[RdbInput, int, Limits], Value | ValueReader],
-        choose_type: Callable[[Any, bool], int],
+        choose_type: Callable[[Any, int], int],
         save: Callable[[BytesWriter, Any, int, bool], Iterator[None]],
         module: str = "",
         versions: Sequence[int] = (),

@@ -13,6 +13,8 @@ from typing import Final
 from librt.strings import BytesWriter
 from mypy_extensions import i64, u8
 
+from sentrio.node.rdb.dialects import is_valkey
+
 MAGIC: Final = b"REDIS"
 DEFAULT_VERSION: Final = 10
 """The version that Redis 7.0 reads and writes."""
@@ -20,6 +22,8 @@ VERSION_WITH_DEADLINES: Final = 12
 """The version that is written if any hash field has an expiry. Redis 7.4 and later read it."""
 VERSION_WITH_PRODUCERS: Final = 14
 """The version that is written if a stream has idempotent producers. Redis 8.8 and later read it."""
+VERSION_WITH_SHORT_LENGTHS: Final = 14
+"""The version in which every Redis since 8.8 reads a listpack's short backward lengths."""
 VERSION_WITH_TEMPLATES: Final = 15
 """The version that Redis 8.10 writes. It adds only hash templates, which Sentrio refuses."""
 MAX_VERSION: Final = VERSION_WITH_TEMPLATES
@@ -149,6 +153,17 @@ class HashTemplateError(UnsupportedFormat):
 def is_template(version: int, code: int) -> bool:
     """Return whether a type or an opcode belongs to hash templates, in data of this version."""
     return version == VERSION_WITH_TEMPLATES and (code == HASH_TEMPLATE or code in TEMPLATE_HASHES)
+
+
+def find_type_version(rdb_type: int, dialect: int) -> int:
+    """Return the RDB version to write for a value of a type that Sentrio has chosen."""
+    if rdb_type == STREAM_5:
+        return VERSION_WITH_PRODUCERS
+    if rdb_type == STREAM_3:  # chosen only for its short backward lengths
+        return VALKEY_VERSION if is_valkey(dialect) else VERSION_WITH_SHORT_LENGTHS
+    if rdb_type == HASH_METADATA:
+        return VERSION_WITH_DEADLINES
+    return VALKEY_VERSION if rdb_type == VALKEY_HASH else DEFAULT_VERSION
 
 
 def translate_type(version: int, rdb_type: int) -> int:

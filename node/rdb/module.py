@@ -160,7 +160,7 @@ class _ModuleEncoding:
     def load(self, source: RdbInput, rdb_type: int, limits: Limits) -> ValueReader:
         return ModuleValueReader(source.read_length(), self._load, limits)
 
-    def choose_type(self, value: ModuleValue, valkey: bool) -> int:
+    def choose_type(self, value: ModuleValue, dialect: int) -> int:
         return MODULE
 
     def save(

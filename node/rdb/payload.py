@@ -11,20 +11,17 @@ from mypy_extensions import u8
 
 from sentrio.node.rdb.codec import Codecs, ValueReader
 from sentrio.node.rdb.crc64 import crc64
+from sentrio.node.rdb.dialects import FOR_ANY
 from sentrio.node.rdb.format import (
     DEFAULT_VERSION,
     FUNCTION,
-    HASH_METADATA,
     MAX_TYPE,
     MAX_VERSION,
-    STREAM_5,
     STRING,
-    VALKEY_HASH,
     VALKEY_VERSION,
-    VERSION_WITH_DEADLINES,
-    VERSION_WITH_PRODUCERS,
     HashTemplateError,
     RdbError,
+    find_type_version,
     is_template,
     translate_type,
 )
@@ -34,9 +31,6 @@ from sentrio.node.structures.collection import Collection, Limits, Value
 
 FOOTER_BYTES: Final = 10
 _VERSION: Final = DEFAULT_VERSION.to_bytes(2, "little")
-_VERSION_WITH_DEADLINES: Final = VERSION_WITH_DEADLINES.to_bytes(2, "little")
-_VERSION_WITH_PRODUCERS: Final = VERSION_WITH_PRODUCERS.to_bytes(2, "little")
-_VALKEY_VERSION: Final = VALKEY_VERSION.to_bytes(2, "little")
 _STRING_TYPE: Final = bytes((STRING,))
 
 
@@ -44,56 +38,53 @@ class DumpError(Exception):
     """A payload whose version is too new or whose checksum is wrong."""
 
 
-def dump(codecs: Codecs, value: Value, compress: bool, valkey: bool = False) -> bytes:
+def dump(codecs: Codecs, value: Value, compress: bool, dialect: int = FOR_ANY) -> bytes:
     """Return the DUMP payload of a value, as Redis 7.0 encodes it.
 
-    A hash with fields that expire is encoded for Redis 7.4 and later or, with ``valkey``, for
-    Valkey 9 and later. A stream is encoded for Redis 8.8 and later if it has idempotent producers,
-    or entries that XNACK has taken from consumers.
+    A hash with fields that expire is encoded for Redis 7.4 and later, or for Valkey 9 and later if
+    ``dialect`` says so. A stream is encoded for Redis 8.8 and later if it has idempotent producers,
+    entries that XNACK has taken from consumers, or words of an ambiguous size.
     """
     if isinstance(value, bytes):
         signed = _STRING_TYPE + encode_string(value, compress) + _VERSION
     else:
         codec = codecs.of(value)
-        rdb_type = codec.choose_type(value, valkey)
+        rdb_type = codec.choose_type(value, dialect)
         out = BytesWriter()
         out.append(u8(rdb_type))
         for _ in codec.save(out, value, rdb_type, compress):
             pass
-        out.write(_find_version(rdb_type))
+        out.write(_find_version(rdb_type, dialect))
         signed = out.getvalue()
     return signed + crc64(signed).to_bytes(8, "little")
 
 
 def dump_chunks(
-    codecs: Codecs, value: Value, compress: bool, valkey: bool = False
+    codecs: Codecs, value: Value, compress: bool, dialect: int = FOR_ANY
 ) -> Iterator[bytes]:
     """Yield what :func:`dump` returns in chunks; the value must not change meanwhile."""
     codec = codecs.of(value)
-    rdb_type = codec.choose_type(value, valkey)
+    rdb_type = codec.choose_type(value, dialect)
     chunk = bytes((rdb_type,))
     crc = crc64(chunk)
     yield chunk
     for chunk in codec.encode(value, rdb_type, compress):
         crc = crc64(chunk, crc)
         yield chunk
-    version = _find_version(rdb_type)
+    version = _find_version(rdb_type, dialect)
     yield version + crc64(version, crc).to_bytes(8, "little")
 
 
 def serialized_size(codecs: Codecs, value: Value, compress: bool) -> int:
     """Return the size of an encoded value in bytes, without its type, version and checksum."""
     codec = codecs.of(value)
-    return sum(map(len, codec.encode(value, codec.choose_type(value, False), compress)))
+    return sum(map(len, codec.encode(value, codec.choose_type(value, FOR_ANY), compress)))
 
 
-def _find_version(rdb_type: int) -> bytes:
+def _find_version(rdb_type: int, dialect: int) -> bytes:
     """Return the encoded RDB version to write for a value of type ``rdb_type``."""
-    if rdb_type == STREAM_5:
-        return _VERSION_WITH_PRODUCERS
-    if rdb_type == HASH_METADATA:
-        return _VERSION_WITH_DEADLINES
-    return _VALKEY_VERSION if rdb_type == VALKEY_HASH else _VERSION
+    version = find_type_version(rdb_type, dialect)
+    return _VERSION if version == DEFAULT_VERSION else version.to_bytes(2, "little")
 
 
 def dump_libraries(texts: Sequence[bytes], compress: bool) -> bytes:

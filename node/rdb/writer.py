@@ -11,6 +11,7 @@ from mypy_extensions import u8
 
 from sentrio.node.rdb.codec import Codecs
 from sentrio.node.rdb.crc64 import crc64
+from sentrio.node.rdb.dialects import FOR_ANY
 from sentrio.node.rdb.format import (
     AUX,
     DEADLINE_MS,
@@ -69,7 +70,7 @@ class RdbWriter:
         "_checksum",
         "_crc",
         "_out",
-        "_valkey",
+        "_dialect",
     )
 
     def __init__(
@@ -82,17 +83,19 @@ class RdbWriter:
         self._checksum = checksum
         self._crc = 0
         self._out = BytesWriter()
-        self._valkey = False  # whether the file is in Valkey's RDB format
+        self._dialect = FOR_ANY
 
     @property
     def size(self) -> int:
         """The size of the file so far in bytes, including the bytes that are still buffered."""
         return self._written + len(self._out)
 
-    def begin(self, aux: dict[bytes, bytes], version: int = DEFAULT_VERSION) -> None:
+    def begin(
+        self, aux: dict[bytes, bytes], version: int = DEFAULT_VERSION, dialect: int = FOR_ANY
+    ) -> None:
         """Write the header, and the auxiliary fields that describe the file's origin."""
-        self._valkey = version == VALKEY_VERSION
-        head = VALKEY_MAGIC + b"%03d" if self._valkey else MAGIC + b"%04d"
+        self._dialect = dialect
+        head = VALKEY_MAGIC + b"%03d" if version == VALKEY_VERSION else MAGIC + b"%04d"
         self._out.write(head % version)
         for name, text in aux.items():
             self.aux(name, text)
@@ -147,7 +150,7 @@ class RdbWriter:
             write_string(out, value, compress)
         else:
             codec = self._codecs.of(value)
-            rdb_type = codec.choose_type(value, self._valkey)
+            rdb_type = codec.choose_type(value, self._dialect)
             out.append(u8(rdb_type))
             write_string(out, key, compress)
             for _ in codec.save(out, value, rdb_type, compress):

@@ -26,7 +26,7 @@ class FullSync(SnapshotStream):
         server: Server,
         job: SnapshotJob,
         options: SnapshotOptions,
-        has_deadlines: bool,
+        has_dialect: bool,
         position: int,
         streamed: bool,
     ) -> None:
@@ -36,8 +36,8 @@ class FullSync(SnapshotStream):
         self.path = f"temp-repl-{os.getpid()}-{position}.rdb"  # unused if `streamed`
         self.succeeded: bool | None = None  # None until all has been sent, or written to the file
         self._options = options  # the same for all replicas
-        self._has_deadlines = has_deadlines  # whether any hash field has an expiry
+        self._has_dialect = has_dialect  # whether other readers may need another snapshot
 
     def suits(self, replica: Replica) -> bool:
         """Return whether a replica can use this snapshot."""
-        return self._options.is_compatible(replica.snapshot_options, self._has_deadlines)
+        return self._options.is_compatible(replica.snapshot_options, self._has_dialect)

@@ -85,7 +85,6 @@ NODE_ID_LENGTH: Final = 40
 MAX_ARCHIVE_ERROR_BYTES: Final = 1024
 MAX_ARCHIVE_AGE_MS: Final = 1 << 42
 MAX_RESTORE_MEMORY_BYTES: Final = 1 << 60
-FIRST_VALKEY: Final = 9  # the first major version of Valkey with hash field expiry
 
 PING: Final = encode_request([b"PING"])
 
@@ -323,23 +322,22 @@ class MasterSide(Component):
                 replica.capa_eof = True
             elif capability == b"psync2":
                 replica.capa_psync2 = True
+            elif capability == b"rdb-channel-repl":
+                replica.snapshot_options.note_unknown_reader()
             elif capability == b"scrub3":
                 self._require_version(ctx)
                 replica.capa_scrub = True
         elif option == b"rdb-only":
             self._replica_of(ctx).snapshot_only = bounded_integer(value, 0, 1) == 1
+            self._replica_of(ctx).snapshot_options.note_unknown_reader()
         elif option == b"archiver" and ctx.client_class != CLASS_REPLICA:
             self._require_version(ctx)
             self._replica_of(ctx).is_archiver = bounded_integer(value, 0, 1) == 1
+            self._replica_of(ctx).snapshot_options.note_unknown_reader()
         elif option == b"rdb-filter-only":
             self._set_rdb_filter(self._replica_of(ctx), value)
         elif option == b"version":
-            # Use Valkey's RDB format for a replica that announces version 9 or later. Redis
-            # announces no version. A Sentrio replica announces version 9, and reads both formats.
-            major = parse_integer(value.partition(b".")[0])
-            self._replica_of(ctx).snapshot_options.valkey = (
-                major is not None and major >= FIRST_VALKEY
-            )
+            self._replica_of(ctx).snapshot_options.note_version(value)
         elif option == b"set-cluster-node-id":
             if not self._role.clustered:
                 raise ReplyError(b"ERR This instance has cluster support disabled")

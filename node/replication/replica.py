@@ -6,6 +6,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from sentrio.node.engine.session import Session
+from sentrio.node.protocol.number import parse_integer
+from sentrio.node.rdb.dialects import FOR_ANY, FOR_OLD, FOR_VALKEY_9_0, FOR_VALKEY_9_1
 
 if TYPE_CHECKING:
     from sentrio.node.replication.sync.protocol.commit import Progress
@@ -27,23 +29,34 @@ STATE_NAMES: Final = (
 class SnapshotOptions:
     """What a replica wants a snapshot to contain (``REPLCONF rdb-filter-only``), and its format.
 
-    ``valkey`` selects Valkey's encoding of hashes with expiring fields. Redis and Valkey each read
-    only their own encoding, and Sentrio reads both.
+    ``dialect`` (:mod:`sentrio.node.rdb.dialects`) follows from what the replica has announced. The
+    servers that announce nothing are the old ones.
     """
 
-    __slots__ = ("data", "functions", "valkey")
+    __slots__ = ("data", "functions", "dialect")
 
     def __init__(self) -> None:
         self.data = True
         self.functions = True
-        self.valkey = False
+        self.dialect = FOR_OLD
 
-    def is_compatible(self, other: SnapshotOptions, has_deadlines: bool) -> bool:
+    def note_version(self, version: bytes) -> None:
+        """Take the version that Valkey, Sentrio and its tools announce, and Redis does not."""
+        numbers = [parse_integer(part) or 0 for part in version.split(b".")[:2]]
+        if numbers >= [9]:
+            self.dialect = FOR_VALKEY_9_1 if numbers >= [9, 1] else FOR_VALKEY_9_0
+
+    def note_unknown_reader(self) -> None:
+        """Note that the reader is some Redis since 8.0, or a program that stores the snapshot."""
+        if self.dialect == FOR_OLD:
+            self.dialect = FOR_ANY
+
+    def is_compatible(self, other: SnapshotOptions, has_dialect: bool) -> bool:
         """Return whether one snapshot can satisfy both these options and ``other``.
 
-        ``has_deadlines`` says whether the snapshot has hash fields that expire.
+        ``has_dialect`` says whether the snapshot has values whose encoding depends on the reader.
         """
-        if has_deadlines and self.valkey != other.valkey:
+        if has_dialect and self.dialect != other.dialect:
             return False
         return self.data == other.data and self.functions == other.functions
 

@@ -27,7 +27,7 @@ from sentrio.node.replication.replica import (
     Replica,
 )
 from sentrio.node.replication.snapshot_stream import measure_spare_bytes
-from sentrio.node.snapshot.encoders import has_expiring_fields
+from sentrio.node.snapshot.encoders import depends_on_dialect
 from sentrio.node.snapshot.file import write_file
 from sentrio.node.snapshot.scheduler import KIND_SNAPSHOT, SnapshotScheduler
 
@@ -134,11 +134,11 @@ class Synchronizer:
             for replica in self._feed.replicas.values()
             if replica.state == WAIT_BGSAVE_START
         ]
-        expiring = bool(waiting) and has_expiring_fields(self._engine.keyspace)
+        has_dialect = bool(waiting) and depends_on_dialect(self._engine.keyspace)
         return [
             replica
             for replica in waiting
-            if replica.snapshot_options.is_compatible(waiting[0].snapshot_options, expiring)
+            if replica.snapshot_options.is_compatible(waiting[0].snapshot_options, has_dialect)
         ]
 
     def _start(self, replicas: list[Replica]) -> None:
@@ -156,11 +156,11 @@ class Synchronizer:
         if not self._role.is_replica:
             self._engine.command_log.selected = -1
         encoder = self._snapshots.make_encoder(
-            data=options.data, functions=options.functions, valkey=options.valkey
+            data=options.data, functions=options.functions, dialect=options.dialect
         )
         job = self._scheduler.start(KIND_SNAPSHOT, encoder, has_keys=options.data)
-        has_deadlines = has_expiring_fields(self._engine.keyspace)
-        sync = FullSync(self._server, job, options, has_deadlines, self._history.offset, streamed)
+        has_dialect = depends_on_dialect(self._engine.keyspace)
+        sync = FullSync(self._server, job, options, has_dialect, self._history.offset, streamed)
         self._sync = sync
         self._log.notice(f"Background {'RDB transfer' if streamed else 'saving'} started")
         for replica in replicas:

@@ -16,12 +16,12 @@ from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.logged_state import encode_entry
 from sentrio.node.protocol.resp import CRLF, encode_request
 from sentrio.node.rdb.crc64 import crc64
+from sentrio.node.rdb.dialects import FOR_ANY
 from sentrio.node.rdb.format import (
     CHECKSUM_FIELD,
     DEFAULT_VERSION,
     END,
     STRING,
-    VALKEY_VERSION,
 )
 from sentrio.node.rdb.output import PIECE_BYTES, take, write_long_string, write_string
 from sentrio.node.rdb.writer import RdbWriter, write_metadata
@@ -81,12 +81,12 @@ class RdbEncoder(Encoder):
     """Encodes an RDB file, with these auxiliary fields besides the usual ones.
 
     ``data`` and ``functions`` say whether to include the keys and the function libraries.
-    ``valkey`` selects the format that Valkey reads. ``base`` says that the file is the base of an
+    ``dialect`` says what is known about the reader. ``base`` says that the file is the base of an
     append-only file.
     """
 
     __slots__ = (
-        *("_keyspace", "_parts", "_writer", "_head", "_caches", "_valkey"),
+        *("_keyspace", "_parts", "_writer", "_head", "_caches", "_dialect"),
         *("_has_recency", "_has_frequency", "_has_checksum", "_crc"),
     )
 
@@ -98,14 +98,14 @@ class RdbEncoder(Encoder):
         *,
         data: bool = True,
         functions: bool = True,
-        valkey: bool = False,
+        dialect: int = FOR_ANY,
         base: bool = False,
     ) -> None:
         keyspace.hide_uncommitted()
         policy = config.text("maxmemory-policy")
-        version = find_version(keyspace, valkey) if data else DEFAULT_VERSION
+        version = find_version(keyspace, dialect) if data else DEFAULT_VERSION
         self._keyspace = keyspace
-        self._valkey = version == VALKEY_VERSION
+        self._dialect = dialect
         self._has_recency = policy.endswith(("lru", "lrm"))
         self._has_frequency = policy.endswith("lfu")
         self._has_checksum = config.boolean("rdbchecksum")
@@ -113,7 +113,9 @@ class RdbEncoder(Encoder):
         self._parts: list[bytes] = []
         compress = config.boolean("rdbcompression")
         self._writer = RdbWriter(keyspace.types.codecs, self._parts.append, compress, False)
-        self._writer.begin({**make_aux_fields(keyspace, base, self._has_checksum), **aux}, version)
+        self._writer.begin(
+            {**make_aux_fields(keyspace, base, self._has_checksum), **aux}, version, dialect
+        )
         if functions:
             for library in keyspace.libraries:
                 self._writer.function(library)
@@ -165,7 +167,7 @@ class RdbEncoder(Encoder):
             rdb_type, steps = STRING, write_long_string(out, value, compress)
         else:
             codec = self._keyspace.types.codecs.of(value)
-            rdb_type = codec.choose_type(value, self._valkey)
+            rdb_type = codec.choose_type(value, self._dialect)
             steps = codec.save(out, value, rdb_type, compress)
         out.write(bytes([rdb_type]))
         write_string(out, key, compress)
@@ -284,23 +286,20 @@ def dump_logged_states(keyspace: Keyspace) -> dict[bytes, bytes]:
     return {name: entry for name, entry in entries.items() if entry}
 
 
-def find_version(keyspace: Keyspace, valkey: bool = False) -> int:
-    """Return the RDB version that a snapshot of all databases needs.
+def find_version(keyspace: Keyspace, dialect: int = FOR_ANY) -> int:
+    """Return the RDB version that a snapshot of all databases needs for this reader.
 
-    With ``valkey``, return Valkey's version if any hash field has an expiry. Streams with pending
-    entries that XNACK has released have a newer RDB type, but do not raise the version. Finding
-    them would require a scan of all keys, and servers that do not support that type reject the file
-    anyway.
+    Streams with pending entries that XNACK has released have a newer RDB type, but do not raise the
+    version. Finding them would require a scan of all keys, and servers that do not support that
+    type reject the file anyway.
     """
-    if valkey and has_expiring_fields(keyspace):
-        return VALKEY_VERSION
     version = DEFAULT_VERSION
     for db in keyspace.databases:
         for index in db.value_indexes.values():
-            version = max(version, index.rdb_version)
+            version = max(version, index.find_rdb_version(db, dialect))
     return version
 
 
-def has_expiring_fields(keyspace: Keyspace) -> bool:
-    """Return whether any hash field has an expiry. Redis and Valkey then need different files."""
-    return any(db.subexpiring > 0 for db in keyspace.databases)
+def depends_on_dialect(keyspace: Keyspace) -> bool:
+    """Return whether different readers may need different snapshots."""
+    return any(db.value_indexes for db in keyspace.databases)

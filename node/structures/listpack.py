@@ -4,14 +4,16 @@ An entry is an integer or a string, followed by its own length (the *backward le
 listpack can be read from both ends. The sizes determine a list's encoding. A stream stores its
 contents as listpack entries.
 
-The largest backward length that fits into two, three or four bytes has two encodings. Older servers
-and this module write an extra leading zero byte; Redis 8.8 and Valkey 9.1 do not. This module reads
-both encodings.
+The largest backward length that fits into two, three or four bytes is *ambiguous*. Its long form has
+a leading zero byte, and its short form does not. Redis 8.8.0 to 8.8.4, 8.10.0 to 8.10.3 and Valkey
+9.1.0 to 9.1.2 know only the short form, and earlier versions only the long one. This module reads
+both, and writes the long one unless :func:`convert_lengths` changes it.
 """
 
 # Compiled by mypyc with -O2.
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from librt.strings import BytesWriter
@@ -27,6 +29,9 @@ SIZE_LIMITS: Final = (4096, 8192, 16384, 32768, 65536)
 
 SIZE_SAFETY_LIMIT_BYTES: Final = 8192
 """The limit in bytes if list-max-listpack-size is a number of elements."""
+
+MIN_AMBIGUOUS_BYTES: Final = 16378
+"""The size of the shortest string whose entry has an ambiguous backward length."""
 
 
 def measure_entry(value: bytes) -> int:
@@ -58,6 +63,16 @@ def measure_entry(value: bytes) -> int:
         if size <= limit:
             return size + width
     return size + 5
+
+
+def is_ambiguous(length: int) -> bool:
+    """Return whether the entry of a string of this length has an ambiguous backward length."""
+    return length in (MIN_AMBIGUOUS_BYTES, 2097146, 268435450)
+
+
+def has_ambiguous_string(texts: Iterable[bytes]) -> bool:
+    """Return whether servers disagree about a listpack of these strings."""
+    return any(is_ambiguous(len(text)) for text in texts)
 
 
 # Writing.
@@ -216,6 +231,29 @@ def read_text(data: bytes, at: i64) -> bytes:
     if head < 0xF0:
         return data[at + 2 : at + 2 + ((head & 15) << 8 | data[at + 1])]
     return data[at + 5 : at + 5 + _read_size(data, at + 1)]
+
+
+def find_ambiguous_lengths(data: bytes) -> list[int]:
+    """Return the offsets of the ambiguous backward lengths in a sequence of entries."""
+    found: list[int] = []
+    at: i64 = 0
+    end: i64 = len(data) - MIN_AMBIGUOUS_BYTES
+    while at < end:
+        if data[at] == 0xF0 and is_ambiguous(_read_size(data, at + 1)):
+            found.append(at + 5 + _read_size(data, at + 1))
+        at = find_end(data, at)
+    return found
+
+
+def convert_lengths(data: bytes, is_short: bool) -> bytes:
+    """Return a sequence of entries with all ambiguous backward lengths in one form."""
+    parts: list[bytes] = []
+    start = 0
+    for at in find_ambiguous_lengths(data):
+        # The long form begins with 00 ff where the short one has 7f.
+        parts += [data[start:at], b"\x7f" if is_short else b"\x00\xff"]
+        start = at + (1 if data[at] else 2)
+    return b"".join([*parts, data[start:]]) if parts else data
 
 
 def _read_size(data: bytes, at: i64) -> i64:

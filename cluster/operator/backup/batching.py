@@ -15,6 +15,7 @@ from sentrio.node.keyspace.key_table import ENTRY_MEMORY
 from sentrio.node.protocol.pattern import Matcher
 from sentrio.node.protocol.resp import encode_request
 from sentrio.node.protocol.slots import SLOTS, iterate_slots, key_slot
+from sentrio.node.rdb.dialects import FOR_OLD
 from sentrio.node.rdb.payload import dump
 from sentrio.node.rdb.reader import RdbRecord
 from sentrio.node.structures.collection import Collection
@@ -117,7 +118,8 @@ class RecordStatistics:
             if isinstance(value, ModuleValue):
                 self._add_module_value(record, value)
             elif isinstance(value, Collection):
-                self.examples[self._types.codecs.of(value).choose_type(value, False)] = record.key
+                # Only a type that even the oldest reader would get limits the choice of targets.
+                self.examples[self._types.codecs.of(value).choose_type(value, FOR_OLD)] = record.key
             elif len(value) > self.max_string_bytes:
                 self.max_string_bytes = len(value)
 
@@ -268,7 +270,8 @@ class BatchBuilder:
         if isinstance(value, bytes):
             return [[b"SET", key, value, b"PXAT", deadline]]
         # Redis and Valkey cannot read each other's DUMP payloads of hashes with expiring fields. So
-        # such a hash is restored without the field TTLs, and the commands in `rest` set them.
+        # such a hash is restored without the field TTLs, and the commands in `rest` set them. They
+        # also add the entries of a stream whose listpacks some servers would misread.
         portable, rest = self._types.of(value).make_portable(key, value)
         payload = dump(self._types.codecs, portable, False)
         return [[b"RESTORE", key, deadline, payload, b"REPLACE", b"ABSTTL"], *rest]

@@ -44,7 +44,7 @@ def _add_type(registry: TypeRegistry, rdb_type: int, name: str) -> None:
         return CopyingReader(head, skipper.read, partial(_wrap, name, limits))
 
     rdb_types = () if rdb_type == MODULE else (rdb_type,)
-    codec = Codec(rdb_types, load, lambda value, valkey: rdb_type, _save, name)
+    codec = Codec(rdb_types, load, lambda value, dialect: rdb_type, _save, name)
     registry.add(
         DataType(name, value_classes=(), groups=(), codec=codec, rewrite=rewrite, digest=_mix)
     )

@@ -15,6 +15,7 @@ from librt.strings import BytesWriter, write_i64_le
 
 from sentrio.node.keyspace.data_type import batch_requests
 from sentrio.node.rdb.codec import CHUNK_BYTES, CHUNK_ELEMENTS, Codec, ValueReader
+from sentrio.node.rdb.dialects import is_valkey
 from sentrio.node.rdb.format import (
     HASH,
     HASH_DEADLINES,
@@ -38,6 +39,7 @@ from sentrio.node.rdb.packed import (
 )
 from sentrio.node.structures.collection import Collection, Limits
 from sentrio.node.structures.digest import hash_bytes, hash_digest, mix, mix_number
+from sentrio.node.structures.listpack import MIN_AMBIGUOUS_BYTES, has_ambiguous_string
 from sentrio.node.structures.part import Part
 from sentrio.node.types.hash.value import MAX_DEADLINE_MS, Hash
 
@@ -131,10 +133,14 @@ class _PairReader(ValueReader):
         return value
 
 
-def choose_type(value: Hash, valkey: bool) -> int:
+def choose_type(value: Hash, dialect: int) -> int:
     if value.has_expiring_elements():
-        return VALKEY_HASH if valkey else HASH_METADATA
-    return HASH_LISTPACK if value.compact else HASH
+        return VALKEY_HASH if is_valkey(dialect) else HASH_METADATA
+    if not value.compact:
+        return HASH
+    if value.memory >= MIN_AMBIGUOUS_BYTES and has_ambiguous_string(chain(*value.items())):
+        return HASH
+    return HASH_LISTPACK
 
 
 def save(out: BytesWriter, value: Hash, rdb_type: int, compress: bool) -> Iterator[None]:

@@ -8,7 +8,8 @@ from typing import Final
 
 from sentrio.node.keyspace.database import EVENT_HASH, Database
 from sentrio.node.keyspace.value_index import ValueIndex
-from sentrio.node.rdb.format import VERSION_WITH_DEADLINES
+from sentrio.node.rdb.dialects import is_valkey
+from sentrio.node.rdb.format import VALKEY_VERSION, VERSION_WITH_DEADLINES
 from sentrio.node.structures.collection import Collection, Limits
 from sentrio.node.types.hash.value import Hash
 from sentrio.node.types.zset.value import SortedSet
@@ -46,11 +47,14 @@ class ExpiringHashes(ValueIndex):
     __slots__ = ("keys",)
 
     def __init__(self, limits: Limits) -> None:
-        super().__init__(VERSION_WITH_DEADLINES, expires=True)
+        super().__init__(expires=True)
         self.keys = SortedSet(limits)
 
     def __len__(self) -> int:
         return len(self.keys)
+
+    def find_rdb_version(self, db: Database, dialect: int) -> int:
+        return VALKEY_VERSION if is_valkey(dialect) else VERSION_WITH_DEADLINES
 
     def add(self, key: bytes, value: Collection) -> None:
         assert isinstance(value, Hash)

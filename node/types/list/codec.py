@@ -34,8 +34,11 @@ from sentrio.node.structures.collection import Collection, Limits
 from sentrio.node.structures.digest import mix, mix_number
 from sentrio.node.structures.listpack import (
     EMPTY_LISTPACK_BYTES,
+    MIN_AMBIGUOUS_BYTES,
     SIZE_LIMITS,
     SIZE_SAFETY_LIMIT_BYTES,
+    has_ambiguous_string,
+    is_ambiguous,
     measure_entry,
 )
 from sentrio.node.structures.part import Part
@@ -43,13 +46,6 @@ from sentrio.node.types.list.value import List
 
 OBJECT_TYPE: Final = 1
 """Redis's object type number, which is mixed into the digest."""
-
-INCOMPATIBLE_SIZES: Final = (16378, 2097146, 268435450)
-"""Element sizes that newer servers cannot read from the listpacks that this server writes.
-
-At these sizes, newer servers encode an entry's backward length differently (see
-structures/listpack.py).
-"""
 
 
 def load(source: RdbInput, rdb_type: int, limits: Limits) -> List | ValueReader:
@@ -113,16 +109,18 @@ def _choose_encoding(value: List, nodes: int) -> List:
     return value
 
 
-def choose_type(value: List, valkey: bool) -> int:
+def choose_type(value: List, dialect: int) -> int:
     return LIST_QUICKLIST_2
 
 
 def save(out: BytesWriter, value: List, rdb_type: int, compress: bool) -> Iterator[None]:
     if value.compact:
-        write_length(out, 1)
-        out.append(NODE_PACKED)
-        write_string(out, encode_listpack(value.range(0, value.count)), compress)
-        return
+        node = value.range(0, value.count)
+        if value.elements.listpack_size < MIN_AMBIGUOUS_BYTES or not has_ambiguous_string(node):
+            write_length(out, 1)
+            out.append(NODE_PACKED)
+            write_string(out, encode_listpack(node), compress)
+            return
     counts: list[int] = []
     for count in _count_by_node(value):
         counts.append(count)
@@ -131,7 +129,7 @@ def save(out: BytesWriter, value: List, rdb_type: int, compress: bool) -> Iterat
     elements = iter(value)
     for count in counts:
         node = list(islice(elements, count))
-        if count == 1 and len(node[0]) in INCOMPATIBLE_SIZES:
+        if count == 1 and is_ambiguous(len(node[0])):
             out.append(NODE_PLAIN)
             write_string(out, node[0], compress)
         else:
@@ -141,7 +139,10 @@ def save(out: BytesWriter, value: List, rdb_type: int, compress: bool) -> Iterat
 
 
 def _count_by_node(value: List) -> Iterator[int]:
-    """Yield the number of elements in each node, as Redis's quicklist would divide the list."""
+    """Yield the number of elements in each node, as Redis's quicklist would divide the list.
+
+    An element of an ambiguous size gets a node of its own, which then needs no listpack.
+    """
     fill = value.limits.list_max_listpack_size
     max_size = SIZE_SAFETY_LIMIT_BYTES
     max_count = max(fill, 1)
@@ -151,7 +152,7 @@ def _count_by_node(value: List) -> Iterator[int]:
     count = 0
     size = EMPTY_LISTPACK_BYTES
     for element in value:
-        entry_size = measure_entry(element)
+        entry_size = max_size if is_ambiguous(len(element)) else measure_entry(element)
         if count and (size + entry_size > max_size or count >= max_count):
             yield count
             count = 0

@@ -81,7 +81,7 @@ class _MemberReader(ValueReader):
         return self._set
 
 
-def choose_type(value: Set, valkey: bool) -> int:
+def choose_type(value: Set, dialect: int) -> int:
     return SET_INTSET if value.form == INTSET else SET
 
 

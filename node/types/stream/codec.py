@@ -9,8 +9,10 @@ from typing import Final
 from librt.strings import BytesWriter, write_i64_le
 
 from sentrio.node.rdb.codec import CHUNK_BYTES, Codec, ValueReader
+from sentrio.node.rdb.dialects import FOR_ANY, FOR_VALKEY_9_1
 from sentrio.node.rdb.format import (
     STREAM_2,
+    STREAM_3,
     STREAM_5,
     STREAMS,
     encode_length,
@@ -24,6 +26,7 @@ from sentrio.node.structures.part import Part
 from sentrio.node.types.stream.entry_id import MAX_ID, MAX_UINT64, format_id
 from sentrio.node.types.stream.producers import Producers
 from sentrio.node.types.stream.reader import StreamReader
+from sentrio.node.types.stream.rewrite import rewrite
 from sentrio.node.types.stream.value import Stream
 
 OBJECT_TYPE: Final = 6
@@ -39,21 +42,33 @@ def load(source: RdbInput, rdb_type: int, limits: Limits) -> ValueReader:
     return StreamReader(limits, rdb_type, source.read_length())
 
 
-def choose_type(value: Stream, valkey: bool) -> int:
-    """Return the oldest RDB type that can represent the stream, so older servers can load it."""
+def choose_type(value: Stream, dialect: int) -> int:
+    """Return the oldest RDB type that can represent the stream, so older servers can load it.
+
+    The type also selects the form of ambiguous backward lengths: only STREAM_2 has the long one.
+    """
     if value.producers is not None:
         return STREAM_5
     for group in value.groups.values():
         if group.nacked_count:
             return STREAM_5
+    if dialect in (FOR_ANY, FOR_VALKEY_9_1) and value.may_have_ambiguous_lengths():
+        return STREAM_3
     return STREAM_2
+
+
+def make_portable(key: bytes, value: Stream) -> tuple[Stream, list[list[bytes]]]:
+    """Return a stream whose payload no server misreads, and the commands that complete it."""
+    if value.may_have_ambiguous_lengths():
+        return Stream(value.limits), list(rewrite(key, value))
+    return value, []
 
 
 def save(out: BytesWriter, value: Stream, rdb_type: int, compress: bool) -> Iterator[None]:
     write_length(out, len(value.blocks))
     for block in value.blocks:
         write_string(out, block.first_id.to_bytes(16, "big"), compress)
-        write_string(out, block.pack(), compress)
+        write_string(out, block.pack(rdb_type != STREAM_2), compress)
         if len(out) >= CHUNK_BYTES:
             yield None
     write_length(out, value.length)
@@ -90,7 +105,7 @@ def save(out: BytesWriter, value: Stream, rdb_type: int, compress: bool) -> Iter
                 out.write(pel_entry.id.to_bytes(16, "big"))
                 if len(out) >= CHUNK_BYTES:
                     yield None
-    if rdb_type != STREAM_2:
+    if rdb_type == STREAM_5:
         yield from _save_producers(out, value.get_producers(), compress)
 
 

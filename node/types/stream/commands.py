@@ -354,6 +354,8 @@ def xadd(ctx: Session, argv: list[bytes]) -> Reply:
     identifier = _choose_id(stream.last_id, given, auto_sequence, ctx.now)
     if not stream.add(identifier, words):
         raise ReplyError(b"ERR Elements are too large to be stored")
+    if stream.ambiguous_id == identifier:
+        db.reindex(name, stream)
     text = format_id(identifier)
     trimmed = 0
     had_producers = stream.producers is not None

@@ -21,6 +21,7 @@ from mypy_extensions import i64, mypyc_attr, u8
 
 from sentrio.node.structures.collection import ALIGNMENT_MASK, OBJECT_BYTES
 from sentrio.node.structures.listpack import (
+    convert_lengths,
     find_end,
     find_start,
     read_integer,
@@ -165,10 +166,11 @@ class EntryBlock:
         """Return an independent block with the same entries."""
         return EntryBlock(self.first_id, self.last_id, self.live, self.dead, self.items, self.data)
 
-    def pack(self) -> bytes:
-        """Return the block as a listpack."""
+    def pack(self, has_short_lengths: bool = False) -> bytes:
+        """Return the block as a listpack, whose ambiguous backward lengths have the given form."""
         out = BytesWriter()
-        size: i64 = self.size
+        data = convert_lengths(self.data, has_short_lengths)
+        size: i64 = self.size + len(data) - self._length
         items: i64 = min(self.items + 2, UNKNOWN_COUNT)
         for shift in range(0, 32, 8):
             out.append(u8(size >> shift & 255))
@@ -176,7 +178,7 @@ class EntryBlock:
         out.append(u8(items >> 8))
         write_integer(out, self.live)
         write_integer(out, self.dead)
-        out.write(self.data)
+        out.write(data)
         out.append(255)
         return out.getvalue()
 

@@ -53,6 +53,7 @@ STREAM_TYPE: Final = DataType(
     rewrite=rewrite,
     digest=codec.mix_value,
     read_part=codec.read_part,
+    make_portable=codec.make_portable,
     make_index=ProducerIndex,
     make_samples=_make_samples,
 )

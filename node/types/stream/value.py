@@ -13,6 +13,11 @@ from mypy_extensions import i64, mypyc_attr
 
 from sentrio.node.structures.collection import Collection, Limits
 from sentrio.node.structures.journal import Journal
+from sentrio.node.structures.listpack import (
+    MIN_AMBIGUOUS_BYTES,
+    find_ambiguous_lengths,
+    has_ambiguous_string,
+)
 from sentrio.node.types.stream.consumer_group import (
     CONSUMER_BYTES,
     PENDING_BYTES,
@@ -53,6 +58,8 @@ class Stream(Collection):
     blocks          the entries; read-only for callers
     producers       the idempotent IDs (IIDs) and IDMP limits, or None, in which case the
                     configured limits apply
+    ambiguous_id    no later entry has a word of an ambiguous size (`is_ambiguous`); -1 if no entry
+                    has ever had one
 
     Unlike other collections, a stream keeps its key when it becomes empty.
 
@@ -76,6 +83,7 @@ class Stream(Collection):
             "length",
         ),
         "producers",
+        "ambiguous_id",
     )
 
     def __init__(self, limits: Limits) -> None:
@@ -91,6 +99,7 @@ class Stream(Collection):
         self.groups: dict[bytes, ConsumerGroup] = {}
         self.blocks: list[EntryBlock] = []
         self.producers: Producers | None = None
+        self.ambiguous_id = -1
 
     def __len__(self) -> int:
         """Return the cost of freeing: 1 plus the entries, pending entries and idempotent IDs.
@@ -124,6 +133,8 @@ class Stream(Collection):
             size += len(word)
         if size > MAX_BLOCK_BYTES:
             return False
+        if size >= MIN_AMBIGUOUS_BYTES and has_ambiguous_string(words):
+            self.ambiguous_id = max(self.ambiguous_id, identifier)
         if blocks:
             block = blocks[-1]
             max_bytes: i64 = limits.stream_node_max_bytes
@@ -160,6 +171,8 @@ class Stream(Collection):
             raise ValueError("Stream nodes are not in ascending order")
         if not block.live:
             return  # Redis 8.8 writes such blocks, but cannot load them
+        if find_ambiguous_lengths(block.data):
+            self.ambiguous_id = block.last_id
         self.blocks.append(block)
         self.memory += block.memory
         self.length += block.live
@@ -543,6 +556,7 @@ class Stream(Collection):
         other.last_id = self.last_id
         other.max_deleted_id = self.max_deleted_id
         other.entries_added = self.entries_added
+        other.ambiguous_id = self.ambiguous_id
         other.blocks = [block.copy() for block in self.blocks]
         other.groups = {name: group.copy() for name, group in self.groups.items()}
         if self.producers is not None:
@@ -554,7 +568,13 @@ class Stream(Collection):
         return other
 
     def needs_index(self) -> bool:
-        return self.producers is not None
+        return self.producers is not None or self.ambiguous_id >= 0
+
+    def may_have_ambiguous_lengths(self) -> bool:
+        """Return whether servers may disagree about the listpack of one of the blocks."""
+        if self.ambiguous_id < 0 or not self.blocks:
+            return False
+        return self.blocks[0].first_id <= self.ambiguous_id
 
     def drain(self, budget: int) -> bool:
         while self.blocks and budget > 0:

@@ -29,7 +29,7 @@ def load(source: RdbInput, rdb_type: int, limits: Limits) -> bytes:
     return source.read_string()
 
 
-def choose_type(value: StoredString, valkey: bool) -> int:
+def choose_type(value: StoredString, dialect: int) -> int:
     return STRING
 
 

@@ -41,6 +41,7 @@ from sentrio.node.rdb.packed import (
 )
 from sentrio.node.structures.collection import Collection, Limits
 from sentrio.node.structures.digest import hash_digest, mix, mix_number
+from sentrio.node.structures.listpack import MIN_AMBIGUOUS_BYTES, has_ambiguous_string
 from sentrio.node.structures.part import Part
 from sentrio.node.types.zset.value import SortedSet
 
@@ -113,8 +114,12 @@ def _read_text_score(source: RdbInput) -> float:
     return float(source.read_bytes(length))
 
 
-def choose_type(value: SortedSet, valkey: bool) -> int:
-    return ZSET_LISTPACK if value.compact else ZSET_2
+def choose_type(value: SortedSet, dialect: int) -> int:
+    if not value.compact:
+        return ZSET_2
+    if value.memory >= MIN_AMBIGUOUS_BYTES and has_ambiguous_string(_list_scores(value)):
+        return ZSET_2
+    return ZSET_LISTPACK
 
 
 def save(out: BytesWriter, value: SortedSet, rdb_type: int, compress: bool) -> Iterator[None]:

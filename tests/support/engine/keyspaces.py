@@ -11,6 +11,7 @@ from sentrio.node.keyspace.database import Database
 from sentrio.node.keyspace.keyspace import Keyspace
 from sentrio.node.keyspace.observer import KeyspaceEvent, KeyspaceObserver
 from sentrio.node.protocol.resp import encode_request
+from sentrio.node.rdb.dialects import FOR_ANY
 from sentrio.node.structures.collection import Value
 from sentrio.node.types.hash.expiry import ExpiringHashes
 from sentrio.node.types.hash.value import Hash
@@ -22,7 +23,7 @@ CODECS: Final = TYPES.codecs
 def encode_value(value: Value, compress: bool) -> tuple[int, bytes]:
     """Return the RDB type of a value, and the encoded value."""
     codec = CODECS.of(value)
-    rdb_type = codec.choose_type(value, False)
+    rdb_type = codec.choose_type(value, FOR_ANY)
     return rdb_type, b"".join(codec.encode(value, rdb_type, compress))
 
 

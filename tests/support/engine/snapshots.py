@@ -9,6 +9,7 @@ from sentrio.node.persistence.aof_schedule import AofSchedule
 from sentrio.node.persistence.loading import check_end
 from sentrio.node.persistence.snapshots import Snapshots
 from sentrio.node.protocol.slots import key_slot
+from sentrio.node.rdb.dialects import FOR_ANY
 from sentrio.node.rdb.reader import RdbReader
 from sentrio.node.rdb.writer import RdbWriter
 from sentrio.node.snapshot.key_writer import KeyWriter
@@ -92,7 +93,7 @@ def describe_rdb(keyspace, file):
     for record in reader.feed(file):
         value, codec = record.value, codecs.of(record.value)
         assert (record.db, record.key) not in found, f"{record.key} is saved twice"
-        encoded = b"".join(codec.encode(value, codec.choose_type(value, False), False))
+        encoded = b"".join(codec.encode(value, codec.choose_type(value, FOR_ANY), False))
         # A module may save the elements of a Python set, in any order.
         content = sorted(encoded) if isinstance(value, ModuleValue) else encoded
         found[record.db, record.key] = content, record.deadline

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 
 from sentrio.node.keyspace.database import EVENT_GENERIC, EVENT_KEYEVENT
+from sentrio.node.rdb.dialects import FOR_ANY, FOR_VALKEY_9_0
 from sentrio.node.rdb.format import STREAM_4, RdbError
 from sentrio.node.rdb.payload import DumpError, dump, load
 from sentrio.node.structures.collection import Collection, Value
@@ -136,8 +137,8 @@ def test_newer_payloads_are_logged_in_a_form_for_all_replicas(node: LocalServer)
     value = node.keyspace.databases[0].stored(b"h")
     assert isinstance(value, Hash)
     log = follow_log(node)
-    for valkey in (False, True):
-        client("RESTORE", "k", 0, dump(CODECS, value, True, valkey), "REPLACE")
+    for dialect in (FOR_ANY, FOR_VALKEY_9_0):
+        client("RESTORE", "k", 0, dump(CODECS, value, True, dialect), "REPLACE")
         assert [argv for argv in read_log(log) if argv[0] != b"SELECT"] == [
             [b"MULTI"],
             [b"RESTORE", b"k", b"0", plain, b"REPLACE"],
