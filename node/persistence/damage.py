@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final
 
 from sentrio.node.disk.files import WRITE_SIZE, Files
 from sentrio.node.persistence.aof_checksums import HEADER, AofFormatError, AofVerifier
 from sentrio.node.persistence.aof_parser import AofParser
 from sentrio.node.rdb.crc64 import crc64
+from sentrio.node.rdb.envelope import Envelope
+from sentrio.node.rdb.format import ENVELOPE_MAGIC, RdbError
 from sentrio.node.server.server import LoadFailed
 from sentrio.node.system.escaping import escape_text
 
@@ -70,12 +73,24 @@ def is_intact_snapshot(files: Files, path: str) -> bool:
     crc = 0
     end = b""
     try:
+        if _peek(files, path, 0).startswith(ENVELOPE_MAGIC):
+            return _is_intact_envelope(files, path)
         for data in _read_from(files, path, 0):
             data = end + data
             crc, end = crc64(data[:-8], crc), data[-8:]
     except OSError:
         return False
     return crc != 0 and crc == int.from_bytes(end, "little")
+
+
+def _is_intact_envelope(files: Files, path: str) -> bool:
+    envelope = Envelope()
+    with suppress(ValueError, RdbError):
+        for data in _read_from(files, path, 0):
+            envelope.feed(data)
+            if envelope.finished:
+                return True
+    return False
 
 
 def has_zero_tail(files: Files, path: str, offset: int) -> bool:

@@ -16,7 +16,9 @@ from sentrio.node.keyspace.key_table import CLOCK_MASK
 from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import MAX_INTEGER
 from sentrio.node.protocol.resp import OK, Reply, ReplyError, Status
-from sentrio.node.rdb.format import HashTemplateError, RdbError
+from sentrio.node.protocol.words import quote
+from sentrio.node.rdb.format import RdbError, UnsupportedValue
+from sentrio.node.rdb.omissions import MAX_NAME_BYTES
 from sentrio.node.rdb.payload import DumpError, dump, is_portable, load, serialized_size
 from sentrio.node.structures.collection import Collection, Value
 from sentrio.node.structures.module_value import ModuleValue
@@ -148,8 +150,9 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
         )
     except DumpError:
         raise ReplyError(BAD_PAYLOAD) from None
-    except HashTemplateError:
-        raise ReplyError(refusals.HASH_TEMPLATE) from None
+    except UnsupportedValue as error:
+        words = quote(name[:MAX_NAME_BYTES]), error.feature.encode()
+        raise ReplyError(refusals.UNSUPPORTED_VALUE % words) from None
     except RdbError as error:
         ctx.engine.log.warning(f"RESTORE refused: {error}")
         raise ReplyError(BAD_DATA) from None

@@ -9,16 +9,34 @@ from __future__ import annotations
 from typing import Final
 
 from sentrio.node.persistence.dataset import DatasetError
+from sentrio.node.protocol.words import quote
+from sentrio.node.rdb.foreign import (
+    BITMAP_NAME,
+    BLESS_NAME,
+    EXPIRING_SET_NAME,
+    PATH_HASH_NAME,
+    add_remedy,
+)
 from sentrio.node.rdb.omissions import MAX_NAME_BYTES
 
 SKIP_DIRECTIVE: Final = "skip-unsupported-data"
 UNSUPPORTED: Final = b"UNSUPPORTED "
 """The start of an error whose remaining text describes what a logged command cannot carry over."""
 UNKNOWN_COMMAND: Final = b"ERR unknown command "
-# The writes to vector sets and arrays. Those to other missing types have a dot in their names.
+# The writes to vector sets, arrays and path hashes, and BLESS, which changes no value. The writes
+# to other missing types have a dot in their names.
 UNDOTTED_WRITES: Final = frozenset(
     b"VADD VREM VSETATTR ARSET ARMSET ARINSERT ARRING ARSEEK ARDEL ARDELRANGE".split()
+    + b"PHSET PHMSET PHDEL PHPATHDEL BLESS".split()
 )
+
+# The logged writes that create a feature of a newer server: its name, and the position of the key.
+FOREIGN_WRITES: Final = {
+    **dict.fromkeys((b"SADDEX", b"SPEXPIREAT"), (EXPIRING_SET_NAME, 1)),
+    **dict.fromkeys((b"PHSET", b"PHMSET"), (PATH_HASH_NAME, 1)),
+    b"BITCONVERT": (BITMAP_NAME, 1),
+    b"BLESS": (BLESS_NAME, 2),
+}
 
 
 class UnsupportedData(DatasetError):
@@ -41,3 +59,16 @@ def describe_omission(name: bytes, error: bytes) -> str:
     if error.startswith(UNKNOWN_COMMAND) and (b"." in name or name in UNDOTTED_WRITES):
         return f"the unknown command {name.decode(errors='backslashreplace')}"
     return ""
+
+
+def explain_foreign_write(argv: list[bytes]) -> str:
+    """Return a sentence with the key and the remedy if a command is in FOREIGN_WRITES, or else "".
+
+    >>> explain_foreign_write([b"phset", b"routes", b"/"])[:56]
+    'Sentrio does not support the path hash at the key "route'
+    """
+    name, at = FOREIGN_WRITES.get(argv[0].upper(), ("", len(argv)))
+    if at >= len(argv):
+        return ""
+    key = quote(argv[at][:MAX_NAME_BYTES]).decode()
+    return add_remedy(f"Sentrio does not support the {name} at the key {key}", name) + "."

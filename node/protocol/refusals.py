@@ -46,6 +46,7 @@ REPLY_TOO_LARGE_FOR_SCRIPT: Final = (
 )
 SERVER_EXITS: Final = b"NOREPLY The server exits."
 NO_SCRIPT_DEBUGGER: Final = b"REFUSED SCRIPT DEBUG is not supported: use redis.log() in the script"
+UNSUPPORTED_VALUE: Final = b"REFUSED The payload for the key %b has %b, which is not supported."
 HASH_TEMPLATE: Final = (
     b"REFUSED The payload uses a hash template of Redis 8.10, which is not supported. Copy the "
     b"hash with HGETALL and HSET instead."

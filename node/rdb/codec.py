@@ -142,6 +142,10 @@ class Codecs:
             raise ValueError(f"Unknown RDB encoding type {rdb_type}")
         return codec.load(source, rdb_type, limits)
 
+    def has_type(self, rdb_type: int) -> bool:
+        """Return whether there is a codec for a type other than MODULE."""
+        return rdb_type in self._by_rdb_type
+
     def has_module(self, name: str) -> bool:
         """Return whether there is a codec for a module's type, after asking `on_unknown_module`."""
         if name not in self._by_module:

@@ -3,6 +3,9 @@
 A file consists of the magic word, four digits for the version, the records, the opcode END and,
 since version 5, a checksum of everything before it. The first byte of a record is an opcode or the
 type of a value; a type is followed by the key and the value.
+
+A version never decides whether data are read. It says whose numbering the types have, and whether
+an unknown type is a newer feature or damage.
 """
 
 # Compiled by mypyc.
@@ -13,6 +16,7 @@ from typing import Final
 from librt.strings import BytesWriter
 from mypy_extensions import i64, u8
 
+from sentrio.node.protocol.words import quote
 from sentrio.node.rdb.dialects import is_valkey
 
 MAGIC: Final = b"REDIS"
@@ -25,12 +29,21 @@ VERSION_WITH_PRODUCERS: Final = 14
 VERSION_WITH_SHORT_LENGTHS: Final = 14
 """The version in which every Redis since 8.8 reads a listpack's short backward lengths."""
 VERSION_WITH_TEMPLATES: Final = 15
-"""The version that Redis 8.10 writes. It adds only hash templates, which Sentrio refuses."""
-MAX_VERSION: Final = VERSION_WITH_TEMPLATES
-"""The newest of Redis's versions that is read."""
+"""The version that Redis 8.10 writes."""
+VERSION_WITH_BLESS: Final = 16
+NEWEST_VERSION: Final = 17
+"""The version that Redis 8.12 writes. Later ones may have types that this module does not name."""
 VALKEY_MAGIC: Final = b"VALKEY"
 VALKEY_VERSION: Final = 80
-"""The version that Valkey 9 writes. Its value types up to STREAM_3 are the same as in Redis."""
+"""The version that Valkey 9.0 writes. Its value types up to STREAM_3 are the same as in Redis."""
+NEWEST_VALKEY_VERSION: Final = 81
+READABLE_RELEASE: Final = b"9.2.0"
+"""The release of Valkey that has introduced NEWEST_VALKEY_VERSION. Replicas and tools announce it,
+and Valkey then sends no newer format. Redis ignores it.
+"""
+ENVELOPE_MAGIC: Final = b"VCS"
+SIGNATURES: Final = (MAGIC, VALKEY_MAGIC, ENVELOPE_MAGIC)
+"""The ways in which a snapshot can begin."""
 MIN_CHECKSUM_VERSION: Final = 5
 CHECKSUM_FIELD: Final = b"has-checksum"
 """The auxiliary field that marks a file as checksummed. In such a file, a checksum of 0 indicates
@@ -38,8 +51,10 @@ damage instead of a disabled checksum.
 """
 
 # Opcodes.
+BLESSED: Final = 241  # Redis 8.12: the next key is never evicted
 HASH_TEMPLATE: Final = 242  # Redis 8.10: field names that several hashes share
 KEY_METADATA: Final = 243  # Redis 8.6: what modules have attached to the next key
+VALKEY_SLOT_IMPORT: Final = 243  # slots whose keys the file has, but its server did not own yet
 SLOT_INFO: Final = 244
 FUNCTION: Final = 245
 FUNCTION_PRE_GA: Final = 246  # only in release candidates of Redis 7.0
@@ -82,21 +97,25 @@ HASH_LISTPACK_EX: Final = 25
 STREAM_4: Final = 26  # Redis 8.6
 STREAM_5: Final = 27  # Redis 8.8
 ARRAY: Final = 28  # Redis 8.8; only skipped or passed on
-MAX_TYPE: Final = 28
+TEMPLATE_LISTPACK: Final = 29  # Redis 8.10
+TEMPLATE_LISTPACK_REFERENCE: Final = 30
+TEMPLATE_ARRAY: Final = 31
+TEMPLATE_ARRAY_REFERENCE: Final = 32
+BITMAP: Final = 33  # Redis 8.12; this and the next two are only skipped or passed on
+SET_LISTPACK_EX: Final = 34
+SET_METADATA: Final = 35
 FIRST_OPCODE: Final = 64  # value types are below this number, and opcodes are not
 VALKEY_HASH: Final = 22
 """Valkey's type for a hash with field TTLs. Redis uses the same number for another type."""
-HASH_DEADLINES: Final = 64
-"""The reader's internal number for VALKEY_HASH. It never appears in a file."""
+VALKEY_PATH_HASH: Final = 23
+
+# The reader's internal numbers for types. They never appear in a file.
+HASH_DEADLINES: Final = 64  # VALKEY_HASH
+PATH_HASH: Final = 65  # VALKEY_PATH_HASH
+SET_WITHOUT_DEADLINES: Final = 66  # a SET_LISTPACK_EX in which no member expires
+UNKNOWN_TYPE: Final = 67
 
 STREAMS: Final = (STREAM, STREAM_2, STREAM_3, STREAM_4, STREAM_5)
-TEMPLATE_HASHES: Final = (29, 30, 31, 32)
-"""The types of Redis 8.10 for a hash whose field names are in a template."""
-TEMPLATE_REMEDY: Final = (
-    "On the Redis server, set hash-min-template-entries and hash-rdb-load-min-template-entries to "
-    "0 and stop using HIMPORT. Then recreate each hash whose OBJECT ENCODING begins with "
-    "'template', with HGETALL, DEL and HSET, and copy the data again"
-)
 
 # Types of quicklist nodes.
 NODE_PLAIN: Final = 1
@@ -142,33 +161,63 @@ class PreReleaseModuleError(UnsupportedFormat):
         )
 
 
-class HashTemplateError(UnsupportedFormat):
-    """A file or payload that uses the hash templates of Redis 8.10."""
+class UnsupportedValue(UnsupportedFormat):
+    """A value that Sentrio does not have. ``feature`` is a noun phrase, with the remedy."""
 
-    def __init__(self, offset: int) -> None:
-        message = f"The hash templates of Redis 8.10 are not supported. {TEMPLATE_REMEDY}"
-        super().__init__(message, offset)
+    def __init__(self, key: bytes | None, feature: str, offset: int) -> None:
+        subject = "It" if key is None else f"The key {quote(key).decode()}"
+        super().__init__(f"{subject} has {feature}, which Sentrio does not support", offset)
+        self.feature = feature
 
 
-def is_template(version: int, code: int) -> bool:
-    """Return whether a type or an opcode belongs to hash templates, in data of this version."""
-    return version == VERSION_WITH_TEMPLATES and (code == HASH_TEMPLATE or code in TEMPLATE_HASHES)
+def is_newer(version: int) -> bool:
+    """Return whether data of this version may have types and opcodes that are unknown here."""
+    return NEWEST_VERSION < version < VALKEY_VERSION or version > NEWEST_VALKEY_VERSION
+
+
+def describe_newer(code: int, version: int) -> str:
+    """Return the ``feature`` of an UnsupportedValue for an unknown type or opcode."""
+    return (
+        f"the encoding {code} of RDB version {version} (upgrade Sentrio, or else delete or convert "
+        "such data on the source)"
+    )
+
+
+def is_template(rdb_type: int) -> bool:
+    """Return whether a translated type is that of a hash whose field names are in a template."""
+    return TEMPLATE_LISTPACK <= rdb_type <= TEMPLATE_ARRAY_REFERENCE
 
 
 def find_type_version(rdb_type: int, dialect: int) -> int:
-    """Return the RDB version to write for a value of a type that Sentrio has chosen."""
+    """Return the RDB version to write for a value that Sentrio encodes or passes on."""
     if rdb_type == STREAM_5:
         return VERSION_WITH_PRODUCERS
     if rdb_type == STREAM_3:  # chosen only for its short backward lengths
         return VALKEY_VERSION if is_valkey(dialect) else VERSION_WITH_SHORT_LENGTHS
     if rdb_type == HASH_METADATA:
         return VERSION_WITH_DEADLINES
+    if rdb_type >= BITMAP:
+        return NEWEST_VERSION
+    if rdb_type == VALKEY_PATH_HASH:
+        return NEWEST_VALKEY_VERSION
     return VALKEY_VERSION if rdb_type == VALKEY_HASH else DEFAULT_VERSION
 
 
 def translate_type(version: int, rdb_type: int) -> int:
     """Return the type that a type byte stands for in a file or payload of this version."""
-    return HASH_DEADLINES if version == VALKEY_VERSION and rdb_type == VALKEY_HASH else rdb_type
+    if rdb_type <= STREAM_3:
+        return rdb_type
+    if version >= VALKEY_VERSION:
+        if rdb_type == VALKEY_HASH:
+            return HASH_DEADLINES
+        if version > VALKEY_VERSION:
+            return PATH_HASH if rdb_type == VALKEY_PATH_HASH else UNKNOWN_TYPE
+        last = ARRAY  # Sentrio's replicas get Redis's newer streams in this version
+    elif version < VERSION_WITH_TEMPLATES:
+        last = ARRAY
+    else:
+        last = TEMPLATE_ARRAY_REFERENCE if version == VERSION_WITH_TEMPLATES else SET_METADATA
+    return rdb_type if rdb_type <= last else UNKNOWN_TYPE
 
 
 _MODULE_LETTERS: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"

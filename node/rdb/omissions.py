@@ -6,6 +6,7 @@ from collections import Counter
 from typing import Final
 
 from sentrio.node.protocol.words import quote
+from sentrio.node.rdb.foreign import BLESS_NAME, add_remedy
 
 MAX_LISTED_ITEMS: Final = 1000
 MAX_LISTED_KEYS: Final = 10  # of each type
@@ -45,7 +46,7 @@ class Omissions:
         return True
 
     def add_key(self, type_name: str, key: bytes) -> None:
-        """Add a key of a type that Sentrio does not have."""
+        """Add a key of a type that Sentrio lacks. The type BLESS_NAME stands for that flag."""
         self.key_counts[type_name] += 1
         if self.key_counts[type_name] <= MAX_LISTED_KEYS:
             self._first_keys.setdefault(type_name, []).append(key[:MAX_NAME_BYTES])
@@ -57,6 +58,9 @@ class Omissions:
             names = b", ".join(map(quote, self._first_keys[type_name])).decode()
             more = f" and {count - MAX_LISTED_KEYS} more" if count > MAX_LISTED_KEYS else ""
             keys = "1 key" if count == 1 else f"{count} keys"
-            lines.append(f"{keys} of the type {type_name}: {names}{more}")
+            subject = f"{keys} of the type {type_name}"
+            if type_name == BLESS_NAME:
+                subject = f"the {BLESS_NAME} of {keys}"
+            lines.append(add_remedy(f"{subject}: {names}{more}", type_name))
         more_items = [f"further items after the first {MAX_LISTED_ITEMS}"] * self._has_more_items
         return lines + self._items + more_items

@@ -12,30 +12,31 @@ from mypy_extensions import u8
 from sentrio.node.rdb.codec import Codecs, ValueReader
 from sentrio.node.rdb.crc64 import crc64
 from sentrio.node.rdb.dialects import FOR_ANY
+from sentrio.node.rdb.foreign import FOREIGN_TYPES
 from sentrio.node.rdb.format import (
+    ARRAY,
     DEFAULT_VERSION,
     FUNCTION,
-    MAX_TYPE,
-    MAX_VERSION,
     STRING,
     VALKEY_VERSION,
-    HashTemplateError,
+    VERSION_WITH_TEMPLATES,
     RdbError,
+    UnsupportedValue,
     find_type_version,
-    is_template,
-    translate_type,
 )
 from sentrio.node.rdb.input import IncompleteInput, RdbInput
 from sentrio.node.rdb.output import encode_string
+from sentrio.node.rdb.values import describe_foreign, identify_type, load_value
 from sentrio.node.structures.collection import Collection, Limits, Value
 
 FOOTER_BYTES: Final = 10
 _VERSION: Final = DEFAULT_VERSION.to_bytes(2, "little")
+_NO_TEMPLATES: Final[dict[int, list[bytes]]] = {}
 _STRING_TYPE: Final = bytes((STRING,))
 
 
 class DumpError(Exception):
-    """A payload whose version is too new or whose checksum is wrong."""
+    """A payload that is too short, or whose checksum is wrong."""
 
 
 def dump(codecs: Codecs, value: Value, compress: bool, dialect: int = FOR_ANY) -> bytes:
@@ -124,31 +125,33 @@ def _read_version(payload: bytes) -> int:
 def _check_footer(payload: bytes, verify_checksum: bool) -> int:
     """Verify the footer of a payload and return its offset. Raises DumpError."""
     start = len(payload) - FOOTER_BYTES
-    version = _read_version(payload) if start >= 0 else 0
-    if start < 0 or (version > MAX_VERSION and version != VALKEY_VERSION):
+    if start < 0:
         raise DumpError("DUMP payload version or checksum are wrong")
     if verify_checksum and crc64(payload[:-8]).to_bytes(8, "little") != payload[-8:]:
-        raise DumpError("DUMP payload version or checksum are wrong")
+        # Since 8.10, Redis logs HIMPORT and imported slots as RESTORE without a checksum.
+        may_lack_one = VERSION_WITH_TEMPLATES <= _read_version(payload) < VALKEY_VERSION
+        if not may_lack_one or any(payload[-8:]):
+            raise DumpError("DUMP payload version or checksum are wrong")
     return start
 
 
 def load(codecs: Codecs, payload: bytes, limits: Limits, *, verify_checksum: bool = True) -> Value:
     """Return the value in a DUMP payload.
 
-    Raises DumpError if the version is too new or, with ``verify_checksum``, the checksum is wrong.
-    Raises RdbError if the payload contains no valid value of a supported type.
+    Raises DumpError if, with ``verify_checksum``, the checksum is wrong. Raises UnsupportedValue
+    for what only newer servers have, and RdbError if the payload contains no valid value.
     """
-    # This comes first, because Redis logs HIMPORT SET as a RESTORE whose payload has no checksum.
-    if len(payload) > FOOTER_BYTES and is_template(_read_version(payload), payload[0]):
-        raise HashTemplateError(0)
     start = _check_footer(payload, verify_checksum)
     if start > 1 and payload[0] == STRING and payload[1] == start - 2 < 64:
         return payload[2:start]  # a short string, the most common case
-    if not start or payload[0] > MAX_TYPE:
+    if not start:
         raise RdbError("Unknown value type", 0)
     source = RdbInput(payload[1:start])
     try:
-        head = codecs.load(source, translate_type(_read_version(payload), payload[0]), limits)
+        rdb_type = identify_type(source, _read_version(payload), payload[0], None, 0)
+        if rdb_type > ARRAY and rdb_type in FOREIGN_TYPES and not codecs.has_type(rdb_type):
+            raise UnsupportedValue(None, describe_foreign(rdb_type), 0)
+        head = load_value(codecs, source, rdb_type, limits, _NO_TEMPLATES)
         value = head.read(source) if isinstance(head, ValueReader) else head
     except IncompleteInput:
         raise RdbError("Unexpected end", len(source.data)) from None

@@ -15,9 +15,10 @@ Some contents are treated specially:
 
 - The source texts of function libraries are kept in `functions`; the reader does not compile them.
 - The auxiliary data of modules (MODULE_AUX) are kept in `module_records`, without interpretation.
-- An array of Redis 8.8 or a value of an unknown module type causes an error, unless the caller asks
-  for a list of such keys.
-- A hash template of Redis 8.10 always causes an error.
+- A value of a type that Sentrio lacks (:mod:`.foreign`) or of an unknown module type causes an
+  error, unless the caller asks for a list of such keys. So does the flag that BLESS sets.
+- A file that Valkey has compressed as a whole is unpacked (:mod:`.envelope`). The offsets in errors
+  are then those of its content.
 - Empty collections, which older versions could write, are skipped and counted.
 """
 
@@ -29,25 +30,28 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
-from sentrio.node.rdb.array import ARRAY_NAME, ArraySkipper
 from sentrio.node.rdb.codec import Codecs, ValueReader
 from sentrio.node.rdb.crc64 import crc64
+from sentrio.node.rdb.envelope import Envelope
+from sentrio.node.rdb.foreign import BLESS_NAME, FOREIGN_TYPES, add_remedy
 from sentrio.node.rdb.format import (
     ARRAY,
     AUX,
+    BLESSED,
     CHECKSUM_FIELD,
     DEADLINE_MS,
     DEADLINE_SECONDS,
     DEFAULT_VERSION,
     END,
+    ENVELOPE_MAGIC,
     FIRST_OPCODE,
     FREQUENCY,
     FUNCTION,
     FUNCTION_PRE_GA,
+    HASH_TEMPLATE,
     IDLE,
     KEY_METADATA,
     MAGIC,
-    MAX_VERSION,
     MIN_CHECKSUM_VERSION,
     MODULE,
     MODULE_AUX,
@@ -57,18 +61,23 @@ from sentrio.node.rdb.format import (
     SLOT_INFO,
     STRING,
     VALKEY_MAGIC,
+    VALKEY_SLOT_IMPORT,
     VALKEY_VERSION,
-    HashTemplateError,
+    VERSION_WITH_BLESS,
+    VERSION_WITH_TEMPLATES,
     PreReleaseModuleError,
     RdbError,
-    is_template,
+    UnsupportedValue,
+    describe_newer,
+    is_newer,
     module_name,
-    translate_type,
 )
 from sentrio.node.rdb.input import IncompleteInput, RdbInput
 from sentrio.node.rdb.module import VERSION_MASK
 from sentrio.node.rdb.module_record import ModuleRecord, begin_auxiliary_record, skip_key_metadata
 from sentrio.node.rdb.omissions import Omissions
+from sentrio.node.rdb.templates import read_template
+from sentrio.node.rdb.values import describe_foreign, identify_type, load_value
 from sentrio.node.structures.collection import Collection, Limits, Value
 
 NO_DEADLINE: Final = -1
@@ -110,7 +119,8 @@ class RdbReader:
     - `aux`: the auxiliary fields, which describe the file's origin.
     - `functions`: the source texts of the function libraries.
     - `module_records`: the auxiliary data of modules.
-    - `omissions`: if set, arrays and keys of unknown module types are skipped, and added to it.
+    - `omissions`: if set, keys of types without a codec are skipped, and added to it.
+    - `on_blessed`: listeners for the keys with a BLESS flag. Without any, `omissions` gets them.
     - `empty_keys`: the number of keys that were skipped because they have no elements.
     - `sizes`: the number of keys by database, as stated by the file; it may be wrong.
     - `rest`: the bytes after the end of the file.
@@ -126,6 +136,7 @@ class RdbReader:
         "functions",
         "module_records",
         "omissions",
+        "on_blessed",
         "empty_keys",
         "sizes",
         "finished",
@@ -147,6 +158,10 @@ class RdbReader:
         "_key",
         "_in_value",
         "_records",
+        "_is_blessed",
+        "_templates",
+        "_envelope",
+        "_has_ended",
     )
 
     def __init__(self, codecs: Codecs, limits: Limits, checksum: bool = True) -> None:
@@ -155,6 +170,7 @@ class RdbReader:
         self.functions: list[bytes] = []
         self.module_records: list[ModuleRecord] = []
         self.omissions: Omissions | None = None
+        self.on_blessed: list[Callable[[bytes], None]] = []
         self.empty_keys = 0
         self.sizes: dict[int, int] = {}
         self.finished = False
@@ -177,10 +193,16 @@ class RdbReader:
         self._key = b""
         self._in_value = False  # true while the value of `_key` is read
         self._records: list[RdbRecord] = []
+        self._is_blessed = False  # whether the next key is
+        self._templates: dict[int, list[bytes]] = {}
+        self._envelope: Envelope | None = None
+        self._has_ended = False  # the RDB data have, but an envelope may still lack its checksum
 
     @property
     def offset(self) -> int:
         """The number of bytes that have been read."""
+        if self.finished and self._envelope is not None:
+            return self._envelope.size
         return self._base + self._input.at
 
     @property
@@ -196,8 +218,33 @@ class RdbReader:
         `bulk_load` is called before each record, with the database number, the data and an offset.
         It may load any number of keys itself, and returns the offset after them.
         """
-        source = self._input
         if self.finished:
+            self.rest += data
+            return []
+        if not self.version and self._envelope is None:
+            head = b"".join([self._input.data, *self._chunks, data])
+            if head.startswith(ENVELOPE_MAGIC):
+                self._envelope, self._input, data = Envelope(), RdbInput(), head
+                self._chunks, self._chunk_bytes = [], 0
+        envelope = self._envelope
+        if envelope is None:
+            records = self._parse(data, bulk_load)
+            self.finished = self._has_ended
+            return records
+        try:
+            records = self._parse(envelope.feed(data), bulk_load)
+        except ValueError as error:
+            raise self._error(str(error)) from None
+        if self.rest or (envelope.finished and not self._has_ended):
+            raise self._error("The compressed data do not end with the snapshot")
+        self.finished, self.rest = envelope.finished, envelope.rest
+        return records
+
+    def _parse(
+        self, data: bytes, bulk_load: Callable[[int, bytes, int], int] | None
+    ) -> list[RdbRecord]:
+        source = self._input
+        if self._has_ended:
             self.rest += data
             return []
         self._chunks.append(data)
@@ -256,18 +303,16 @@ class RdbReader:
             if code == STRING:
                 key = source.read_string()
                 self._add(key, source.read_string())
-            elif is_template(self.version, code):
-                raise HashTemplateError(self.offset)
             elif code < FIRST_OPCODE:
                 # Unknown value types take this branch too, so that the error can name their key.
-                code = translate_type(self.version, code)
                 self._key = source.read_string()
                 self._in_value = True
-                if code in (MODULE, ARRAY) and self._skip_unknown_type(code):
+                code = identify_type(source, self.version, code, self._key, self._base + source.at)
+                if (code == MODULE or code >= ARRAY) and self._skip_unknown_type(code):
                     continue
                 if code == MODULE_PRE_GA:
                     self._refuse_pre_release_module()
-                value = self._codecs.load(source, code, self._limits)
+                value = load_value(self._codecs, source, code, self._limits, self._templates)
                 if isinstance(value, ValueReader):
                     self._value_reader = value
                 else:
@@ -288,13 +333,17 @@ class RdbReader:
                 raise PreReleaseModuleError(self._key, module_name(type_id), self.offset)
 
     def _skip_unknown_type(self, rdb_type: int) -> bool:
-        """Begin to skip an array, or a module's value that has no codec. Otherwise return False."""
+        """Begin to skip a value that has no codec. Otherwise return False."""
         source, omissions = self._input, self.omissions
-        if omissions is None:
+        if rdb_type != MODULE:
+            if self._codecs.has_type(rdb_type) or rdb_type not in FOREIGN_TYPES:
+                return False
+            if omissions is None:
+                raise UnsupportedValue(self._key, describe_foreign(rdb_type), self.offset)
+            name = FOREIGN_TYPES[rdb_type].name
+            self._read_rest = FOREIGN_TYPES[rdb_type].begin(source)
+        elif omissions is None:
             return False
-        name = ARRAY_NAME
-        if rdb_type == ARRAY:
-            self._read_rest = ArraySkipper(source).read
         else:
             start = source.at
             type_id = source.read_length()
@@ -306,10 +355,23 @@ class RdbReader:
                 name += f" in its encoding {type_id & VERSION_MASK}"
             self._read_rest = ModuleRecord(type_id, False).read
         omissions.add_key(name, self._key)
+        self._forget_attributes()
+        return True
+
+    def _forget_attributes(self) -> None:
         self._deadline = None
         self._idle = None
         self._freq = None
-        return True
+        self._is_blessed = False
+
+    def _report_blessed(self, key: bytes) -> None:
+        if self.on_blessed:
+            for listener in self.on_blessed:
+                listener(key)
+        elif self.omissions is not None:
+            self.omissions.add_key(BLESS_NAME, key)
+        else:
+            raise UnsupportedValue(key, add_remedy(f"the {BLESS_NAME}", BLESS_NAME), self.offset)
 
     def _has_checksum(self) -> bool:
         # Auxiliary fields were added to the format later than checksums. So a file with auxiliary
@@ -317,7 +379,9 @@ class RdbReader:
         return self.version >= MIN_CHECKSUM_VERSION or bool(self.aux)
 
     def _is_at_record(self) -> bool:
-        """Return whether no expiry, idle time or frequency has been read for the next key."""
+        """Return whether no expiry, idle time, frequency or flag has been read for the next key."""
+        if self._is_blessed:
+            return False
         return self._deadline is None and self._idle is None and self._freq is None
 
     def _read_header(self) -> None:
@@ -329,7 +393,7 @@ class RdbReader:
             raise ValueError("Wrong signature trying to load DB from file")
         version = head[len(VALKEY_MAGIC if valkey else MAGIC) :]
         number = int(version) if version.isdigit() else 0
-        if number != VALKEY_VERSION if valkey else not 1 <= number <= MAX_VERSION:
+        if not number or valkey != (number >= VALKEY_VERSION):
             source.at = 0
             raise ValueError(f"Can't handle RDB format version {number}")
         self.version = number
@@ -338,17 +402,15 @@ class RdbReader:
         self._records.append(
             RdbRecord(self._db, key, value, self._deadline, self._idle, self._freq)
         )
-        self._deadline = None
-        self._idle = None
-        self._freq = None
+        if self._is_blessed:
+            self._report_blessed(key)
+        self._forget_attributes()
 
     def _add_record(self, value: Value) -> None:
         self._in_value = False
         if isinstance(value, Collection) and not len(value):
             self.empty_keys += 1
-            self._deadline = None
-            self._idle = None
-            self._freq = None
+            self._forget_attributes()
         else:
             self._add(self._key, value)
 
@@ -382,13 +444,22 @@ class RdbReader:
             record = begin_auxiliary_record(source)
             self.module_records.append(record)
             self._read_rest = record.read
-        elif code == KEY_METADATA and self.version != VALKEY_VERSION and self.omissions is not None:
+        elif code == KEY_METADATA and self.version < VALKEY_VERSION and self.omissions is not None:
             for class_name in skip_key_metadata(source):
                 self.omissions.add(
                     f"the optional metadata '{class_name}' that a module keeps for keys"
                 )
+        elif code == HASH_TEMPLATE and VERSION_WITH_TEMPLATES <= self.version < VALKEY_VERSION:
+            read_template(source, self._templates)
+        elif code == BLESSED and VERSION_WITH_BLESS <= self.version < VALKEY_VERSION:
+            self._is_blessed = True
+        elif code == VALKEY_SLOT_IMPORT and b"valkey-ver" in self.aux:
+            feature = "slots that were being imported (save again once the migration has ended)"
+            raise UnsupportedValue(None, feature, self.offset)
         elif code == FUNCTION_PRE_GA:
             raise ValueError("Pre-release function format not supported.")
+        elif is_newer(self.version):
+            raise UnsupportedValue(None, describe_newer(code, self.version), self.offset)
         else:
             raise ValueError(f"Unknown RDB encoding type {code}")
 
@@ -403,7 +474,7 @@ class RdbReader:
                     raise self._error(
                         f"Wrong RDB checksum expected: ({expected:x}) but got ({actual:x})"
                     )
-        self.finished = True
+        self._has_ended = True
         self.rest = source.data[at:]
         source.data = source.data[:at]
         records = self._records

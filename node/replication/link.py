@@ -18,6 +18,7 @@ from sentrio.node.config.directive import ConfigError
 from sentrio.node.config.logins import find_login
 from sentrio.node.engine.information import Fields
 from sentrio.node.persistence.aof import ON
+from sentrio.node.rdb.format import READABLE_RELEASE
 from sentrio.node.replication.handshake import (
     Continue,
     FullResync,
@@ -51,10 +52,6 @@ if TYPE_CHECKING:
     from sentrio.node.replication.sync.replica_side import SyncReplicaSide
     from sentrio.node.server.server import Server
 
-# The version that this replica announces to its master. A Valkey master chooses its snapshot format
-# by this version, and refuses to send hashes with expiring fields to an older replica. Redis
-# ignores the version.
-READABLE_VERSION: Final = b"9.0.0"
 PROBE_INTERVAL_SECONDS: Final = 0.2
 
 
@@ -327,7 +324,7 @@ class MasterLink:
             port = config.integer("tls-port")
         info = ReplicaInfo(
             port=config.integer("replica-announce-port") or port,
-            version=READABLE_VERSION,
+            version=READABLE_RELEASE,
             address=config.raw_bytes("replica-announce-ip"),
             login=self.get_login(),
             node_id=self.node_id.encode(),

@@ -41,6 +41,7 @@ from sentrio.node.protocol import refusals
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import NO_REPLY, OK, Reply, ReplyError, Status, encode_request
 from sentrio.node.protocol.words import split_words
+from sentrio.node.rdb.dialects import FOR_ANY
 from sentrio.node.replication.acknowledgements import Acknowledgements
 from sentrio.node.replication.archive_status import ArchiveStatus
 from sentrio.node.replication.claim import CLAIM_SYNTAX, parse_claim
@@ -275,7 +276,7 @@ class MasterSide(Component):
             raise ReplyError(f"ERR REPLCONF lineage is malformed: {error}".encode()) from None
         if self._server.loading:
             raise ReplyError(LOADING_ERROR.text)
-        replica.snapshot_options.valkey = False  # Redis must be able to load the replica's base
+        replica.snapshot_options.dialect = FOR_ANY  # Redis must be able to load the replica's base
         lineage, in_sync = self._history.lineage, self._sync.in_sync
 
         def holds(offset: int) -> bool:

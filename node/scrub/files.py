@@ -19,6 +19,7 @@ from sentrio.node.persistence.aof_checksums import AofFormatError, AofVerifier
 from sentrio.node.persistence.aof_lengths import MARK_BYTES, SUFFIX
 from sentrio.node.persistence.aof_manifest import manifest_name
 from sentrio.node.rdb.crc64 import crc64
+from sentrio.node.rdb.format import ENVELOPE_MAGIC, SIGNATURES
 from sentrio.node.scrub.small_files import check_sealed, describe_error, find_damage
 from sentrio.node.system.checksums import COMMENT_SEAL
 
@@ -34,7 +35,6 @@ CHUNK_BYTES: Final = 32 * 1024
 # The maximum number of damaged or diverged files that one process sets aside for inspection, so
 # that they do not fill a failing disk.
 MAX_KEPT_FILES: Final = 12
-RDB_MAGICS: Final = (b"REDIS", b"VALKEY")
 RDB_END_BYTES: Final = 9  # the opcode EOF, and the checksum
 FIRST_CHECKSUMMED_RDB: Final = b"REDIS0005"
 
@@ -244,7 +244,9 @@ def _check_from(start: int, found: bytes) -> str:
 
 
 def _has_no_checksum(start: bytes, verifier: RdbVerifier | AofVerifier) -> bool:
-    """Return whether a file's first bytes show an old format that cannot be verified."""
+    """Return whether a file's first bytes show an old or compressed format, which is skipped."""
     if isinstance(verifier, AofVerifier):
-        return start.startswith(RDB_MAGICS)  # a snapshot and commands in one file
+        return start.startswith(SIGNATURES)  # a snapshot and commands in one file
+    if start.startswith(ENVELOPE_MAGIC):
+        return True
     return b"REDIS0001" <= start[: len(FIRST_CHECKSUMMED_RDB)] < FIRST_CHECKSUMMED_RDB

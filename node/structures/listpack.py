@@ -4,10 +4,10 @@ An entry is an integer or a string, followed by its own length (the *backward le
 listpack can be read from both ends. The sizes determine a list's encoding. A stream stores its
 contents as listpack entries.
 
-The largest backward length that fits into two, three or four bytes is *ambiguous*. Its long form has
-a leading zero byte, and its short form does not. Redis 8.8.0 to 8.8.4, 8.10.0 to 8.10.3 and Valkey
-9.1.0 to 9.1.2 know only the short form, and earlier versions only the long one. This module reads
-both, and writes the long one unless :func:`convert_lengths` changes it.
+The largest backward length that fits into two, three or four bytes is *ambiguous*. Its long form
+has a leading zero byte, and its short form does not. Redis 8.8.0 to 8.8.4, 8.10.0 to 8.10.3 and
+Valkey 9.1.0 to 9.1.2 know only the short form, and earlier versions only the long one. This module
+reads both, and writes the long one unless :func:`convert_lengths` changes it.
 """
 
 # Compiled by mypyc with -O2.

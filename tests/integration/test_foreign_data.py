@@ -17,8 +17,16 @@ from tests.support.operator.backups import expect, restore
 from tests.support.operator.disguise import disguise
 from tests.support.operator.migrations import IN_SYNC, LIMIT, QUICK_SYNC, Migration, read_data
 from tests.support.samples.modules import LOAD_EXAMPLES
+from tests.support.samples.newer_servers import (
+    BLESSED_KEY,
+    LACKING,
+    VALKEY,
+    compress,
+    make_key,
+    make_payload,
+    make_snapshot,
+)
 from tests.support.samples.phonetics import needs_phonetics
-from tests.support.samples.redis_8_10 import FIELD_NAMES, REFUSAL, make_payload, make_snapshot
 from tests.support.samples.search_records import TEMPORARY, make_stack_snapshot, module_key
 
 SCHEMA = ("SCHEMA", "name", "TAG")
@@ -248,53 +256,47 @@ def test_a_replica_of_redis_skips_vector_sets_and_arrays_on_request(
         assert int(replica.info()["slave_failed_commands"]) == 0
 
 
-def test_restore_reads_a_file_of_redis_8_10_unless_it_has_templates(
-    target: Cluster, tmp_path: Path
-) -> None:
-    path = tmp_path / "dump.rdb"
-    path.write_bytes(make_snapshot(FIELD_NAMES))
-    result = restore(target.nodes[0], path, "--yes", "--skip-unsupported")
-    assert "damaged" not in expect(result, 4, REFUSAL).document["error"]
-    assert count_keys(target) == 0
-    path.write_bytes(make_snapshot())
-    expect(restore(target.nodes[0], path, "--yes"))
-    assert count_keys(target) == 2
+def test_restore_names_what_sentrio_lacks_of_newer_servers(target: Cluster, tmp_path: Path) -> None:
+    path, node = tmp_path / "dump.rdb", target.nodes[0]
+    for kind, (version, value, remedy) in LACKING.items():
+        data = make_snapshot(make_key(kind.encode(), value), version=version)
+        path.write_bytes(compress(data, "lz4") if version == VALKEY else data)
+        error = expect(restore(node, path, "--yes"), 4, remedy).document["error"]
+        assert (f'"{kind}"' in error, count_keys(target)) == (True, 0)
+    path.write_bytes(make_snapshot(BLESSED_KEY, make_key(b"odd", LACKING["bitmap"].value)))
+    expect(restore(node, path, "--yes"), 4, "BLESS CLEAR")
+    expect(restore(node, path, "--yes", "--only", "user"))
+    document = expect(restore(node, path, "--yes", "--flush", "--skip-unsupported")).document
+    assert (len(document["unsupported"]), count_keys(target)) == (2, 3)
 
 
-@pytest.mark.long
-def test_migrate_reads_a_snapshot_of_redis_8_10_unless_it_has_templates(
+def test_migrate_does_not_drop_a_flag_that_is_set_meanwhile(
     target: Cluster, start_node: StartServer, tmp_path: Path
 ) -> None:
-    source, node = start_node(), target.nodes[0]
+    stream = encode_request(b"BLESS SET user NO-EVICT".split())
     with (
-        disguise(source, make_snapshot(FIELD_NAMES)) as address,
-        Migration(tmp_path, address, node.endpoint, "--skip-unsupported") as migration,
+        disguise(start_node(), make_snapshot(), stream) as address,
+        Migration(tmp_path, address, target.nodes[0].endpoint) as migration,
     ):
-        error = migration.finish(code=4)["error"]
-    assert (REFUSAL in error, "--scan" in error, count_keys(target)) == (True, False, 0)
-    with (
-        disguise(source, make_snapshot()) as address,
-        Migration(tmp_path, address, node.endpoint) as migration,
-    ):
-        migration.expect(IN_SYNC)
-        migration.finish("finish\n")
-    assert count_keys(target) == 2
+        flag = 'the BLESS flag of 1 key: "user"'
+        wait_until(lambda: migration.process.poll() is not None, "the refusal", LIMIT)
+        assert flag in migration.finish(code=1)["error"]
 
 
 @pytest.mark.long
-def test_a_scan_of_redis_8_10_does_not_begin_if_the_source_has_templates(
+def test_a_scan_judges_the_keys_of_a_newer_redis_by_their_content(
     target: Cluster, start_node: StartServer, tmp_path: Path
 ) -> None:
     source, node = start_node(), target.nodes[0]
     source.call("SET", "key", "value")
     options = "--scan", "--no-follow"
     # A replacement must keep the length of the reply.
-    in_info = {b"rejected_connections:0": b"hash_template_keys:100"}
+    in_info = {b"rejected_connections:0": b"blessed_keys:000000001"}
     with (
         disguise(source, replacements=in_info) as address,
         Migration(tmp_path, address, node.endpoint, *options) as migration,
     ):
-        assert REFUSAL in migration.finish(code=4)["error"]
+        assert "BLESS CLEAR" in migration.finish(code=4)["error"]
     assert count_keys(target) == 0
     in_dump = {signed(b"\x00\x05value", 10): make_payload(b"\x00\x05value")}
     with (

@@ -9,12 +9,27 @@ from sentrio.cluster.operator.backup.servers import ShardMaster
 from sentrio.cluster.operator.model.errors import Failed
 from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.codec import Request
-from sentrio.node.rdb.format import END, MAGIC, VALKEY_MAGIC
+from sentrio.node.rdb.format import (
+    END,
+    ENVELOPE_MAGIC,
+    READABLE_RELEASE,
+    SIGNATURES,
+    VALKEY_MAGIC,
+)
 from sentrio.node.replication.payload import Payload, PayloadError
 
 CHUNK_BYTES: Final = 1 << 20
 MAX_SILENCE_SECONDS: Final = 60.0  # the default of `repl-timeout`
 TRAILER_BYTES: Final = 9  # the opcode END and the checksum
+
+
+def list_format_requests(master: ShardMaster) -> list[Request]:
+    """Return the requests that make Valkey send the newest format that Sentrio reads.
+
+    Without them, it sends one that cannot hold expiring hash fields.
+    """
+    is_valkey = not master.is_sentrio and "valkey_version" in master.info
+    return [["REPLCONF", "version", READABLE_RELEASE]] if is_valkey else []
 
 
 class Snapshot:
@@ -45,10 +60,10 @@ class Snapshot:
         # disk-based snapshot they fork at once.
         if master.is_sentrio or master.member is None:
             requests.append(["REPLCONF", "capa", "eof"])
-        # Announce a version. Valkey cannot write a snapshot with expiring hash fields for a replica
-        # of unknown version.
-        if not master.is_sentrio and "valkey_version" in master.info:
-            requests.append(["REPLCONF", "version", master.info["valkey_version"]])
+        else:
+            # Valkey's disk-based snapshot is compressed if its files are, and it must be allowed.
+            requests.append(["REPLCONF", "capa", "lz4", "capa", "zstd"])
+        requests += list_format_requests(master)
         # Errors are ignored: old servers refuse these options, and the transfer works anyway.
         await self.connection.pipeline(requests)
 
@@ -83,9 +98,14 @@ class Snapshot:
                 raise Unavailable(f"{self.master.name}: {error}") from None
         self._head = self._head or bytes(data[: len(VALKEY_MAGIC)])
         self._tail = (self._tail + data[-TRAILER_BYTES:])[-TRAILER_BYTES:]
-        if not data and (not self._head.startswith((MAGIC, VALKEY_MAGIC)) or self._tail[0] != END):
+        if not data and not self._is_rdb():
             raise Failed(f"{self.master.name} did not send an RDB file")
         return bytes(data)
+
+    def _is_rdb(self) -> bool:
+        if self._head.startswith(ENVELOPE_MAGIC):
+            return True  # its end is compressed
+        return self._head.startswith(SIGNATURES) and self._tail[0] == END
 
     def close(self) -> None:
         """Disconnect."""

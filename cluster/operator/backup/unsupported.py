@@ -23,6 +23,8 @@ DEFINITIONS: Final = (
     "the search indexes and dictionaries, which need a managed cluster or a single Sentrio server"
 )
 """What a target leaves out unless it :attr:`~.ShardMaster.takes_definitions`."""
+# Parts of the errors with which Redis, Valkey and Sentrio refuse a type or a version.
+PAYLOAD_ERRORS: Final = ("Bad data format", "DUMP payload version", "The payload for the key")
 
 
 async def can_load(pool: NodePool, masters: Sequence[ShardMaster], value: Value) -> bool:
@@ -38,7 +40,7 @@ async def can_load(pool: NodePool, masters: Sequence[ShardMaster], value: Value)
             (reply,) = await exchange_any_size(connection, wire, 1)
         if isinstance(reply, ErrorReply) and is_transient(reply):
             raise reply
-        if isinstance(reply, ErrorReply) and "Bad data format" in reply.text:
+        if isinstance(reply, ErrorReply) and any(each in reply.text for each in PAYLOAD_ERRORS):
             return False
     return True
 
@@ -62,7 +64,7 @@ def admit_omissions(
     """Show what is left out. Without ``may_skip``, raise ``failure`` with the list instead."""
     if omissions and not may_skip:
         raise failure(
-            f"The target cannot take {'; '.join(omissions)}. Load the missing modules there, or "
+            f"The target cannot take {'; '.join(omissions)}. Load any missing modules there, or "
             "pass --skip-unsupported to leave all this out."
         )
     for line in omissions:

@@ -46,7 +46,8 @@ from sentrio.node.protocol import pattern as patterns
 from sentrio.node.protocol.resp import ReplyError
 from sentrio.node.protocol.slots import ALL_SLOTS
 from sentrio.node.protocol.words import quote
-from sentrio.node.rdb.format import HashTemplateError, RdbError
+from sentrio.node.rdb.foreign import BLESS_NAME
+from sentrio.node.rdb.format import RdbError, UnsupportedFormat
 from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.rdb.reader import RdbReader, RdbRecord
 from sentrio.node.replication.payload import MARK_LENGTH
@@ -122,14 +123,16 @@ class RdbFile:
         Raises Refused.
         """
         reader = RdbReader(TYPES.codecs, Limits())
+        is_first = not self._is_read
+        reader.on_blessed.append(self._note_blessed)
         with _reading(self.path), self.path.open("rb") as file:
             while not reader.finished and (data := file.read(READ_BYTES)):
                 yield reader.feed(data)
             check_end(reader)
             self.used_memory = int(reader.aux.get(b"used-mem", 0))
             rest = reader.rest + file.read(MARK_LENGTH + 1)
-            if self.pattern is None and not self._is_read:
-                self._is_read = True
+            self._is_read = True
+            if self.pattern is None and is_first:
                 self.libraries = {parse_library_shebang(code)[0]: code for code in reader.functions}
                 self.metadata = parse_revision(reader.aux.get(LOG_NAME, b""))
                 self.imported = TRANSLATIONS.import_records(reader.module_records, self.omissions)
@@ -140,6 +143,10 @@ class RdbFile:
                 f"{self.path} has more data after its snapshot. If it is an append-only file, "
                 "start a server on a copy, and back up that server."
             )
+
+    def _note_blessed(self, key: bytes) -> None:
+        if not self._is_read and (self.matcher is None or self.matcher(key)):
+            self.omissions.add_key(BLESS_NAME, key)
 
 
 @dataclass(slots=True)
@@ -291,7 +298,7 @@ def _reading(path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise Refused(f"Cannot read {path}: {error.strerror}") from None
-    except HashTemplateError as error:
+    except UnsupportedFormat as error:
         raise Refused(f"Cannot read {path}: {error.message}.") from error
     except (RdbError, ReplyError, ValueError) as error:
         raise Refused(

@@ -120,8 +120,8 @@ def split_command(
     if name in (b"LMOVE", b"RPOPLPUSH", b"SMOVE"):
         return _split_move(database, argv)
     # COMMAND GETKEYSANDFLAGS fails for a PFMERGE with only one key, and RedisBloom does not declare
-    # the sketches that CMS.MERGE reads.
-    if name in (b"PFMERGE", b"CMS.MERGE"):
+    # the sketches that CMS.MERGE reads. It also fails for BITCONVERT, which only masters send.
+    if name in (b"PFMERGE", b"CMS.MERGE", b"BITCONVERT"):
         return [KeyChange(database, argv[1])]
     if name == b"XGROUP":
         return [KeyChange(database, argv[2], argv)]

@@ -21,7 +21,7 @@ import trio
 from sentrio.cluster.operator.archive.following import StreamReceiver, find_resumption
 from sentrio.cluster.operator.backup.attempts import Unavailable, is_transient
 from sentrio.cluster.operator.backup.servers import ShardMaster
-from sentrio.cluster.operator.backup.snapshot import Snapshot
+from sentrio.cluster.operator.backup.snapshot import Snapshot, list_format_requests
 from sentrio.cluster.operator.backup.verification import TRANSLATIONS
 from sentrio.cluster.operator.migrate.changes import (
     CopyAgain,
@@ -39,6 +39,8 @@ from sentrio.node.client.errors import ErrorReply, Unreachable
 from sentrio.node.client.info import parse_info
 from sentrio.node.module_api.metadata import INITIAL, LOG_NAME, Revision, replay_change
 from sentrio.node.protocol.peer_version import PROTOCOL_VERSION, make_greeting, read_version
+from sentrio.node.rdb.foreign import BLESS_NAME
+from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.replication.stream import StreamParser
 from sentrio.node.system.privacy import open_private
 
@@ -103,8 +105,8 @@ class ChangeSource(ABC):
     - ``witnesses`` has some keys of each database, which are removed in the same way, and
       ``silent`` has the keys whose changes the feed may miss (:mod:`.silent_changes`).
     - ``metadata`` has the definitions of the shard's modules, such as search indexes, at ``taken``.
-    - ``omissions`` describes the changes of those definitions that cannot be carried over. The
-      caller of :meth:`take` empties it.
+    - ``omissions`` describes the BLESS flags, and the changes of those definitions, that cannot be
+      carried over. The caller of :meth:`take` empties it.
     """
 
     has_offsets = False
@@ -200,10 +202,7 @@ class ReplicationFeed(ChangeSource):
             if version := read_version(info):
                 requests.append(make_greeting(min(version, PROTOCOL_VERSION)))
             requests.append(["REPLCONF", "archiver", 1])
-        elif "valkey_version" in info:
-            # Without a replica's version, Valkey cannot save hashes with fields that expire.
-            requests.append(["REPLCONF", "version", info["valkey_version"]])
-        await link.connection.pipeline(requests)
+        await link.connection.pipeline([*requests, *list_format_requests(link.master)])
 
     async def _resume(self, link: Snapshot) -> bool:
         """Resume the stream with a partial resync. Return False if the caller should retry."""
@@ -267,6 +266,7 @@ class ReplicationFeed(ChangeSource):
         ends = [self._parser.end_of(count + 1) for count in range(len(requests))]
         database = self._database
         definitions: list[list[bytes]] = []
+        blessed = Omissions()
         commands: list[
             tuple[int, int, list[bytes], Sequence[KeyChange | DatabaseChange] | None]
         ] = []
@@ -276,6 +276,9 @@ class ReplicationFeed(ChangeSource):
             argv[0] = argv[0].upper()
             if argv[0] == b"SELECT":
                 database = int(argv[1])
+            elif argv[0] == b"BLESS":  # it changes no value, and DUMP would not show it
+                if argv[1].upper() == b"SET":
+                    blessed.add_key(BLESS_NAME, argv[2])
             elif _is_definition(argv):
                 definitions.append(argv)
             elif whole := parse_database_change(database, argv):
@@ -300,6 +303,7 @@ class ReplicationFeed(ChangeSource):
         answers = iter(replies)
         self._requests, self._database = None, database
         self.taken += self._parser.used
+        self.omissions += blessed.describe()
         for argv in definitions:
             try:
                 self.metadata = _apply_definition(self.metadata, argv)

@@ -23,6 +23,7 @@ from sentrio.cluster.operator.backup.unsupported import (
 from sentrio.cluster.operator.backup.verification import TYPES, Contents, RdbFile
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.cli.replies import format_key
+from sentrio.cluster.operator.migrate.blessed_keys import describe_blessed
 from sentrio.cluster.operator.migrate.changes import (
     FIELD_EXPIRY,
     CopyAgain,
@@ -64,7 +65,8 @@ from sentrio.node.client.codec import Reply
 from sentrio.node.client.info import count_keys, parse_info
 from sentrio.node.module_api.metadata import Entries, apply_changes
 from sentrio.node.protocol.slots import key_slot
-from sentrio.node.rdb.format import HashTemplateError
+from sentrio.node.rdb.foreign import add_remedy
+from sentrio.node.rdb.format import UnsupportedFormat
 from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.rdb.reader import RdbRecord
 from sentrio.node.structures.module_value import ModuleValue
@@ -186,13 +188,17 @@ class Mirror:
             await self._copy_metadata()
 
     async def _read_definitions(self) -> list[str]:
-        """Read each shard's definitions of modules into its feed. Return what is left out."""
+        """Read each shard's definitions of modules into its feed.
+
+        Return what is left out, including the BLESS flags, which no notification reports either.
+        """
         omissions = []
         for feed in self.feeds:
             read = partial(read_definitions, self.source.pool, feed.master.address)
             found = await self.retry(read)
             feed.metadata = found.metadata
             omissions += found.omissions
+            omissions += await self.retry(partial(describe_blessed, self.source.pool, feed.master))
         return omissions
 
     async def _copy_metadata(self) -> None:
@@ -303,7 +309,8 @@ class Mirror:
         if await self._can_load(record.value):
             return fetched
         if is_new:
-            self._admit([f"the keys of the type {name}, such as {format_key(record.key)}"], Failed)
+            keys = f"the keys of the type {name}, such as {format_key(record.key)}"
+            self._admit([add_remedy(keys, name)], Failed)
         self._skipped_later.add((record.db, record.key))
         return fetched._replace(record=None)
 
@@ -413,7 +420,7 @@ class Mirror:
                         file.inventory.add(records)
                         meter.add(keys=len(records))
         except Refused as error:
-            if isinstance(error.__cause__, HashTemplateError):
+            if isinstance(error.__cause__, UnsupportedFormat):
                 raise  # --scan would not help
             # If types of a newer server are the cause, `check_types` raises a better error that
             # names the keys and their types.

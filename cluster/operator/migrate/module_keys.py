@@ -9,12 +9,14 @@ from sentrio.cluster.operator.backup.servers import ShardMaster
 from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.resharding.data_types import FIRST_WITH_MORE_TYPES
 from sentrio.node.client.codec import Reply, raise_if_error
+from sentrio.node.rdb.foreign import BITMAP_NAME, PATH_HASH_NAME
 from sentrio.node.rdb.reader import RdbRecord
 from sentrio.node.structures.module_value import ModuleValue
 from sentrio.node.types.stream.value import Stream
 
 # The replies to TYPE that need no module. `none` means that the key has just been deleted.
 CORE_TYPES: Final = frozenset(b"string list set zset hash stream none".split())
+FOREIGN_REPLIES: Final = {b"bitmap": BITMAP_NAME, b"pathhash": PATH_HASH_NAME}
 SERIES_TYPE: Final = "TSDB-TYPE"
 NOTIFYING_MODULES: Final = {"json.": "ReJSON-RL", "ts.": SERIES_TYPE}
 """The modules that are known to send keyspace notifications: their commands' prefix, and type."""
@@ -44,7 +46,7 @@ async def find_module_keys(
     found: dict[str, list[bytes]] = {}
     for key, name in zip(keys, map(raise_if_error, types), strict=True):
         if name not in CORE_TYPES:
-            found.setdefault(name.decode(), []).append(key)
+            found.setdefault(FOREIGN_REPLIES.get(name, name.decode()), []).append(key)
     return found
 
 

@@ -18,7 +18,6 @@ from sentrio.cluster.operator.resharding.data_types import choose_checks
 from sentrio.node.client.errors import ErrorReply
 from sentrio.node.client.info import count_keys, parse_info, parse_subfields
 from sentrio.node.protocol.slots import ALL_SLOTS, SLOTS
-from sentrio.node.rdb.format import TEMPLATE_REMEDY
 
 FIRST_VERSION: Final = 7
 # The classes in `notify-keyspace-events A` that apply to Sentrio's built-in types.
@@ -49,11 +48,6 @@ def check_pair(sources: Sequence[ShardMaster], targets: Sequence[ShardMaster]) -
             raise Refused(
                 f"{master.name} runs {master.product}, and `sentrio migrate` needs 7.0 or later. "
                 "Make a Sentrio node its replica instead, as docs/how-to/migrating.md shows."
-            )
-        if int(master.info.get("hash_template_keys", 0)):
-            raise Refused(
-                f"{master.name} has keys that use the hash templates of Redis 8.10, which are not "
-                f"supported. {TEMPLATE_REMEDY}."
             )
 
 

@@ -21,7 +21,7 @@ from sentrio.node.client.errors import ErrorReply, Unreachable, WrongPassword
 from sentrio.node.client.info import parse_info
 from sentrio.node.client.login import Credentials
 from sentrio.node.protocol.slots import key_slot
-from sentrio.node.rdb.format import HashTemplateError, RdbError
+from sentrio.node.rdb.format import RdbError, UnsupportedValue
 from sentrio.node.rdb.payload import DumpError, load
 from sentrio.node.rdb.reader import RdbRecord
 from sentrio.node.structures.collection import Limits
@@ -225,8 +225,8 @@ def decode(database: int, key: bytes, payload: Reply, deadline: Reply) -> RdbRec
         return None
     try:
         value = load(TYPES.codecs, payload, Limits())
-    except HashTemplateError as error:
-        raise Failed(f"Sentrio cannot read the key {format_key(key)}: {error.message}.") from None
+    except UnsupportedValue as error:
+        raise Failed(f"Sentrio cannot read the key {format_key(key)}. {error.message}.") from None
     except (DumpError, RdbError) as error:
         raise Failed(
             f"Sentrio cannot read the key {format_key(key)}: {error}. Delete or convert it, and "

@@ -22,6 +22,7 @@ from sentrio.node.rdb.format import (
     SET,
     SET_INTSET,
     SET_LISTPACK,
+    SET_WITHOUT_DEADLINES,
     write_length,
 )
 from sentrio.node.rdb.input import RdbInput
@@ -50,7 +51,11 @@ def load(source: RdbInput, rdb_type: int, limits: Limits) -> Set | ValueReader:
         return _MemberReader(limits, source.read_length())
     if rdb_type == SET_INTSET:
         return Set.from_members(limits, map(format_integer, decode_intset(source.read_string())))
-    members = decode_listpack(source.read_string())
+    if rdb_type == SET_WITHOUT_DEADLINES:
+        source.read_time()
+        members = decode_listpack(source.read_string())[::2]  # each is followed by a deadline of 0
+    else:
+        members = decode_listpack(source.read_string())
     value = Set.from_members(limits, members, LISTPACK)
     if len(value) != len(members):
         raise ValueError("Duplicate set members detected")
@@ -128,4 +133,6 @@ def read_part(value: Set, part: Part) -> list[bytes]:
     return [b"%d" % len(value), *[member for member in names if member in value]]
 
 
-CODEC: Final = Codec((SET, SET_INTSET, SET_LISTPACK), load, choose_type, save)
+CODEC: Final = Codec(
+    (SET, SET_INTSET, SET_LISTPACK, SET_WITHOUT_DEADLINES), load, choose_type, save
+)

@@ -15,7 +15,8 @@ class ProducerIndex(ValueIndex):
     """The per-database index of streams that track idempotent IDs or have their own IDMP limits.
 
     It also has the streams with words of an ambiguous size, because a snapshot must state its
-    version before it has seen them. `keys` is an ordered set, with the least recently cleaned stream first.
+    version before it has seen them. `keys` is an ordered set, with the least recently cleaned
+    stream first.
     """
 
     __slots__ = ("keys",)

@@ -95,7 +95,6 @@ WRONG: Final = (
     signed(b"\x00"),
     signed(b"\x00\x45hello"),
     signed(b"\x63\x05hello"),
-    signed(b"\x00\x05hello", 200),
     signed(b"\x00\xc4\x05hello"),
     signed(b"\x00\xc3\x05\x50hello"),
     signed(b"\x01\x00"),  # empty

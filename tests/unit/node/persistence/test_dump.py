@@ -53,7 +53,7 @@ def test_wrong_payloads(payload: bytes) -> None:
 def test_damaged_payloads(name: str) -> None:
     payload = REAL[name]
     for size in range(len(payload)):
-        with pytest.raises(DumpError):
+        with pytest.raises((DumpError, RdbError)):
             load(CODECS, payload[:size], LIMITS)
         if size < len(payload) - 10:
             with pytest.raises(RdbError):
@@ -99,10 +99,8 @@ def test_streams_with_huge_counters_can_be_saved(node: LocalServer, count: int) 
 
 
 def test_versions() -> None:
-    for version in (1, 10, 12, 14, 15, 80):
+    for version in (1, 10, 12, 14, 15, 17, 80, 81, 200):
         assert load(CODECS, signed(b"\x00\x01v", version), LIMITS) == b"v"
-    with pytest.raises(DumpError):
-        load(CODECS, signed(b"\x00\x01v", 16), LIMITS)
 
 
 def test_restored_data_are_logged_with_the_time_when_they_expire(node: LocalServer) -> None:

@@ -462,7 +462,7 @@ def test_invalid_record_is_rejected(record: bytes, version: int, message: str) -
     ("data", "message"),
     [
         (b"RUBIS0010" + bytes(20), "Wrong signature"),
-        (b"REDIS0016" + bytes(20), "Can't handle RDB format version 16"),
+        (b"VALKEY016" + bytes(20), "Can't handle RDB format version 16"),
         (b"REDIS0000" + bytes(20), "Can't handle RDB format version 0"),
         (b"REDISabcd" + bytes(20), "Can't handle RDB format version"),
     ],

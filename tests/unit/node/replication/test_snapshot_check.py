@@ -8,7 +8,7 @@ import pytest
 import trio.testing
 
 from tests.support.engine.virtual_time import until
-from tests.support.samples.redis_8_10 import FIELD_NAMES, REFUSAL, make_snapshot
+from tests.support.samples.newer_servers import BLESSED_KEY, make_key, make_snapshot
 from tests.support.samples.search_records import TEMPORARY, make_stack_snapshot, module_key
 from tests.unit.node.replication.scripted_master import (
     ID,
@@ -63,19 +63,21 @@ async def test_a_refused_snapshot_replaces_nothing(
         assert (replica.client("DBSIZE"), replica.client("FT._LIST")) == (2, [b"boats"])
 
 
-@pytest.mark.parametrize("may_skip", ["no", "yes"])
+@pytest.mark.parametrize(
+    ("may_skip", "record"), [("no", BLESSED_KEY), ("yes", make_key(b"session", b"\x24"))]
+)
 @pytest.mark.parametrize("how", ["disabled", "on-empty-db", "swapdb"])
-async def test_a_snapshot_of_redis_8_10_loads_unless_it_has_templates(
-    autojump_clock: trio.testing.MockClock, how: str, may_skip: str
+async def test_a_snapshot_of_a_newer_redis_loads_unless_it_has_what_we_lack(
+    autojump_clock: trio.testing.MockClock, how: str, may_skip: str, record: bytes
 ) -> None:
     network = Network()
     options = "--repl-diskless-load", how, "--skip-unsupported-data", may_skip
     async with running(network, *options) as replica:
         master = await come_back(network, replica, 7, 0)
         files = list_files()
-        await master.say(offer(make_snapshot(FIELD_NAMES)))
+        await master.say(offer(make_snapshot(record, version=18)))
         master = await network.accept()
-        assert REFUSAL in replica.log
+        assert '"session"' in replica.log
         assert (replica.counter, replica.client("DBSIZE"), list_files()) == (7, 1, files)
         assert await master.introduce() == [b"PSYNC", ID, b"1"]
 
