@@ -74,6 +74,7 @@ class Snapshots(Component):
         self._log = server.log
         self._clock = server.clock
         self._scheduler = scheduler
+        self._background_job: SnapshotJob | None = None  # that of a running background save
         self._queue = file.queue  # all saves use the same temporary file
         # Last successful save, or the start of the server; Unix seconds.
         self.last_save = int(self._clock.wall())
@@ -235,12 +236,14 @@ class Snapshots(Component):
         self.saves += 1
         self.last_try = int(self._clock.wall())
         dirty = self.engine.keyspace.dirty  # the cut may undo uncommitted changes
-        job = self._scheduler.start(KIND_SNAPSHOT, self.make_encoder())
+        job = self._background_job = self._scheduler.start(KIND_SNAPSHOT, self.make_encoder())
         self._log.notice("Background saving started")
         self._queue.start(self._save_in_background(job, dirty))
 
     def _save_in_background(self, job: SnapshotJob, dirty: int) -> Procedure[None]:
         is_saved = yield from self._write(job, dirty)
+        if job is self._background_job:
+            self._background_job = None
         self.last_cow = job.snapshot.peak_memory
         self.last_seconds = job.seconds
         if is_saved:
@@ -344,11 +347,12 @@ class Snapshots(Component):
 
         Otherwise the deleted data would return after a restart. The snapshot is kept if there are
         no save points. It is also kept while the append-only file is being replayed, because the
-        replay may still fail.
+        replay may still fail. A snapshot for a replica or a backup goes on.
         """
         if self._server.loading:
             return
-        self._scheduler.cancel(KIND_SNAPSHOT)
+        if self._scheduler.job is self._background_job:
+            self._scheduler.cancel(KIND_SNAPSHOT)
         if self._save_points:
             self.save(between_commands=False)
 

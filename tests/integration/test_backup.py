@@ -15,7 +15,8 @@ import trio
 
 from sentrio.cluster.operator.backup import saving
 from sentrio.cluster.operator.backup.attempts import Unavailable
-from sentrio.cluster.operator.backup.servers import Servers
+from sentrio.cluster.operator.backup.servers import Servers, ShardMaster
+from sentrio.cluster.operator.backup.snapshot import list_format_requests
 from sentrio.cluster.operator.backup.write_pause import WritePause
 from sentrio.cluster.operator.model.errors import find_failure
 from sentrio.cluster.operator.model.node_pool import NodePool
@@ -26,11 +27,11 @@ from sentrio.node.disk.replacement import replace_file
 from sentrio.node.protocol.slots import key_slot
 from sentrio.node.system.network import SystemNetwork
 from sentrio.testing import Cluster, Sentinels, ServerProcess, scale_timeout, wait_until
-from tests.conftest import require_newest, require_oracle, require_valkey
+from tests.conftest import StartServer, require_newest, require_oracle, require_valkey
 from tests.plugins.suites import long
 from tests.support.clients.coordinator import commit_alone, make_prepare
 from tests.support.clients.wire import OK, Client, Error
-from tests.support.deployments.clusters import count_blocked
+from tests.support.deployments.clusters import Outcome, count_blocked, run_tool
 from tests.support.deployments.servers import node_command
 from tests.support.operator.backup_load import (
     ACCOUNTS,
@@ -53,7 +54,10 @@ from tests.support.operator.backups import (
     running_tool,
     wait_for_tool,
 )
+from tests.support.operator.disguise import disguise
 from tests.support.operator.fsyncs import SyncedFiles
+from tests.support.samples.newer_servers import LACKING, make_key, make_snapshot
+from tests.support.samples.search_records import module_key
 
 
 @pytest.fixture
@@ -129,7 +133,7 @@ def test_backup_of_a_half_migrated_slot_has_the_current_values(
 
 @pytest.mark.long
 def test_a_master_dies_while_it_sends_its_snapshot(cluster: Cluster, tmp_path: Path) -> None:
-    """All shards are saved again, since the others' files would be of an earlier instant."""
+    """The data of the backup's instant are gone, and those of a later one may be much fewer."""
     router, victim = cluster.router, cluster.master_of(SECOND)
     router.call("MSET", *(word for key in STEPS for word in (key, "before")))
     router.call("MSET", *(word for number in range(200) for word in (f"{{c}}{number}", 0)))
@@ -140,9 +144,56 @@ def test_a_master_dies_while_it_sends_its_snapshot(cluster: Cluster, tmp_path: P
         wait_until((folder / "shard-2.rdb.part").exists, "the transfer")
         router.call("MSET", *(word for key in STEPS for word in (key, "after")))
         with victim.killed():
-            expect(wait_for_tool(tool), text="Waiting")
-    saved = read_strings(folder)
-    assert [saved[key] for key in STEPS] == [b"after"] * 3
+            expect(wait_for_tool(tool), 1, "was interrupted")
+    assert list(folder.iterdir()) == []
+
+
+def flush_during_backup(server: ServerProcess, folder: Path, delay_us: int) -> Outcome:
+    """Give a server 200 keys, and send FLUSHALL while a backup downloads them."""
+    server.call("MSET", *(word for number in range(200) for word in (number, "paid")))
+    server.call("CONFIG", "SET", "repl-diskless-sync-delay", 0, "rdb-key-save-delay", delay_us)
+    with running_tool(
+        "backup", server.endpoint, str(folder), state=folder.parent / "state"
+    ) as tool:
+        wait_until((folder / "shard-1.rdb.part").exists, "the transfer")
+        server.call("FLUSHALL")
+        return wait_for_tool(tool)
+
+
+def test_a_flush_does_not_empty_the_backup(start_node: StartServer, tmp_path: Path) -> None:
+    node = start_node("--save", "3600 1")
+    expect(flush_during_backup(node, tmp_path / "backup", 10_000))
+    assert len(read_strings(tmp_path / "backup")) == 200
+
+
+def test_a_backup_fails_if_redis_drops_its_snapshot_for_a_flush(tmp_path: Path) -> None:
+    with ServerProcess(require_oracle()) as server:
+        expect(flush_during_backup(server, tmp_path / "backup", 1_000_000), 1, "was interrupted")
+    assert list((tmp_path / "backup").iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("snapshot", "words", "is_kept"),
+    [
+        (make_snapshot(make_key(b"odd", LACKING["bitmap"].value)), 'bitmap: "odd"', True),
+        (make_snapshot(module_key(b"odd", "TopK-TYPE")), 'TopK-TYPE: "odd"', True),
+        (make_snapshot(make_key(b"odd", b"\x24"), version=18), 'The key "odd"', False),
+        (make_snapshot().replace(b"value", b"vague"), "Wrong RDB checksum", False),
+    ],
+    ids=["lacking", "module", "unknown", "damaged"],
+)
+def test_a_backup_that_sentrio_could_not_restore_fails(
+    node: ServerProcess, tmp_path: Path, snapshot: bytes, words: str, is_kept: bool
+) -> None:
+    with disguise(node, snapshot) as address:
+        outcome = expect(run_tool("backup", address, str(tmp_path), "--json"), 1)
+    assert words in outcome.document["error"]
+    assert (tmp_path / "manifest.json").exists() == any(tmp_path.iterdir()) == is_kept
+
+
+def test_valkey_is_asked_for_a_format_that_sentrio_reads() -> None:
+    master = ShardMaster(Address("127.0.0.1", 1), {"valkey_version": "11.0.0"})
+    assert list_format_requests(master) == [["REPLCONF", "version", b"9.2.0"]]
 
 
 @pytest.mark.long

@@ -5,7 +5,8 @@ A backup is a folder with one RDB file per shard, the users, and a :mod:`.manife
 :mod:`.saving` takes a backup. :mod:`.instant` pauses writes on all masters (:mod:`.write_pause`),
 has each of them fork (:mod:`.snapshot`), and lets writes continue while the children send their
 data. Every fork happens while every master is paused, so the files show one instant. An attempt
-that cannot prove this is discarded.
+that cannot prove this is discarded. Once the instant is fixed, there is no further attempt. The
+files are read back as a restore would read them, before the manifest is written.
 
 :mod:`.restoring` loads a backup. It first reads all files to the end (:mod:`.verification`). It
 then reads them again, turns their records into ordinary commands (:mod:`.batching`), and sends the

@@ -18,7 +18,8 @@ from sentrio.cluster.operator.backup import (
     DEFAULT_MAX_PAUSE_SECONDS,
     DEFAULT_STALL_TIMEOUT_SECONDS,
 )
-from sentrio.cluster.operator.backup.attempts import Retrier, gather
+from sentrio.cluster.operator.backup.attempts import Retrier, gather, is_transient
+from sentrio.cluster.operator.backup.bundled import is_bundled
 from sentrio.cluster.operator.backup.instant import Snapshotter
 from sentrio.cluster.operator.backup.manifest import (
     MANIFEST_NAME,
@@ -31,10 +32,11 @@ from sentrio.cluster.operator.backup.manifest import (
 from sentrio.cluster.operator.backup.servers import Servers
 from sentrio.cluster.operator.backup.snapshot import Snapshot
 from sentrio.cluster.operator.backup.users import collect_users, format_users
+from sentrio.cluster.operator.backup.verification import Contents, RdbFile
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.model.colocation import suspend_colocation
 from sentrio.cluster.operator.model.deadline import report_progress
-from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.errors import Failed, Refused, find_failure
 from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.errors import Unreachable
 from sentrio.node.client.progress import format_seconds
@@ -47,19 +49,23 @@ PARTIAL_SUFFIX: Final = ".part"
 
 @dataclass(frozen=True, slots=True)
 class BackupRequest:
-    """The options of `backup`. Times are in seconds."""
+    """The options of `backup`. Times are in seconds.
+
+    With ``allow_unsupported``, it is no failure if Sentrio could restore only a part of the backup.
+    """
 
     folder: Path
     with_users: bool = True
     max_pause: float = DEFAULT_MAX_PAUSE_SECONDS
     stall_timeout: float = DEFAULT_STALL_TIMEOUT_SECONDS
+    allow_unsupported: bool = False
 
 
 async def back_up(pool: NodePool, request: BackupRequest, display: Display) -> dict[str, Any]:
     """Write a backup to a folder, which is created if needed. Return the result for `--json`.
 
     Raises Refused if the folder already contains a backup. Can also raise Failed and Unreachable,
-    in which case no file of the backup remains.
+    in which case no file of the backup remains, unless its only fault is data that Sentrio lacks.
     """
     folder = request.folder
     servers = await Servers.connect(pool)
@@ -80,7 +86,14 @@ async def back_up(pool: NodePool, request: BackupRequest, display: Display) -> d
     with _claim(folder):
         attempt = partial(_attempt, pool, snapshotter, request, display)
         async with suspend_colocation(pool):
-            manifest = await retry(attempt)
+            manifest, omissions = await retry(attempt)
+    if omissions and not request.allow_unsupported:
+        raise Failed(
+            f"The backup in {folder} is complete, but Sentrio cannot restore "
+            f"{'; '.join(omissions)}. To accept such a backup, pass --allow-unsupported."
+        )
+    for line in omissions:
+        display.warn(f"Sentrio cannot restore {line}.")
     seconds = trio.current_time() - began
     size = sum(shard.file.size for shard in manifest.shards)
     summary = f"Saved {size} bytes as of {manifest.created} in {format_seconds(seconds)}"
@@ -94,6 +107,7 @@ async def back_up(pool: NodePool, request: BackupRequest, display: Display) -> d
         "seconds": round(seconds, 3),
         "paused_seconds": round(snapshotter.paused_seconds, 3),
         "manifest": manifest.as_json(),
+        "unsupported": omissions,
     }
 
 
@@ -128,8 +142,11 @@ def _claim(folder: Path) -> Iterator[None]:
 
 async def _attempt(
     pool: NodePool, snapshotter: Snapshotter, request: BackupRequest, display: Display
-) -> Manifest:
-    """Make one attempt at the whole backup. If the attempt fails, remove all of its files."""
+) -> tuple[Manifest, list[str]]:
+    """Make one attempt at the whole backup. If the attempt fails, remove all of its files.
+
+    Return the manifest, and what Sentrio could not restore.
+    """
     folder = request.folder
     masters = await snapshotter.find_masters()
     users = None
@@ -137,10 +154,13 @@ async def _attempt(
         users = format_users(await collect_users(pool, masters, display))
     paths = [folder / SHARD_NAME.format(number + 1) for number in range(len(masters))]
     try:
-        async with snapshotter.fork(masters) as snapshots, report_progress(pool):
+        async with snapshotter.fork(masters) as snapshots:
             created = dt.datetime.now(dt.UTC).isoformat(timespec="seconds")
-            pairs = zip(snapshots, paths, strict=True)
-            shards = await gather(lambda pair: _download(*pair, display), pairs)
+            with _forbid_retry(created):
+                async with report_progress(pool):
+                    pairs = zip(snapshots, paths, strict=True)
+                    shards = await gather(lambda pair: _download(*pair, display), pairs)
+        omissions = await _verify(folder, shards, masters[0].is_sentrio, display)
         for path in paths:
             SYSTEM_FILES.rename(f"{path}{PARTIAL_SUFFIX}", str(path))
         if users is not None:
@@ -157,7 +177,44 @@ async def _attempt(
             with suppress(OSError):
                 SYSTEM_FILES.remove(str(written))
         raise
-    return manifest
+    return manifest, omissions
+
+
+@contextmanager
+def _forbid_retry(created: str) -> Iterator[None]:
+    """Turn transient errors into Failed, once the backup's instant is fixed.
+
+    Another attempt would save a later instant. What has interrupted this one may have deleted the
+    data, as a FLUSHALL does on Redis, or the restart of a server without files.
+    """
+    try:
+        yield
+    except Exception as raised:
+        if not is_transient(error := find_failure(raised)):
+            raise
+        raise Failed(
+            f"The backup of {created} was interrupted ({error}), and nothing is saved. Check that "
+            "the servers still have their data, and run the command again."
+        ) from None
+
+
+async def _verify(
+    folder: Path, shards: list[ManifestEntry], is_sentrio: bool, display: Display
+) -> list[str]:
+    """Read the downloads as a restore would, and return what Sentrio could not restore.
+
+    A source that runs Sentrio has shown that modules for all of its types exist. Raises Failed.
+    """
+    files = [RdbFile(folder / f"{each.file.name}{PARTIAL_SUFFIX}", each, None) for each in shards]
+    try:
+        with display.progress("Verifying", 0, sum(shard.keys for shard in shards)) as meter:
+            for file in files:
+                await file.verify(meter)
+                examples = {} if is_sentrio else file.inventory.module_examples
+                await file.skip_types({n for n in examples if not is_bundled(examples[n].value)})
+    except Refused as error:
+        raise Failed(f"The backup could not be restored, so nothing is saved. {error}") from None
+    return Contents(None, files).omissions
 
 
 async def _download(snapshot: Snapshot, path: Path, display: Display) -> ManifestEntry:

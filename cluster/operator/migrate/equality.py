@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import json
-from typing import Any, Final
+from typing import Final
 
+from sentrio.cluster.operator.backup.bundled import BUNDLED_NAMES, BUNDLED_TYPES, parse_module_value
 from sentrio.cluster.operator.backup.verification import TYPES
-from sentrio.node.bundle import BUNDLED_MODULES
-from sentrio.node.keyspace.data_type import TypeRegistry
 from sentrio.node.modules.json.document import to_text
 from sentrio.node.modules.json.registration import DOCUMENT
 from sentrio.node.modules.timeseries.chunks import find_offset
 from sentrio.node.modules.timeseries.registration import SERIES
 from sentrio.node.modules.timeseries.series import Series
 from sentrio.node.rdb.format import RdbError
-from sentrio.node.rdb.payload import dump, load
 from sentrio.node.rdb.reader import RdbRecord
-from sentrio.node.structures.collection import Limits, Value
+from sentrio.node.structures.collection import Value
 from sentrio.node.structures.module_value import ModuleValue
 from sentrio.node.types.hash.value import MAX_DEADLINE_MS, Hash
 from sentrio.node.types.stream.value import Stream
@@ -24,8 +22,6 @@ from sentrio.node.types.string.hyperloglog import HEADER_BYTES, MAGIC
 from sentrio.node.types.zset.value import SortedSet
 
 CACHED_COUNT_OFFSET: Final = 8  # in the header of a HyperLogLog
-_BUNDLED: Final = {each.name: each for module in BUNDLED_MODULES for each in module._declared.types}
-_BUNDLED_TYPES: Final = TypeRegistry([*_BUNDLED.values()])
 
 
 def is_equal(original: RdbRecord | None, copy: RdbRecord | None, horizon_ms: int) -> bool:
@@ -47,12 +43,7 @@ def is_equal(original: RdbRecord | None, copy: RdbRecord | None, horizon_ms: int
 
 def is_opaque(value: Value) -> bool:
     """Return whether a value has a module's type of which only the bytes can be compared."""
-    return isinstance(value, ModuleValue) and value.type_name not in _BUNDLED
-
-
-def parse_module_value(value: Value) -> Any:
-    """Return the ModuleValue that a server makes of a bundled module's bytes. Raises RdbError."""
-    return load(_BUNDLED_TYPES.codecs, dump(TYPES.codecs, value, False), Limits())
+    return isinstance(value, ModuleValue) and value.type_name not in BUNDLED_NAMES
 
 
 def read_samples(series: Series, start: int = 0) -> bytes:
@@ -115,7 +106,7 @@ def _is_equal_module_value(original: ModuleValue, copy: ModuleValue) -> bool:
         return _summarize_series(ours.content, with_rules) == _summarize_series(
             theirs.content, with_rules
         )
-    return _BUNDLED_TYPES.value_digest(ours) == _BUNDLED_TYPES.value_digest(theirs)
+    return BUNDLED_TYPES.value_digest(ours) == BUNDLED_TYPES.value_digest(theirs)
 
 
 def _format_document(value: ModuleValue) -> str:

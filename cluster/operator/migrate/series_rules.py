@@ -10,11 +10,11 @@ import struct
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from sentrio.cluster.operator.backup.bundled import parse_module_value
 from sentrio.cluster.operator.backup.servers import ShardMaster
 from sentrio.cluster.operator.migrate.changes import KeyChange, Name
 from sentrio.cluster.operator.migrate.equality import (
     list_rules,
-    parse_module_value,
     read_samples,
 )
 from sentrio.cluster.operator.migrate.module_keys import SERIES_TYPE, fetch_series_info
