@@ -36,6 +36,7 @@ class Checkpoint:
     - ``keys`` is the number of keys that were written.
     - ``persistent`` is the number of written keys that cannot expire, and so must still exist.
     - ``replace`` is whether the restore was started with `--replace`.
+    - ``had_keys`` is whether the target had keys before the first run.
     """
 
     histories: list[str]
@@ -44,6 +45,7 @@ class Checkpoint:
     keys: int = 0
     persistent: int = 0
     replace: bool = False
+    had_keys: bool = True
 
 
 class CheckpointFile:

@@ -56,11 +56,15 @@ class ManifestEntry:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The description of a complete backup. ``created`` is its snapshot time, in ISO 8601."""
+    """The description of a complete backup. ``created`` is its snapshot time, in ISO 8601.
+
+    ``origin`` has IDs by which a restore recognizes the deployment that was backed up.
+    """
 
     created: str
     shards: list[ManifestEntry]
     users: FileEntry | None
+    origin: frozenset[str] = frozenset()
 
     def as_json(self) -> dict[str, Any]:
         """Return the content of the manifest's file."""
@@ -69,6 +73,7 @@ class Manifest:
             "created": self.created,
             "shards": [_encode_shard(shard) for shard in self.shards],
             "users": _encode_file(self.users) if self.users else None,
+            "origin": sorted(self.origin),
         }
         return {**document, "sha256": _hash(document)}
 
@@ -82,7 +87,8 @@ def read_manifest(path: Path) -> Manifest:
         BACKUP_FORMAT.check(document["format"], path.parent)
         users = document["users"]
         shards = [_decode_shard(shard) for shard in document["shards"]]
-        return Manifest(document["created"], shards, _decode_file(users) if users else None)
+        origin = frozenset(document.get("origin", ()))
+        return Manifest(document["created"], shards, _decode_file(users) if users else None, origin)
     except NewerFormat as error:
         raise Refused(str(error)) from None
     except (ValueError, KeyError, TypeError, AttributeError) as error:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,7 +23,14 @@ from sentrio.cluster.operator.backup.unsupported import (
     admit_omissions,
     skip_unknown_types,
 )
-from sentrio.cluster.operator.backup.users import restore_users
+from sentrio.cluster.operator.backup.users import (
+    TargetHistory,
+    describe_skipped,
+    find_withheld,
+    format_names,
+    list_users,
+    restore_users,
+)
 from sentrio.cluster.operator.backup.verification import TYPES, Contents, verify
 from sentrio.cluster.operator.cli.display import Display, ProgressMeter
 from sentrio.cluster.operator.model.colocation import suspend_colocation
@@ -43,7 +51,8 @@ between masters.
 class RestoreRequest:
     """The options of `restore`. ``journal`` is the folder for the checkpoint file.
 
-    With a glob-style ``pattern``, only the matching keys are restored.
+    With a glob-style ``pattern``, only the matching keys are restored. ``revived_users`` are
+    created even if they may have been deleted since the backup.
     """
 
     paths: Sequence[Path]
@@ -54,6 +63,7 @@ class RestoreRequest:
     journal: Path
     pattern: bytes | None = None
     skip_unsupported: bool = False
+    revived_users: frozenset[bytes] = frozenset()
 
 
 async def verify_only(
@@ -83,6 +93,8 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
     # Connect before the verification, to report a wrong address or password at once.
     servers = await Servers.connect(pool)
     contents = await verify(request.paths, display, request.pattern)
+    if unknown := request.revived_users - contents.users.keys():
+        raise Refused(f"The backup lacks the users {format_names(unknown)}. Check their names.")
 
     async def inspect() -> tuple[list[ShardMaster], list[str]]:
         masters = await servers.find_masters()
@@ -91,7 +103,8 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
         await skip_unknown_types(pool, masters, contents)
         return masters, await find_conflicting_libraries(pool, masters, contents.libraries)
 
-    masters, conflicts = await Retrier(request.stall_timeout, display.wait, [pool])(inspect)
+    retry = Retrier(request.stall_timeout, display.wait, [pool])
+    masters, conflicts = await retry(inspect)
     for file in contents.files:
         if (file.imported.entries or file.metadata.entries) and not masters[0].takes_definitions:
             file.omissions.add(DEFINITIONS)
@@ -99,8 +112,9 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
     admit_omissions(contents.omissions, request.skip_unsupported, display, Refused)
     work = _Restore(servers, contents, request, display)
     question = work.plan(masters, conflicts)
+    await retry(partial(work.plan_users, masters[-1]))
     if display.dry_run:
-        return {**contents.as_json(), "done": False}
+        return {**contents.as_json(), "done": False, "skipped_users": work.list_skipped_users()}
     if question:
         display.confirm(question)
     began = trio.current_time()
@@ -115,6 +129,7 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
     display.good(
         f"Restored in {format_seconds(seconds)}. Keys: {contents.keys}, function libraries: "
         f"{len(contents.libraries)}, new users: {created}"
+        + (f", skipped users: {format_names(work.skipped_users)}" if work.skipped_users else "")
     )
     return {
         **contents.as_json(),
@@ -122,6 +137,7 @@ async def restore(pool: NodePool, request: RestoreRequest, display: Display) -> 
         "resumed_at": work.resumed_at,
         "kept": kept,
         "new_users": created,
+        "skipped_users": work.list_skipped_users(),
         "seconds": round(seconds, 3),
     }
 
@@ -133,6 +149,8 @@ class _Restore:
         self, servers: Servers, contents: Contents, request: RestoreRequest, display: Display
     ) -> None:
         self.resumed_at = 0
+        self.skipped_users: set[bytes] = set()
+        self._history = TargetHistory()
         self._servers = servers
         self._contents = contents
         self._request = request
@@ -164,6 +182,12 @@ class _Restore:
         target = cluster if self._servers.is_cluster else masters[0].name
         keys = sum(master.keys for master in masters)
         saved = self._journal.load()
+        manifest = self._contents.manifest
+        identities = self._servers.ids.union(*(master.identities for master in masters))
+        self._history = TargetHistory(
+            is_origin=manifest is not None and not identities.isdisjoint(manifest.origin),
+            had_keys=keys > 0 if saved is None else saved.had_keys,
+        )
         if request.flush:
             display.say(f"{target} has {keys} keys. They will be deleted, with all functions.")
             return "Delete all data, and restore the backup?"
@@ -187,6 +211,28 @@ class _Restore:
             )
         display.say(f"{target} has {has}. What the backup contains will be overwritten.")
         return "Restore the backup over the existing data?"
+
+    async def plan_users(self, master: ShardMaster) -> None:
+        """Name the users that will be skipped, while the operator can still ask for them."""
+        if withheld := await self._find_withheld(master):
+            present = await list_users(self._servers.pool, master.address)
+            self._note_skipped(withheld - present.keys())
+
+    def list_skipped_users(self) -> list[str]:
+        """Return ``skipped_users`` for `--json`."""
+        return [name.decode(errors="backslashreplace") for name in sorted(self.skipped_users)]
+
+    async def _find_withheld(self, master: ShardMaster) -> set[bytes]:
+        users = self._contents.users
+        if not users or not self._request.with_users:
+            return set()
+        withheld = await find_withheld(self._servers.pool, master, users, self._history)
+        return withheld - self._request.revived_users
+
+    def _note_skipped(self, names: set[bytes]) -> None:
+        if new := names - self.skipped_users:
+            self._display.warn(describe_skipped(new))
+        self.skipped_users = names
 
     async def run(self) -> int:
         """Write the backup's data and users to the target. Return the number of new users."""
@@ -306,6 +352,7 @@ class _Restore:
     async def _save(self) -> None:
         self._note_evictions()
         self._checkpoint.replace = self._replace
+        self._checkpoint.had_keys = self._history.had_keys
         self._checkpoint.histories = sorted(self._loader.histories)
         try:
             if self._can_save:
@@ -337,4 +384,10 @@ class _Restore:
         users = self._contents.users
         if not users or not self._request.with_users:
             return 0
-        return await restore_users(self._servers, self._loader.masters[-1], users, self._display)
+        master = self._loader.masters[-1]
+        withheld = await self._find_withheld(master)
+        created, skipped = await restore_users(
+            self._servers, master, users, withheld, self._display
+        )
+        self._note_skipped(skipped)
+        return created

@@ -165,7 +165,11 @@ async def _attempt(
             SYSTEM_FILES.rename(f"{path}{PARTIAL_SUFFIX}", str(path))
         if users is not None:
             replace_file(str(folder / USERS_NAME), users)
-        manifest = Manifest(created, shards, FileEntry.of(USERS_NAME, users) if users else None)
+        origin = frozenset(
+            name for each in snapshots for name in (each.history, *each.master.identities)
+        )
+        user_file = FileEntry.of(USERS_NAME, users) if users else None
+        manifest = Manifest(created, shards, user_file, origin)
         # The other files must reach the disk before the manifest does.
         SYSTEM_FILES.sync_folder(str(folder))
         content = json.dumps(manifest.as_json(), indent=2) + "\n"

@@ -94,6 +94,12 @@ class ShardMaster:
         return self.info.get("master_replid", "")
 
     @property
+    def identities(self) -> set[str]:
+        """The IDs of the node, its process and its histories, none of which a stranger has."""
+        names = "run_id", "master_replid", "master_replid2"
+        return {self.node_id, *(self.info.get(name, "") for name in names)} - {"", NO_HISTORY}
+
+    @property
     def is_sentrio(self) -> bool:
         return "sentrio_version" in self.info
 

@@ -41,6 +41,7 @@ class Snapshot:
 
     def __init__(self, pool: NodePool, master: ShardMaster) -> None:
         self.master = master
+        self.history = ""  # the replication ID at the fork, which may have changed it
         self.connection = pool.open(master.address, pool.timeout)
         self._received = b""  # the bytes received after the reply to PSYNC
         self._payload = Payload()
@@ -69,7 +70,8 @@ class Snapshot:
 
     async def fork(self) -> int:
         """Make the master fork for a snapshot. Return the snapshot's replication offset."""
-        return int((await self.psync("?", -1))[2])
+        _, self.history, offset, *_ = await self.psync("?", -1)
+        return int(offset)
 
     async def psync(self, history: str, offset: int) -> list[str]:
         """Send PSYNC, and return the words of the reply +FULLRESYNC or +CONTINUE."""

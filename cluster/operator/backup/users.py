@@ -3,17 +3,23 @@
 A restore creates the users that the target lacks, and never changes an existing user. So it cannot
 lock out the operator, or the replicas, sentinels and routers that log in with the target's own
 passwords.
+
+Nor does it bring back a user that may have been deleted since the backup, unless the operator names
+it. The catalog of a managed cluster remembers such users, though not without limit. Other targets
+remember nothing. So every missing user counts as deleted on the deployment that was backed up, and
+on one that has keys but no seeded catalog.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from sentrio.cluster.operator.backup.attempts import gather, is_transient
 from sentrio.cluster.operator.backup.servers import Servers, ShardMaster
 from sentrio.cluster.operator.cli.display import Display
+from sentrio.cluster.operator.cli.replies import format_data
 from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.node.client.address import Address
@@ -66,16 +72,54 @@ async def collect_users(pool: NodePool, masters: Sequence[ShardMaster], display:
         differing |= {name for name, rules in own.items() if users.setdefault(name, rules) != rules}
     if differing:
         display.warn(
-            f"The masters have different rules for the users {_format_names(differing)}. "
+            f"The masters have different rules for the users {format_names(differing)}. "
             "The backup has those of the first shard that knows the user."
         )
     return users
 
 
+class TargetHistory(NamedTuple):
+    """What was known of a target before a restore wrote anything to it."""
+
+    is_origin: bool = False  # whether it is the deployment that was backed up
+    had_keys: bool = False
+
+
+async def find_withheld(
+    pool: NodePool, master: ShardMaster, users: Users, history: TargetHistory
+) -> set[bytes]:
+    """Return those users that must not be created on any server that lacks them.
+
+    Raises ErrorReply and Unreachable.
+    """
+    if history.is_origin:
+        return set(users)
+    remembers_all, deleted = False, []
+    if master.is_managed:
+        (reply,) = await pool.pipeline(master.address, [["CLUSTER", "USERS", "DELETED"]])
+        if not isinstance(reply, ErrorReply):
+            remembers_all, deleted = reply
+        elif is_transient(reply):
+            raise reply
+    if history.had_keys and not remembers_all:
+        return set(users)
+    return users.keys() & deleted
+
+
+def describe_skipped(names: Iterable[bytes]) -> str:
+    """Return the warning about the users that a restore does not bring back."""
+    return (
+        f"Skipping the users {format_names(names)}, which may have been deleted since the backup. "
+        "To bring one back with its old passwords, pass --restore-user NAME."
+    )
+
+
 async def restore_users(
-    servers: Servers, master: ShardMaster, users: Users, display: Display
-) -> int:
-    """Create the missing users on all servers. Return how many users ``master`` lacked.
+    servers: Servers, master: ShardMaster, users: Users, withheld: set[bytes], display: Display
+) -> tuple[int, set[bytes]]:
+    """Create the missing users on all servers, except for those in ``withheld``.
+
+    Return how many users were new to ``master``, and those that it still lacks.
 
     Raises Failed, Refused, ErrorReply and Unreachable.
     """
@@ -84,8 +128,10 @@ async def restore_users(
     if kept := [name for name in users if present.get(name, users[name]) != users[name]]:
         display.warn(
             f"These users already exist, and keep their current passwords and rules, which differ "
-            f"from the backup's: {_format_names(kept)}."
+            f"from the backup's: {format_names(kept)}."
         )
+    skipped = withheld - present.keys()
+    users = {name: rules for name, rules in users.items() if name not in withheld}
     missing = {name: rules for name, rules in users.items() if name not in present}
     is_shared = False
     if missing and master.is_managed:
@@ -105,7 +151,7 @@ async def restore_users(
             absent.append(str(address))
     if missing and absent:
         display.warn(f"Check the users on {', '.join(absent)}, which did not answer.")
-    return len(missing)
+    return len(missing), skipped
 
 
 def _make_request(name: bytes, rules: list[bytes]) -> Request:
@@ -136,7 +182,7 @@ async def _create(pool: NodePool, address: Address, users: Users) -> None:
             if is_transient(error):
                 raise
             raise Failed(
-                f"The keys are restored, but {address} refuses the user {_format_names([name])}: "
+                f"The keys are restored, but {address} refuses the user {format_names([name])}: "
                 f"{error.text}. Create that user yourself and run the command again, or add "
                 "--no-users."
             ) from None
@@ -150,5 +196,6 @@ async def _save(pool: NodePool, address: Address) -> str:
     return reply.text if isinstance(reply, ErrorReply) else ""
 
 
-def _format_names(names: Iterable[bytes]) -> str:
-    return ", ".join(sorted(name.decode(errors="replace") for name in names))
+def format_names(names: Iterable[bytes]) -> str:
+    """Return the names of users for a message."""
+    return ", ".join(format_data(name, len(name)) for name in sorted(names))
