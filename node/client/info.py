@@ -40,10 +40,7 @@ def list_replicas(info: Mapping[str, str]) -> list[Address]:
     found = []
     for name, value in info.items():
         if name.startswith("slave") and name[5:].isdecimal():
-            if "ip=" in value:
-                parts = parse_subfields(value)
-            else:  # the format before Redis 2.8
-                parts = dict(zip(("ip", "port"), value.split(","), strict=False))
+            parts = parse_subfields(value)
             host, port = parts.get("ip", ""), parse_integer(parts.get("port", ""))
             if host and port is not None and 0 < port <= MAX_PORT:
                 found.append(Address(host, port))

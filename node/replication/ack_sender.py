@@ -36,8 +36,6 @@ class AckSender:
 
     __slots__ = (
         "_reader",
-        "_is_pre_psync",
-        "_first_ack_due",
         "_data",
         "_history",
         "_aof",
@@ -52,9 +50,6 @@ class AckSender:
 
     def __init__(self, data: ReplicaData, membership: SyncReplicaSide) -> None:
         self._reader: MasterReader | None = None  # set while the stream is being received
-        # True if the master supports only SYNC, not PSYNC. Such a master is sent no offsets.
-        self._is_pre_psync = False
-        self._first_ack_due = False  # send the next acknowledgement even if `_is_pre_psync`
         self._data = data
         self._history: History = data.history
         self._aof: AppendOnlyFile = data.aof
@@ -71,10 +66,9 @@ class AckSender:
         self._unsent = b""
         data.aof.writer.on_progress.append(self._report_sync)
 
-    def attach(self, reader: MasterReader, is_pre_psync: bool) -> None:
+    def attach(self, reader: MasterReader) -> None:
         """Begin to acknowledge the stream that ``reader`` executes."""
         self._reader, self._offset = reader, 0
-        self._is_pre_psync = is_pre_psync
 
     def detach(self) -> None:
         """Stop acknowledging, since the stream has ended."""
@@ -97,7 +91,7 @@ class AckSender:
         ``is_complete`` is false, FACK is included only with ``appendfsync always``. With that
         policy, a member of the in-sync set acknowledges only what is on its disk.
         """
-        has_offset = not self._is_pre_psync and self._reader is not None
+        has_offset = self._reader is not None
         aof = self._aof
         if aof.state != OFF or not aof.markers.is_saving:
             self._offset = self._history.offset
@@ -148,7 +142,6 @@ class AckSender:
         After a diskless transfer, the master starts the replication stream only when it has
         received this acknowledgement.
         """
-        self._first_ack_due = True
         self._wanted.set()
 
     def end_chunk(self, sock: socket.socket | None, is_requested: bool) -> None:
@@ -165,7 +158,7 @@ class AckSender:
 
     def send_now(self, sock: socket.socket | None, is_complete: bool) -> None:
         """Send an acknowledgement at once if possible, or else have the background task send it."""
-        if sock is None or self._sending or self._unsent or self._is_pre_psync:
+        if sock is None or self._sending or self._unsent:
             self._wanted.set()
             return
         data = self.encode_ack(is_complete)
@@ -194,9 +187,7 @@ class AckSender:
             if self._reader is not None:
                 if due:
                     self._data.restart_aof()  # retries if an earlier restart has failed
-                if self._first_ack_due or not self._is_pre_psync:
-                    self._first_ack_due = False
-                    data += self.encode_ack()
+                data += self.encode_ack()
             elif due and self._data.is_loading:
                 data += KEEPALIVE
             if data:

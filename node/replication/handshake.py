@@ -24,8 +24,8 @@ The reply to PSYNC is one of these:
 - ``+CONTINUE [id]``: the stream follows at once, from the replica's offset on.
 - ``+FULLRESYNC <id> <offset>``: a snapshot follows (:mod:`.payload`), then the stream.
 - A temporary error, if the master is loading or has lost its own master: try again later.
-- Any other error: the master is old and supports only SYNC. A snapshot follows, without ID and
-  offset. During a failover, this error means that the other server refuses to become the master.
+- Any other error: the handshake has failed. During a failover, the other server has refused to
+  become the master.
 
 The caller passes each line that it receives to :meth:`ReplicaHandshake.receive`, without the line
 ending, and sends the returned bytes, until ``outcome`` is set. The master sends empty lines to keep
@@ -65,7 +65,7 @@ _HARMLESS: Final = (
     *(b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted", b"-BEHIND"),
     b"-MISCONF",  # a master with a failing disk may soon be replaced, but can still send its data
 )
-# Transient errors in reply to PSYNC. They must not cause a fallback to SYNC, which has no offsets.
+# Transient errors in reply to PSYNC.
 _TRANSIENT: Final = (b"-BUSY", b"-LOADING", b"-NOMASTERLINK")
 _ANONYMOUS: Final = Credentials()
 _UNKNOWN_ADDRESS: Final = Address("", 0)
@@ -127,7 +127,6 @@ class Continue:
 class FullResync:
     """A full resync: a snapshot follows, with the replication ID ``id`` and the ``offset``.
 
-    After SYNC, the ID and the offset are unknown: ``id`` is empty and ``offset`` is -1.
     ``lineage`` is the master's, if known.
     """
 
@@ -431,20 +430,12 @@ class ReplicaHandshake:
             self.outcome = Continue(words[1].lower() if len(words) > 1 else self._id, lineage)
         elif line.startswith(_TRANSIENT):
             self.outcome = _transient_failure(line)
-        elif self._goal is HandshakeGoal.SNAPSHOT:  # SYNC would not say whose snapshot it sends
-            self.outcome = HandshakeFailure(f"Master refuses PSYNC: {_show(line)}")
-        else:
-            self.log_lines.append(
-                f"Unexpected reply to PSYNC from master: {_show(line)}"
-                if not line.startswith(b"-ERR")
-                else f"Master does not support PSYNC or is in error state (reply: {_show(line)})"
+        elif self._failover:
+            self.outcome = HandshakeFailure(
+                f"The failover target refused to become the master: {_show(line)}"
             )
-            if self._failover:
-                self.outcome = HandshakeFailure("The failover target refused to become the master.")
-                return b""
-            self.log_lines.append("Retrying with SYNC...")
-            self.outcome = FullResync(b"", -1)
-            return encode_request([b"SYNC"])
+        else:
+            self.outcome = HandshakeFailure(f"Master refuses PSYNC: {_show(line)}")
         return b""
 
 

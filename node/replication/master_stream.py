@@ -121,7 +121,7 @@ class MasterStream:
             await self._membership.sync.file.saver.wait()
             await self._data.group.saver.wait()
             await trio.lowlevel.checkpoint_if_cancelled()
-            self.acks.attach(reader, is_pre_psync=not resync.id)
+            self.acks.attach(reader)
             if isinstance(resync, FullResync):
                 self.acks.send_first_ack()
             elif self._membership.is_linked:

@@ -218,7 +218,7 @@ class ReplicaData:
         await self._membership.sync.file.saver.wait()
         rest = await self._run_transfer(resync, sock.unread, sock.receive, needs_file=False)
         self.safeguard.protect(Position(resync.id, resync.offset))
-        self.resumable = bool(resync.id)
+        self.resumable = True
         return rest
 
     async def replace_files(self, resync: FullResync, sock: LinkSocket) -> None:

@@ -405,9 +405,6 @@ class Transfer:
         history.lacks_data = False
         history.has_own_changes = bool(reader.omissions)
         outcome = self._outcome
-        if outcome.id:
-            history.join(outcome.id, outcome.offset)
-            history.inherit(outcome.lineage)
-        else:
-            history.start_new_history()
+        history.join(outcome.id, outcome.offset)
+        history.inherit(outcome.lineage)
         history.open_backlog(self._config.integer("repl-backlog-size"))

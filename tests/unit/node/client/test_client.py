@@ -97,7 +97,7 @@ def test_lines() -> None:
 
 def test_info() -> None:
     info = parse_info(
-        b"# Replication\r\nslave0:ip=::1,port=7001,lag=0\r\nslave1:h,7002,online\r\n"
+        b"# Replication\r\nslave0:ip=::1,port=7001,lag=0\r\nslave1:ip=h,port=7002\r\n"
         b"slave2:ip=h,port=0\r\nslave_priority:1\r\n\r\n# Keyspace\r\ndb3:keys=5,expires=0\r\n"
     )
     assert list_replicas(info) == [("::1", 7001), ("h", 7002)]

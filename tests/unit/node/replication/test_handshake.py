@@ -95,14 +95,16 @@ def test_only_a_sentrio_with_another_version_is_refused(answer: bytes, goes_on: 
     assert handshake.psync_sent is goes_on
 
 
-def test_an_old_master() -> None:
+def test_a_master_without_psync_is_refused() -> None:
     handshake = ReplicaHandshake(ABOUT)
     handshake.begin()
     for _ in requests(handshake.receive(b"+PONG")):
         handshake.receive(b"-ERR unknown command 'REPLCONF'")
     assert any("Non critical" in log_line for log_line in handshake.log_lines)
-    assert requests(handshake.receive(b"-ERR unknown command 'PSYNC'")) == [[b"SYNC"]]
-    assert handshake.outcome == FullResync(b"", -1)
+    assert requests(handshake.receive(b"-ERR unknown command 'PSYNC'")) == []
+    assert handshake.outcome == HandshakeFailure(
+        "Master refuses PSYNC: -ERR unknown command 'PSYNC'"
+    )
 
 
 @pytest.mark.parametrize("line", [b"-NOAUTH Authentication required.", b"-NOPERM no", b"-MISCONF"])

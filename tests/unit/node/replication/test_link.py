@@ -464,25 +464,6 @@ async def test_switching_masters_just_as_the_connection_opens(
         assert replica.counter == 7
 
 
-async def test_an_old_master_that_knows_only_sync(
-    network: Network, autojump_clock: trio.testing.MockClock
-) -> None:
-    async with running(network) as replica:
-        master = await network.accept()
-        await master.introduce()
-        await master.say(b"-ERR unknown command 'PSYNC'\r\n")
-        assert await master.read() == [b"SYNC"]
-        data = snapshot(3)
-        await master.say(b"$%d\r\n%b%b" % (len(data), data, INCR))
-        await until(lambda: replica.link.connected and replica.counter == 4)
-        # A master that streams snapshots waits for this one. There are no others.
-        assert await master.read() == [b"REPLCONF", b"ACK", b"-1"]
-        await trio.sleep(3)
-        await master.close()
-        master = await network.accept()
-        assert (await master.introduce())[1] == b"?"
-
-
 @pytest.mark.parametrize("ignored", [False, True])
 async def test_a_disk_that_fails(
     network: Network, autojump_clock: trio.testing.MockClock, ignored: bool

@@ -14,7 +14,7 @@ def test_replica_lines_are_parsed_in_both_formats() -> None:
     info = parse_instance_info(
         f"# Server\r\nrun_id:{ID}\r\n# Replication\r\nrole:master\r\nconnected_slaves:4\r\n"
         "slave0:ip=10.0.0.2,port=6380,state=online,offset=14,lag=1\r\n"
-        "slave1:10.0.0.3,6381,online\r\n"
+        "slave1:ip=10.0.0.3,port=6381\r\n"
         "slave2:ip=fe80::1,port=6382,state=wait_bgsave,offset=0,lag=0\r\n"
         "slave3:ip=,port=0,state=online\r\nslave4:nonsense\r\n"
         "slave_expires_tracked_keys:0\r\n"
