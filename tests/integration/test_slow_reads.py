@@ -240,6 +240,16 @@ def test_queued_slow_reads_do_not_wait_for_a_client_that_does_not_read(node: Ser
         wait_for(node, "slow_read_memory", 0)
 
 
+def test_a_slow_read_is_answered_where_warnings_are_errors() -> None:
+    """Python warns of a fork beside threads, such as those of the log."""
+    server = ServerProcess(node_command(), "--appendonly", "yes", "--slow-read-threshold", "0")
+    server.variables["PYTHONWARNINGS"] = "error"
+    with server, Client(server) as client:
+        assert client("RPUSH", "list", *range(3000)) == 3000
+        assert client("LRANGE", "list", 0, -1) == [b"%d" % number for number in range(3000)]
+        assert count(server, "total_slow_reads") == 1
+
+
 def test_a_read_ends_with_its_client(node: ServerProcess) -> None:
     with Client(node) as client:
         number = client_id(client)

@@ -12,6 +12,7 @@ import gc
 import marshal
 import os
 import signal
+import warnings
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -72,7 +73,10 @@ class ForkedReadChild:
         with contextlib.ExitStack() as writing, contextlib.ExitStack() as reading:
             self._reply, reply = _open_pipe(reading, writing)
             self._report, report = _open_pipe(reading, writing)
-            self._pid = os.fork()
+            # Python warns of any fork beside threads, and since 3.15 raises that warning if it is
+            # an error. This child only reads the data and writes to its pipes.
+            with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+                self._pid = os.fork()
             if not self._pid:
                 _run(work, parent, reply, report)
             reading.pop_all()
