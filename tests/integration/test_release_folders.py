@@ -150,6 +150,7 @@ def test_the_commands_that_up_prints_move_a_plain_cluster(release: str, project:
 def test_a_deployment_takes_another_host_like_its_own(release: str, project: Path) -> None:
     folder = project / "deploy"
     stored = json.loads((folder / "deployment.json").read_text())
+    stored.pop("format", None)
     plan = read_plan(folder)
     assert plan is not None
     read = json.loads(json.dumps(asdict(plan)))

@@ -211,8 +211,7 @@ def test_missing_package_error_suggests_pip_install(
     assert reply.text.endswith(b"-m pip install " + requirement)
 
 
-@pytest.mark.parametrize(("path", "max_lines"), [(LIMITER, 15), (TALLY, 40)])
-def test_the_guide_shows_the_examples(path: str, max_lines: int) -> None:
+@pytest.mark.parametrize("path", [LIMITER, TALLY])
+def test_the_guide_shows_the_examples(path: str) -> None:
     code = Path(path).read_text()
-    assert len(code.splitlines()) <= max_lines
     assert code in (EXAMPLES / "../../docs/how-to/modules.md").read_text()

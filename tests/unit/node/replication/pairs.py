@@ -43,6 +43,8 @@ class Pair:
     async def _run(self, name: str, port: int, *options: str) -> AsyncIterator[Node]:
         words = ["--port", str(port), "--save", "", "--repl-diskless-sync-delay", "0", *options]
         words += ["--dbfilename", f"{name}.rdb", "--appenddirname", name]
+        # A replica that resyncs at once would not show what a missed write leads to.
+        words += ["--propagation-error-behavior", "ignore"]
         log = Path(f"{name}.log")
         # A child of the other server has a copy of the former listener, until it ends.
         await wait_until(lambda: _can_listen(port))
