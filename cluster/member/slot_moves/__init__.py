@@ -1,1 +1,1 @@
-"""The I/O of slot migrations: connections, the forked snapshot child, and pauses of clients."""
+"""The I/O of slot migrations: connections, the snapshot, and pauses of clients."""

@@ -3,9 +3,8 @@
 A job keeps running after the tool that started it has exited. So the tool waits for the nodes'
 existing jobs before it starts one. Ctrl-C cancels the tool's own jobs.
 
-Each job forks the source, which pauses it for about ten milliseconds per gigabyte. A failed job
-restarts from scratch, and the source buffers all writes during a job. So a job covers many slots,
-but not all the data of a large master.
+Each job costs the source a snapshot. A failed job restarts from scratch, and the source buffers all
+writes during a job. So a job covers many slots, but not all the data of a large master.
 """
 
 from __future__ import annotations

@@ -164,7 +164,7 @@ for path in $CONFIGS; do
     fi
 done
 
-# Without this, the kernel may refuse the fork for a snapshot.
+# Without this, the kernel may refuse the fork for a slow read.
 install -d /etc/sysctl.d
 echo 'vm.overcommit_memory = 1' >/etc/sysctl.d/60-sentrio.conf
 sysctl -q -p /etc/sysctl.d/60-sentrio.conf || echo "install: Set vm.overcommit_memory by hand." >&2
