@@ -23,6 +23,7 @@ from sentrio.node.engine.information import Fields, Section
 from sentrio.node.engine.proxies import HELLO_CHANNEL
 from sentrio.node.engine.reply_marks import ACCESS_WRITE
 from sentrio.node.engine.session import Session
+from sentrio.node.protocol.slots import format_slots
 from sentrio.node.server.server import Server
 
 
@@ -104,6 +105,7 @@ class ManagedCluster(ClusterMode):
             ("cluster_kind", "managed"),
             ("cluster_catalog_id", self.state.catalog),
             ("cluster_catalog_epoch", catalog.epoch),
+            ("cluster_catalog_standing", catalog.view.standing),
             ("cluster_catalog_nodes", len(catalog.view.topology.nodes)),
             ("cluster_catalog_slots", catalog.view.topology.slots.bit_count()),
             ("cluster_catalog_definition_bytes", catalog.definitions.size),
@@ -130,6 +132,8 @@ class ManagedCluster(ClusterMode):
         return [
             ("sync_missing_slots", machine.shard.missing.bit_count()),
             ("sync_missing_slots_waiting_for", ",".join(addresses)),
+            ("sync_missing_slot_ranges", format_slots(machine.shard.missing)),
+            ("sync_stranded_slot_ranges", format_slots(machine.inventories.find_stranded())),
         ]
 
     def tick(self, now_ns: int) -> None:

@@ -8,6 +8,7 @@ key                 value
 ``inventory/<ID>``  an :class:`InventoryEntry`, while a shard's log and the catalog disagree
 ``failed/<ID>``     empty; a majority of the sentinels has found the node to be down
 ``removed/<ID>``    empty; an operator has removed the node, which must not add itself again
+``dissolved/<ID>``  empty; the shard has lost its last node, whose files may still be restored
 =================== ==========================================================================
 
 The invariant: **no slot is in two shards.** :meth:`TopologyDraft.assign` upholds it.
@@ -29,9 +30,11 @@ SHARD: Final = "shard"
 INVENTORY: Final = "inventory"
 FAILED: Final = "failed"
 REMOVED: Final = "removed"
+DISSOLVED: Final = "dissolved"
 MAX_MESHED_NODES: Final = 16
 """The default of `cluster-mesh-limit`: larger clusters do not link every pair of nodes."""
 MAX_REMOVED_NODES: Final = 200  # beyond this many `removed` entries, the oldest are dropped
+MAX_DISSOLVED_SHARDS: Final = 200  # the same for `dissolved` entries
 
 _ID: Final = "[0-9A-Za-z]{40}"
 _HOST: Final = r"[\w.:%-]*"
@@ -118,7 +121,13 @@ class CatalogTopology:
         self.inventories: dict[str, InventoryEntry] = {}
         self.failed: dict[str, None] = {}
         self.removed: dict[str, None] = {}
+        self.dissolved: dict[str, None] = {}
         self.slots = 0
+
+    @property
+    def has_departures(self) -> bool:
+        """Whether a node or a shard has left, so that files outside the cluster may have keys."""
+        return bool(self.removed or self.dissolved)
 
     def apply(self, changes: Mapping[str, str | None]) -> list[tuple[str, str]]:
         """Apply changes of the catalog, and return the kind and the ID of each changed entry.
@@ -149,8 +158,8 @@ class CatalogTopology:
             self.inventories.pop(name, None)
             if inventory := _parse_inventory(value or ""):
                 self.inventories[name] = inventory
-        elif kind in (FAILED, REMOVED):
-            marks = self.failed if kind == FAILED else self.removed
+        elif kind in (FAILED, REMOVED, DISSOLVED):
+            marks = {FAILED: self.failed, REMOVED: self.removed, DISSOLVED: self.dissolved}[kind]
             marks.pop(name, None)
             if value is not None:
                 marks[name] = None
@@ -221,6 +230,10 @@ class TopologyDraft:
             changes[f"{FAILED}/{name}"] = "" if name in self.failed else None
         for name in _find_differences(base.removed, self.removed):
             changes[f"{REMOVED}/{name}"] = "" if name in self.removed else None
+        gone = [name for name in (*base.dissolved, *base.shards) if name not in shards]
+        dissolved = dict.fromkeys(gone[-MAX_DISSOLVED_SHARDS:])
+        for name in _find_differences(base.dissolved, dissolved):
+            changes[f"{DISSOLVED}/{name}"] = "" if name in dissolved else None
         return changes
 
     def _check(self, shards: Mapping[str, ShardEntry]) -> None:

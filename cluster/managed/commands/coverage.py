@@ -61,7 +61,8 @@ class CoverageCommand(ManagedFamily):
     def coverage(self, ctx: Session, argv: list[bytes]) -> Reply:
         """Return two bitmaps: the slots whose keys this node counts, and those of other shards.
 
-        Unassigned slots, and slots that are being imported key by key, are in neither bitmap.
+        Unassigned slots, and slots that are being imported key by key, are in neither bitmap. Slots
+        whose keys this master lacks are in the second, so that no count passes without them.
         """
         self._promised[ctx] = coverage = self._find_coverage()
         return [slot_bitmap(slots) for slots in coverage]
@@ -69,7 +70,8 @@ class CoverageCommand(ManagedFamily):
     def _find_coverage(self) -> tuple[int, int]:
         state, hidden = self._mode.state, self._mode.hidden_slots.bits
         own = slot_bits((state.myself.master or state.myself).slots)
-        return own & ~hidden, ForeignSlots(state).select(ALL_SLOTS) | hidden
+        elsewhere = hidden | self._mode.machine.shard.missing
+        return own & ~hidden, ForeignSlots(state).select(ALL_SLOTS) | elsewhere
 
     def _report(self, command: Command, handler: Handler, ctx: Session, argv: list[bytes]) -> Reply:
         """Run a command of ``KEY_REPORTS``, unless a slot has moved since CLUSTER COVERAGE.

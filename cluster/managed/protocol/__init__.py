@@ -44,8 +44,11 @@ The slot is   If                                            The master
 *Missing*     The catalog gives it to this shard, and the   Does not serve it, and asks all shards
               log lacks its import
 
-*Incomplete*  It was missing, and no shard retained it      Serves it, and logs that its import is
-                                                            lacking
+*Stranded*    It is missing, no shard retains it, and a     Does not serve it until that node
+              node or a shard has left the cluster          returns, or the loss is accepted
+
+*Incomplete*  It was missing, and no shard retained it. If  Serves it, and logs that its import is
+              it was stranded, its loss was accepted        lacking
 
 Questions and answers are the shards' *inventories*, entries of the catalog that exist only while a
 slot is in doubt (`inventory.py`). An answer counts only if its epoch is later than the question's,
@@ -53,6 +56,8 @@ because the answering shard may have been restored since.
 
 - A missing slot goes back to a shard that retains it. Failing that, it goes to one that is
   importing it key by key, where it is incomplete.
+- The catalog remembers that nodes and shards have left, but not which slots they once had. So after
+  any departure, only an operator can say that a missing slot's keys are in no restored folder.
 - Retained keys are deleted once the owner answers that the slot is complete.
 - An incomplete slot that another shard turns out to retain goes back if it is empty. Otherwise that
   shard opens the slot, and `sentrio cluster fix` merges the keys. A slot is complete again once its

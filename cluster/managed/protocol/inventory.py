@@ -39,6 +39,15 @@ class Inventories:
         return sum(1 << slot for slot in self._state.importing)
 
     @property
+    def traceable_imports(self) -> int:
+        """The part of :attr:`importing` whose source cannot have left with the remaining keys."""
+        topology = self._view.topology
+        if not topology.has_departures:
+            return self.importing
+        sources = self._state.importing.items()
+        return sum(1 << slot for slot, node in sources if node.shard in topology.shards)
+
+    @property
     def must_ask(self) -> bool:
         """Whether this master has a question that the catalog lacks."""
         is_unsure = bool(self._shard.retained or self._shard.missing)
@@ -72,6 +81,18 @@ class Inventories:
             shards &= {node.shard for slot, node in importing.items() if missing >> slot & 1}
         return sorted(shards - self.list_answers().keys())
 
+    def find_stranded(self) -> int:
+        """Return the missing slots whose keys may be in the files of a node that has left.
+
+        Such a node cannot be asked, and no shard of the cluster has claimed these keys so far.
+        """
+        if not self._view.topology.has_departures:
+            return 0
+        stranded = self._shard.missing & ~self.traceable_imports
+        for other in self.list_others().values():
+            stranded &= ~(other.retained | other.importing)
+        return stranded
+
     def plan(self, epoch: int) -> InventoryEntry | None:
         """Return what this master's inventory should be in the next epoch, or None for none."""
         shard, own = self._shard, self.own
@@ -91,7 +112,7 @@ class Inventories:
             missing=shard.missing,
             complete=wanted & ~shard.incomplete,
             incomplete=wanted & shard.incomplete,
-            importing=missed & self.importing,
+            importing=missed & self.traceable_imports,
         )
         is_current = new == own and all(each.asked_at < own.epoch for each in questions)
         return own if is_current else new._replace(epoch=epoch)

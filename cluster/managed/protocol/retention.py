@@ -9,6 +9,8 @@ restored from a snapshot. The catalog then says who may serve the slot, but not 
   master gives it back to a shard that retains it. If all shards have answered and none does, it
   goes to one that is importing it key by key, or else stays.
 - In those two cases the slot is *incomplete*: it is served, but its owner does not confirm it.
+- A missing slot is *stranded* if a node that has left the cluster may have its keys. It stays
+  missing until that node returns, or an operator accepts the loss.
 
 :mod:`.inventory` carries the questions and answers. :mod:`.shard_slots` changes the slots' owners.
 """
@@ -139,8 +141,8 @@ class SlotRetention:
         return unclaimed
 
     def accept_unclaimed(self) -> None:
-        """Let the missing slots be served that go back to no other shard."""
-        if unclaimed := self._find_unclaimed():
+        """Let the missing slots be served whose keys no other node can have."""
+        if unclaimed := self._find_unclaimed() & ~self._inventories.find_stranded():
             text = f"No other shard has the keys of the slots {format_slots(unclaimed)}."
             self._machine.log("warning", f"{text} Serving them with the keys that are here.")
             self.accept_missing(unclaimed)

@@ -84,6 +84,22 @@ class CatalogView:
         return self._state.myself.name in self.topology.removed
 
     @property
+    def standing(self) -> str:
+        """What the catalog makes of this node, as `cluster_catalog_standing` in CLUSTER INFO.
+
+        It is `removed`, `member`, `founding` while a master of the first layout has yet to join, or
+        `unknown` if the catalog has not been fetched or does not list this node.
+        """
+        if self.is_removed:
+            return "removed"
+        shards, nodes = self.topology.shards.values(), self.topology.nodes
+        if any(
+            each.slots and not each.master_epoch and each.master not in nodes for each in shards
+        ):
+            return "founding"
+        return "member" if self.lists(self._state.myself) else "unknown"
+
+    @property
     def is_sparse(self) -> bool:
         """Whether this node opens only the links that it needs, instead of a full mesh.
 

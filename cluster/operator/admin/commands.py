@@ -33,12 +33,14 @@ from sentrio.cluster.operator.backup import DEFAULT_MAX_PAUSE_SECONDS
 from sentrio.cluster.operator.cli.options import (
     ADDRESS,
     EntryCommand,
+    ParsedType,
     common_options,
     confirmation_options,
     journal_option,
     json_option,
     skip_option,
 )
+from sentrio.cluster.operator.model.ranges import parse_ranges
 from sentrio.cluster.operator.resharding.move_options import OWNER, REPORT, STRAY
 from sentrio.help import CliGroup
 
@@ -353,6 +355,12 @@ def check(
     help="Assign the slots of unreachable masters to other masters. This loses their keys.",
 )
 @click.option(
+    "--accept-loss",
+    type=ParsedType("slots", parse_ranges),
+    help="Serve these slots, such as 0-99,200, without the keys that the restored folder of a "
+    "removed node may have. `sentrio status` names them.",
+)
+@click.option(
     "--conflicts",
     type=click.Choice([REPORT, STRAY, OWNER]),
     default=REPORT,
@@ -367,6 +375,7 @@ def check(
 def fix(
     entry: Address | None,
     fix_with_unreachable_masters: bool,
+    accept_loss: list[int] | None,
     conflicts: str,
     replace: bool,
     **options: Any,
@@ -376,7 +385,11 @@ def fix(
 
     moves = take_move_options(options, STRAY if replace else conflicts)
     runner = start_run(options, entry)
-    runner(lambda: fixing.fix(runner.pool, moves, fix_with_unreachable_masters, runner.display))
+    runner(
+        lambda: fixing.fix(
+            runner.pool, moves, fix_with_unreachable_masters, runner.display, accept_loss or ()
+        )
+    )
 
 
 @cluster.command(

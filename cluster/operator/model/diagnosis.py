@@ -24,6 +24,9 @@ Kind                               Meaning
 `missing-slots`                    A master lacks the keys of some of its slots, and waits for the
                                    other shards
 
+`stranded-slots`                   A master lacks the keys of some of its slots, which a node that
+                                   has left the cluster may have
+
 `no-good-copy`, `lost-voters`      A shard has stopped because of damaged files
 
 `router-down`                      A router is down. This is only a warning while another is up

@@ -10,7 +10,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from sentrio.cluster.operator.model.ranges import format_ranges
 from sentrio.cluster.operator.model.remedies import format_request
+from sentrio.node.protocol.slots import iterate_slots, parse_slots
 
 # The guarantees, which say where acknowledged writes are stored. The first four are values of the
 # INFO field ``sync_guarantee``.
@@ -29,6 +31,7 @@ ACTING_STATES: Final = ("serving", "handing-over", "read-only", "stalled")
 UNAVAILABLE: Final = "sync-unavailable"
 WAITING: Final = "sync-waiting"
 MISSING_SLOTS: Final = "missing-slots"
+STRANDED_SLOTS: Final = "stranded-slots"
 NO_GOOD_COPY: Final = "no-good-copy"
 LOST_VOTERS: Final = "lost-voters"
 DAMAGED: Final = "damaged-files"
@@ -39,7 +42,7 @@ VOTERS: Final = "sync-voters"
 LOSS: Final = "sync-loss"
 MIXED: Final = "asynchronous"
 
-STOPS: Final = (NO_GOOD_COPY, LOST_VOTERS)
+STOPS: Final = (NO_GOOD_COPY, LOST_VOTERS, STRANDED_SLOTS)
 """The kinds of outage that only an operator can end."""
 CACHE_ADVICE: Final = 'If the data may be lost, start all nodes with `appendonly no` and `save ""`.'
 
@@ -62,7 +65,8 @@ class SyncReport:
     has_catalog: bool = False
     async_replicas: int = 0
     waiting_for: tuple[str, ...] = ()
-    missing_slots: int = 0
+    missing_slots: int = 0  # as bits
+    stranded_slots: int = 0  # the missing slots whose keys a node that has left may have, as bits
     missing_slots_waiting_for: tuple[str, ...] = ()
     last_loss: str = ""
     damage: str = ""
@@ -134,7 +138,8 @@ def read_sync_report(info: Mapping[str, str]) -> SyncReport:
         has_catalog="sync_catalog_lost" in info,
         async_replicas=int(info.get("sync_async_replicas", 0)),
         waiting_for=_split(info.get("sync_waiting_for", "")),
-        missing_slots=int(info.get("sync_missing_slots", 0)),
+        missing_slots=parse_slots(info.get("sync_missing_slot_ranges", "")),
+        stranded_slots=parse_slots(info.get("sync_stranded_slot_ranges", "")),
         missing_slots_waiting_for=_split(info.get("sync_missing_slots_waiting_for", "")),
         last_loss=info.get("sync_last_loss", ""),
         damage=info.get("sync_damage", ""),
@@ -195,7 +200,7 @@ def find_sync_problems(
         found = {} if report.shard in stopped else _examine(name, report)
         problems += [SyncProblem(kind, name, text) for kind, text in found.items()]
     problems += [
-        _explain_missing_slots(n, each) for n, each in reports.items() if each.missing_slots
+        _explain_missing_slots(n, reports) for n, each in reports.items() if each.missing_slots
     ]
     return problems + _predict_refusals(masters, reports)
 
@@ -282,16 +287,30 @@ def _has_other_files(name: str, report: SyncReport) -> bool:
     return _strip_id(name) in report.waiting_for
 
 
-def _explain_missing_slots(name: str, report: SyncReport) -> SyncProblem:
-    text = f"{name} does not serve {report.missing_slots} of its slots, whose keys it lacks"
-    if not report.missing_slots_waiting_for:
+def _explain_missing_slots(name: str, reports: Mapping[str, SyncReport]) -> SyncProblem:
+    report = reports[name]
+    slots = format_ranges(iterate_slots(report.missing_slots))
+    text = f"{name} does not serve the slots {slots}, whose keys it lacks"
+    # `fix` repairs all shards at once, so it needs the stranded slots of all.
+    stranded = {slot for each in reports.values() for slot in iterate_slots(each.stranded_slots)}
+    command = f"sentrio cluster fix {_strip_id(name)}"
+    if stranded:
+        command += f" --accept-loss {format_ranges(stranded)}"
+    if report.missing_slots_waiting_for:
+        text += (
+            f". It waits to hear whether {', '.join(report.missing_slots_waiting_for)} have them. "
+            "Start those nodes, so that their shards get masters. If they are lost: "
+            f"`{command} --fix-with-unreachable-masters`"
+        )
+        return SyncProblem(MISSING_SLOTS, name, text)
+    if not report.stranded_slots:
         return SyncProblem(MISSING_SLOTS, name, f"{text}. They return to the shard that has them.")
     text += (
-        f". It waits to hear whether {', '.join(report.missing_slots_waiting_for)} have them. "
-        "Start those nodes, so that their shards get masters. If they are lost: "
-        f"`sentrio cluster fix {_strip_id(name)} --fix-with-unreachable-masters`"
+        ". They may be in the restored folder of a node that has left the cluster. Bring that node "
+        "back with `sentrio cluster add-node`, or with `sentrio up --shards` and the former "
+        f"number. To serve the slots without those keys instead: `{command}`"
     )
-    return SyncProblem(MISSING_SLOTS, name, text)
+    return SyncProblem(STRANDED_SLOTS, name, text)
 
 
 def _explain_lost_voters(names: list[str], reports: Mapping[str, SyncReport]) -> list[SyncProblem]:

@@ -322,6 +322,8 @@ class NodePool:
             refuses_resync=fields.get("slave_refuses_resync") == "1",
             sync=read_sync_report(fields),
             catalog=fields.get("cluster_catalog_id", ""),
+            standing=fields.get("cluster_catalog_standing", ""),
+            catalog_slots=int(fields.get("cluster_catalog_slots", 0)),
         )
 
     async def survey(self) -> Topology:

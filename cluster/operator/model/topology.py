@@ -11,7 +11,7 @@ from sentrio.cluster.operator.model.guarantees import SyncReport
 from sentrio.node.client.address import Address
 from sentrio.node.client.progress import MAX_LAG_BYTES
 from sentrio.node.client.topology import NodeLine, View
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.protocol.slots import SLOTS, iterate_slots
 
 
 @dataclass(slots=True)
@@ -32,6 +32,8 @@ class Member:
     is_link_down: bool = False
     sync: SyncReport = field(default_factory=SyncReport)
     catalog: str = ""  # the ID of a managed cluster's catalog
+    standing: str = ""  # its `cluster_catalog_standing`: unknown, founding, member or removed
+    catalog_slots: int = 0  # how many slots that catalog has assigned
     offset: int = 0  # the replication offset
     refuses_resync: bool = False  # this replica has data that its restarted master lacks
 
@@ -175,6 +177,10 @@ class Topology:
     def uncovered(self) -> set[int]:
         """Return the slots that no reachable master claims."""
         return set(range(SLOTS)) - self.covered()
+
+    def stranded(self) -> set[int]:
+        """Return the slots that are not served because a node that has left may have their keys."""
+        return {slot for m in self.masters() for slot in iterate_slots(m.sync.stranded_slots)}
 
     def absent_masters(self) -> list[NodeLine]:
         """Return the unreachable masters that have slots."""

@@ -267,7 +267,7 @@ def _explain_version_conflict(survey: Survey) -> list[Problem]:
 
 def _explain_ownerless_slots(survey: Survey) -> list[Problem]:
     """Report slots that are unassigned, or whose master's address another node has taken."""
-    count = SLOTS - sum(node.slots.bit_count() for node in survey.nodes)
+    count = SLOTS - sum(node.slots.bit_count() for node in survey.nodes) - survey.missing_slots
     entries = [master.address for master in survey.masters if master.is_reachable and master.slots]
     if count <= 0 or not entries:
         return []

@@ -33,6 +33,7 @@ from sentrio.cluster.operator.observer.obstacles import list_obstacles, predict_
 from sentrio.cluster.operator.observer.probes import NodeProbe, get_integer, read_master
 from sentrio.cluster.operator.observer.reading import (
     arrange,
+    count_missing_slots,
     is_joining,
     list_clock_problems,
     list_echoes,
@@ -454,6 +455,7 @@ class DeploymentObserver:
             outages=tuple(
                 each.text for each in problems if each.kind in (*STOPS, WAITING, MISSING_SLOTS)
             ),
+            missing_slots=sum(count_missing_slots(node, self._nodes.probes) for node in nodes),
             echoes=tuple(list_echoes(problems, nodes, sentinels)),
             warnings=tuple(list_refusals(nodes, self._nodes.probes))
             + tuple(each.text for each in problems if each.kind != NO_SPARE)

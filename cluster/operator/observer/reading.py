@@ -147,17 +147,24 @@ def is_joining(replica: NodeStatus, info: Mapping[str, str], *, is_missed: bool)
     return any(0 <= age < MAX_JOINING_SECONDS for age in ages)
 
 
+def count_missing_slots(node: NodeStatus, probes: Mapping[Address, NodeProbe]) -> int:
+    """Return how many of its slots a master does not serve, because it lacks their keys."""
+    probe = probes.get(node.address) if node.is_reachable else None
+    return 0 if probe is None else read_sync_report(probe.info).missing_slots.bit_count()
+
+
 def list_sync_problems(
     nodes: Sequence[NodeStatus], probes: Mapping[Address, NodeProbe]
 ) -> list[SyncProblem]:
     """Return the problems of synchronous replication that these nodes report."""
-    current = [node for node in nodes if node.guarantee]
+    lacking = {node.address for node in nodes if count_missing_slots(node, probes)}
+    current = [node for node in nodes if node.guarantee or node.address in lacking]
     reports = {str(node.address): read_sync_report(probes[node.address].info) for node in current}
     names = [str(node.address) for node in current if node.role is ServerRole.MASTER]
     masters = {name: reports.pop(name) for name in names}
     # A master without slots may have the last copy: if its successor is down, or if its files have
     # been restored to a time before its slots moved.
-    lacks_master = any(node.slots and not node.is_reachable for node in nodes)
+    lacks_master = bool(lacking) or any(node.slots and not node.is_reachable for node in nodes)
     reports |= {
         str(node.address): read_sync_report(probes[node.address].info)
         for node in nodes

@@ -212,6 +212,7 @@ class Survey:
     notes: tuple[str, ...] = ()  # consequences of settings and of unfinished changes, not faults
     slowdowns: tuple[str, ...] = ()  # why requests are slow, which does not affect the health
     outages: tuple[str, ...] = ()  # the warnings about outages that only an operator can end
+    missing_slots: int = 0  # how many slots the ``outages`` explain by a lack of their keys
     echoes: tuple[str, ...] = ()  # the warnings that only repeat a fault that is reported anyway
     routers: tuple[NodeStatus, ...] = ()
     obstacles: tuple[str, ...] = ()

@@ -28,6 +28,9 @@ aborted it or never prepared it. **The lost shard's part is gone,** so a transfe
 done. `fix` prints each outcome with up to ten writes per shard, and needs a user with all rights
 for this. If it is interrupted, keep the lost nodes stopped and run it again.
 
+After a restore of volumes, slots are *stranded* if a node that has left the cluster may have their
+keys. `fix` lets them be served without those keys only if `--accept-loss` names all of them.
+
 `redis-cli --cluster fix` makes none of these checks, so the nodes answer REFUSED where it would
 lose keys. In a managed cluster, a master takes no slot from a shard whose master is down, and
 CLUSTER ADDSLOTS takes another shard's slot only if this master has keys in it. In a plain one, a

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
 import trio
@@ -50,14 +50,18 @@ STATE_TIMEOUT_SECONDS: Final = 30.0
 
 
 async def fix(
-    pool: NodePool, options: MoveOptions, ignore_unreachable: bool, display: Display
+    pool: NodePool,
+    options: MoveOptions,
+    ignore_unreachable: bool,
+    display: Display,
+    lost_slots: Collection[int] = (),
 ) -> tuple[dict[str, Any], bool]:
     """Repair the cluster. Return the result for `--json`, and whether no error remains.
 
     Raises Refused if masters with slots are unreachable or a shard has no master, unless
     ``ignore_unreachable`` is set and no running node has their keys. It must also be set to end the
-    transactions that wait for slots without a master. Raises Failed if a master returns or fails
-    while the operator is asked.
+    transactions that wait for slots without a master. Stranded slots are served only if all are
+    among ``lost_slots``. Raises Failed if a master returns or fails while the operator is asked.
     """
     topology = await (settle(pool) if display.dry_run else _settle_moves(pool, display))
     strays = await pool.find_strays(topology)
@@ -73,6 +77,7 @@ async def fix(
         _check_one_master_per_shard(topology)
         check_no_copy_survives(topology)
         _check_loss_is_accepted(topology, ignore_unreachable, display)
+        _check_stranded_are_named(topology, lost_slots, display)
     in_doubt = await find_in_doubt(pool, topology)
     for transaction in in_doubt:
         display.warn(f"In doubt: the {transaction}")
@@ -164,6 +169,20 @@ def _check_loss_is_accepted(topology: Topology, is_accepted: bool, display: Disp
             "use --fix-with-unreachable-masters."
         )
     display.warn(f"Other masters will get the slots of {names}. Their keys will be lost.")
+
+
+def _check_stranded_are_named(topology: Topology, named: Collection[int], display: Display) -> None:
+    """Raise Refused unless the operator has named all stranded slots. Warn if there are any."""
+    if not (stranded := topology.stranded()):
+        return
+    ranges = format_ranges(stranded)
+    if not stranded.issubset(named):
+        raise Refused(
+            f"The keys of the slots {ranges} may be in the restored folder of a node that has left "
+            "the cluster. Bring that node back with `sentrio cluster add-node`. To serve the slots "
+            f"without those keys, use --accept-loss {ranges}."
+        )
+    display.warn(f"The slots {ranges} will be served without their keys.")
 
 
 async def settle(pool: NodePool, limit: float = SETTLE_TIMEOUT_SECONDS) -> Topology:

@@ -20,6 +20,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from sentrio.cluster.operator.model.topology import Topology
+from sentrio.node.protocol.slots import iterate_slots
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,6 +137,8 @@ def plan_repairs(
     load = {m.id: m.me.slots.bit_count() for m in topology.masters()}
     owners = topology.owners()
     open_slots = topology.open_slots()
+    # A missing slot stays with its shard, which remembers that the keys may still turn up.
+    missing = {s: m.id for m in topology.masters() for s in iterate_slots(m.sync.missing_slots)}
     repairs: list[Repair] = []
     unused: list[Repair] = []  # of slots that any master may get
     for slot in slots:
@@ -144,9 +147,10 @@ def plan_repairs(
             slot, tuple(owners.get(slot, ())), migrating, importing, keys.get(slot, {})
         )
         choice = min(load, key=lambda node_id: (load[node_id], node_id)) if load else ""
-        repair = decide(state, masters, choice)
+        owner = missing.get(slot, "")
+        repair = decide(state, masters, owner or choice)
         if repair:
-            is_used = state.owners or migrating or importing or any(state.keys.values())
+            is_used = owner or state.owners or migrating or importing or any(state.keys.values())
             (repairs if is_used else unused).append(repair)
             if repair.claim:
                 load[repair.owner] += 1

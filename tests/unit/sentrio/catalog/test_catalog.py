@@ -101,6 +101,12 @@ def test_a_shard_ends_with_its_last_node() -> None:
     draft.remove_node(A)
     topology.apply(draft.list_changes())
     assert (list(topology.shards), list(topology.removed), topology.slots) == ([B], [A], 0b1100)
+    assert list(topology.dissolved) == [A]
+    draft = TopologyDraft(topology)
+    assert not draft.list_changes()
+    draft.shards[A] = make_topology().shards[A]
+    topology.apply(draft.list_changes())
+    assert not topology.dissolved
 
 
 @pytest.mark.parametrize(

@@ -100,10 +100,11 @@ def test_an_intact_member_is_preferred_to_a_restored_one_with_a_longer_log() -> 
     ("awaited", "remedy"), [("", "They return"), ("c:1", "whether c:1 have them. Start")]
 )
 def test_missing_slots_are_an_outage(awaited: str, remedy: str) -> None:
-    master = report(missing_slots="5", missing_slots_waiting_for=awaited)
+    master = report(missing_slot_ranges="3-7", missing_slots_waiting_for=awaited)
     (problem,) = find_sync_problems({"a:1": master}, {})
     assert (problem.kind, problem.is_outage) == ("missing-slots", True)
     assert remedy in problem.text
+    assert "slots 3-7" in problem.text
 
 
 def test_waiting_replicas_are_reported_once_and_only_without_a_master() -> None:
