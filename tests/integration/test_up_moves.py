@@ -133,3 +133,39 @@ def test_folders_from_before_the_removal_of_shards_are_restored(project):
         started.wait_for("Nodes have returned with restored files")
         wait_until(follow_status, "the shards' masters", LIMIT)
         wait_until(lambda: call("cli", "EXISTS", *keys).strip() == "30", "the keys")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(scale_timeout(600))
+def test_status_names_the_slots_whose_keys_are_in_the_folder_of_a_removed_node(project):
+    folder, port = project / "sentrio-cluster", free_port_range(2)
+    options = ("--port", str(port), "--router", "no", "--console", "no", "--sentinels", "1")
+    run(project, "up", "--wait", "--shards", "2", "--replicas", "0", *options)
+    run(project, "cli", "SET", "a", "kept")
+    run(project, "down")
+    homes = [folder / str(each) for each in (port, port + 1)]
+    for home in homes:
+        shutil.copytree(home, project / home.name)
+    run(project, "up", "--wait", "--shards", "1")
+    run(project, "down")
+    for home in homes:
+        shutil.rmtree(home, ignore_errors=True)
+        shutil.copytree(project / home.name, home)
+
+    def follow_status():
+        words = [*SENTRIO, "status", "--json"]
+        status = subprocess.run(words, cwd=project, capture_output=True, text=True, check=False)
+        for node in set(re.findall(r"-p (\d+) FAILOVER ACCEPT-LOSS", status.stdout)):
+            run(project, "cli", "-p", node, "FAILOVER", "ACCEPT-LOSS")
+        return status.stdout
+
+    with up(port, folder) as started:
+        started.wait_for("Resumed the cluster")
+        wait_until(lambda: "--accept-loss 8192-16383" in follow_status(), "the slots", LIMIT)
+        assert "--fix-with-unreachable-masters" not in follow_status()
+        assert "CLUSTERDOWN" in run(project, "cli", "GET", "a", code=1)
+        started.wait_for("The cluster is not ready")
+        assert "returned with restored files" in run(project, "up", "--shards", "2", code=1)
+        wait_until(lambda: "Degraded" in follow_status(), "the keys", LIMIT)
+        run(project, "up", "--wait", "--shards", "2")
+        assert run(project, "cli", "GET", "a") == "kept\n"

@@ -12,11 +12,12 @@ from contextlib import chdir, contextmanager
 
 import pytest
 
+from sentrio.cluster.operator.model.local.plan import SENTINEL_PORT_OFFSET
 from sentrio.node.system.compilation import CORE
-from sentrio.testing import free_port, free_port_range, wait_until
+from sentrio.testing import free_port, free_port_range, scale_timeout, wait_until
 from tests.support.clients.background import Background
 from tests.support.clients.wire import Client, Error
-from tests.support.operator.local_clusters import LIMIT, run
+from tests.support.operator.local_clusters import LIMIT, run, up
 
 
 @contextmanager
@@ -177,3 +178,16 @@ def test_a_cluster_that_cannot_spare_a_server_is_not_restarted(tmp_path):
         wait_until(lambda: list_pids(tmp_path)[0] is None, "the exit")
         assert "Nothing was restarted" in run(tmp_path, "restart", code=4)
         assert list_pids(tmp_path)[1:] == others
+
+
+@pytest.mark.long
+@pytest.mark.timeout(scale_timeout(600))
+def test_a_resize_that_was_stopped_before_its_first_step_is_finished(tmp_path):
+    folder, port = tmp_path / "sentrio-cluster", free_port_range(4)
+    with up(port, folder, "--shards", "1", "--router", "no", "--console", "no") as first:
+        first.wait_for("The cluster is ready")
+    with up(port, folder, "--shards", "2") as second:
+        second.wait_for(f"{port + SENTINEL_PORT_OFFSET} started")
+    with up(port, folder) as third:
+        third.wait_for("The cluster is ready")
+        assert "s: 2 shards with 1 replica each" in third.output

@@ -76,8 +76,11 @@ class TwoShards(Cluster):
         self.issued = self.acknowledged = 0  # numbers of writes. Each third one is a DEL.
         self._refused: set[int] = set()  # writes without effect
 
-    async def start(self, lines: Sequence[str], split: int) -> None:
-        """Form the cluster. The first shard gets the slots below ``split``."""
+    async def start(self, lines: Sequence[str], split: int | None) -> None:
+        """Start the servers, and form the cluster unless ``split`` is None.
+
+        The first shard gets the slots below ``split``.
+        """
         port = self.platform.port
         self.sentinel = sentinel = self.platform.create("s", "sentinel")
         self.node_directives = common = [
@@ -92,6 +95,8 @@ class TwoShards(Cluster):
         for process in self.nodes:
             process.start()
         self.start_own_sentinel()
+        if split is None:
+            return
         rest = {self.second[0]: (split, SLOTS - 1)} if split < SLOTS else {}
         await self.assign_slots({self.first[0]: (0, split - 1)} | rest)
         for node, other in itertools.combinations(self.nodes, 2):
@@ -315,7 +320,7 @@ def wipe_sentinel(cluster: TwoShards) -> None:
 def run_scenario(
     scenario: Callable[[TwoShards], Awaitable[None]],
     *lines: str,
-    split: int = SLOTS // 2,
+    split: int | None = SLOTS // 2,
     seed: int = 1,
     secret: str = "",
     password: str = "",

@@ -134,8 +134,8 @@ class _Roll:
     """The result of contacting all listed nodes, keyed by the addresses in the list.
 
     ``silent`` has the error for each node that does not answer. ``missing`` is the subset of
-    ``silent`` whose nodes are not cluster members. ``entry`` is a node that knows an owner for
-    every slot, or None if there is no cluster yet.
+    ``silent`` whose nodes are not cluster members. ``entry`` is a node whose view describes
+    the cluster, or None if there is no cluster yet.
     """
 
     answering: dict[Address, Member]
@@ -169,7 +169,7 @@ async def _call_roll(pool: NodePool, nodes: Sequence[Address]) -> _Roll:
         for node in nodes:
             nursery.start_soon(ask, node)
     answering = {node: found[node] for node in nodes if node in found}
-    entry = next(filter(_knows_all_slots, answering.values()), None)
+    entry = _choose_entry(list(answering.values()))
     lines = entry.view.members().values() if entry else ()
     missing = {
         node: silent[node]
@@ -177,6 +177,16 @@ async def _call_roll(pool: NodePool, nodes: Sequence[Address]) -> _Roll:
         if node in silent and not any(_is_at(line, resolved.get(node, node)) for line in lines)
     }
     return _Roll(answering, silent, missing, entry)
+
+
+def _choose_entry(members: Sequence[Member]) -> Member | None:
+    """Return a node whose view describes the cluster, or None if there is no cluster yet.
+
+    After a restore, a removed node may know an owner for every slot, while a member does not.
+    """
+    current = [each for each in members if each.standing != "removed"]
+    listed = [each for each in current if each.standing == "member" and each.catalog_slots == SLOTS]
+    return next(filter(_knows_all_slots, listed or current), listed[0] if listed else None)
 
 
 def _knows_all_slots(member: Member) -> bool:
@@ -289,6 +299,8 @@ class _Formation:
             if outdated or await quorum.find_outdated_sentinels(self._pool, topology, sentinels):
                 changes.append(f"The sentinels will be {', '.join(map(str, sentinels))}")
         if not changes:
+            if topology.stranded():
+                await membership.await_service(self._pool, FAILOVER_TIMEOUT_SECONDS)
             self._display.good("These nodes already form a cluster. Nothing to do.")
             return False
         for change in changes:
@@ -318,6 +330,7 @@ class _Formation:
             )
         # Wait for a pending failover: a master that has restarted empty keeps its slots until a
         # replica has taken over.
+        await membership.await_service(pool, FAILOVER_TIMEOUT_SECONDS)
         await membership.survey_healthy(pool, FAILOVER_TIMEOUT_SECONDS)
         for node_id in replaced:
             await membership.del_node(pool, node_id, False, self._options, display)

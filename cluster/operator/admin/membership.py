@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
 import trio
@@ -24,9 +25,11 @@ from sentrio.cluster.operator.model.diagnosis import (
     blocking,
     describe_broken_link,
     diagnose,
+    diagnose_guarantees,
     diagnose_replicas,
 )
 from sentrio.cluster.operator.model.errors import Failed, Refused
+from sentrio.cluster.operator.model.guarantees import MISSING_SLOTS, STOPS, WAITING
 from sentrio.cluster.operator.model.lost_shards import (
     check_loss_is_accepted,
     check_spare,
@@ -66,6 +69,8 @@ from sentrio.node.protocol.slots import SLOTS
 JOIN_TIMEOUT_SECONDS: Final = 60.0
 FORGET_TIMEOUT_SECONDS: Final = 20.0
 """Seconds that nodes may take to discover each other."""
+LEAVE_TIMEOUT_SECONDS: Final = 5.0
+"""Seconds that a replica may take to leave its in-sync set before it is removed."""
 MEET_INTERVAL_SECONDS: Final = 3.0
 """Seconds after which CLUSTER MEET is sent again."""
 POLL_INTERVAL_SECONDS: Final = 0.1
@@ -124,7 +129,7 @@ async def create(
         await _assign(pool, places, members)
         hosts = nodes  # all pairs of nodes meet, because gossip alone would take seconds
     display.step("Introducing the nodes to each other")
-    await _meet_all(pool, members, hosts)
+    await meet_all(pool, members, hosts)
     display.step("Making replicas")
     for place in places:
         if place.master and members[place.address].me.master != ids[place.master]:
@@ -324,7 +329,7 @@ async def meet_arguments(member: Member) -> list[Word]:
     return [host, member.address.port, *([] if usual else [bus_port])]
 
 
-async def _meet_all(
+async def meet_all(
     pool: NodePool, members: dict[Address, Member], hosts: Sequence[Address]
 ) -> None:
     """Introduce the nodes to ``hosts`` until all nodes know each other. Raises Failed."""
@@ -400,6 +405,24 @@ async def survey_healthy(pool: NodePool, limit: float = 5.0) -> Topology:
                 + "; ".join(finding.text for finding in problems[:3])
                 + ". Fix them first with `sentrio cluster fix`."
             )
+        await trio.sleep(POLL_INTERVAL_SECONDS)
+
+
+async def await_service(pool: NodePool, limit: float) -> None:
+    """Wait until no shard waits for its nodes or for the keys of its slots.
+
+    Until then, a node that looks spare may have the only copy of some keys. Raises Refused at once
+    if only an operator can help, and otherwise after ``limit`` seconds without progress.
+    """
+    deadline = ProgressDeadline(limit, pool)
+    while True:
+        found = diagnose_guarantees(await pool.survey())
+        outages = [each for each in found if each.kind in (WAITING, MISSING_SLOTS, *STOPS)]
+        if not outages:
+            return
+        if any(each.kind in STOPS for each in outages) or await deadline.has_passed():
+            texts = (each.text for each in outages)
+            raise Refused("\n".join(["The cluster cannot be changed yet.", *texts]))
         await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
@@ -480,8 +503,9 @@ async def add_node(
 
 
 def is_restored_member(topology: Topology, node: Member) -> bool:
-    """Return whether a node that is no member has keys from a time when it was one."""
-    return bool(node.keys and node.catalog == topology.members[topology.entry].catalog != "")
+    """Return whether a node that is no member has keys or slots from a time when it was one."""
+    is_needed = node.keys or (node.standing == "removed" and topology.stranded())
+    return bool(is_needed and node.catalog == topology.members[topology.entry].catalog != "")
 
 
 async def _find_restored(pool: NodePool, topology: Topology, address: Address) -> Member | None:
@@ -628,16 +652,42 @@ async def del_node(
             ),
             "The replicas did not get other masters",
         )
-    await _forget(pool, node_id, others, accepts_loss=accepts_loss)
-    if member is not None:
-        try:
-            await pool.call_when_loaded(member.address, "CLUSTER", "RESET", "SOFT")
-        except (ErrorReply, Unreachable) as error:
-            display.warn(f"{member.name} was removed, but not reset: {error}")
+    async with _keep_out_of_sync(pool, member):
+        await _forget(pool, node_id, others, accepts_loss=accepts_loss)
+        if member is not None:
+            try:
+                await pool.call_when_loaded(member.address, "CLUSTER", "RESET", "SOFT")
+            except (ErrorReply, Unreachable) as error:
+                display.warn(f"{member.name} was removed, but not reset: {error}")
     for other_id in set(topology.absent) - {node_id}:
         display.warn(f"{topology.name(other_id)} does not answer, and so did not forget the node")
     display.good(f"{topology.name(node_id)} has been removed")
     return document
+
+
+@asynccontextmanager
+async def _keep_out_of_sync(pool: NodePool, member: Member | None) -> AsyncIterator[None]:
+    """Have a replica leave its shard's in-sync set, and stay out of it for the duration.
+
+    After a power cut, a shard waits for all members of that set, and would wait in vain for one
+    that has been reset. If the replica cannot leave now, its master drops it a moment later.
+    """
+    if member is None or not (member.sync.takes_part and member.sync.is_eligible):
+        yield
+        return
+
+    def has_left(now: Topology) -> bool:
+        serving = [each for each in now.masters() if each.id != member.id and each.me.slots]
+        return all(str(member.me.address) not in each.sync.members for each in serving)
+
+    try:
+        with suppress(ErrorReply, Unreachable, Failed):
+            await pool.call_when_loaded(member.address, "CONFIG", "SET", "sync-eligible", "no")
+            await pool.wait_for(has_left, "The replica is still in sync", LEAVE_TIMEOUT_SECONDS)
+        yield
+    finally:
+        with trio.move_on_after(pool.timeout, shield=True), suppress(ErrorReply, Unreachable):
+            await pool.call(member.address, "CONFIG", "SET", "sync-eligible", "yes")
 
 
 async def _plan_removal(

@@ -63,8 +63,9 @@ Resizing
 with the highest ports and deletes their folders. It is refused while a process is down, or if the
 data would exceed `maxmemory`.
 
-An interrupted resize resumes at the next start. After a failed one, the cluster is not ready until
-you repeat it successfully.
+An interrupted resize resumes at the next start, and so does an interrupted first start. After a
+failed resize, the cluster is not ready until you repeat it successfully. No folder is deleted while
+a shard waits for its nodes, or a slot for its keys.
 
 If a node fails to start, everything is stopped. After a minute without progress, the command also
 fails, but leaves the cluster running for you to investigate. `sentrio down` kills a node that has

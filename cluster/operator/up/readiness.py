@@ -17,6 +17,7 @@ from sentrio.cluster.operator.model.diagnosis import (
 )
 from sentrio.cluster.operator.model.errors import Failed, Refused
 from sentrio.cluster.operator.model.guarantees import STOPS, UNAVAILABLE_STATES
+from sentrio.cluster.operator.model.local.plan import ClusterPlan
 from sentrio.cluster.operator.model.node_pool import PROGRESS_TIMEOUT_SECONDS, NodePool
 from sentrio.cluster.operator.model.remedies import explain_lost_shard
 from sentrio.cluster.operator.model.sentinels import (
@@ -124,7 +125,7 @@ async def _check_identity(pool: NodePool, process: ManagedProcess) -> None:
 
 
 async def find_readiness_problem(
-    pool: NodePool, sentinels: Sequence[ManagedProcess]
+    pool: NodePool, plan: ClusterPlan, sentinels: Sequence[ManagedProcess]
 ) -> tuple[str, bool]:
     """Return why the cluster is not ready ("" if it is), and whether an operator must act.
 
@@ -136,7 +137,7 @@ async def find_readiness_problem(
         if stops := list_stops(topology):
             return "\n".join(stops), True
         found = check_nodes(topology, await pool.fetch_link_states(topology))
-        found = found or check_in_sync(topology)
+        found = found or check_roles(topology, plan) or check_in_sync(topology)
         for process in sentinels:
             if not found:
                 monitored = await fetch_monitored_clusters(pool, process.address)
@@ -168,6 +169,24 @@ async def _check_warmup(pool: NodePool, topology: Topology) -> str:
     infos = [parse_info(each[0]) for each in answers.values() if not isinstance(each, Unreachable)]
     is_building = any(info.get("module_warmup_in_progress") == "1" for info in infos)
     return "A node is building its indexes" if is_building else ""
+
+
+def check_roles(topology: Topology, plan: ClusterPlan) -> str:
+    """Return why the plan's nodes do not have their roles yet, or "" if they do.
+
+    An operator may have changed the cluster with `sentrio cluster`, so other numbers of shards or
+    replicas are no fault. An unused node beside a shard that lacks a replica is one.
+    """
+    masters = topology.masters()
+    planned = {str(address) for address in plan.addresses}
+    unused = [m for m in masters if str(m.address) in planned and not (m.me.slots or m.keys)]
+    short = [m for m in masters if m.me.slots and len(topology.replica_ids(m.id)) < plan.replicas]
+    if not (unused and short):
+        return ""
+    return (
+        f"{unused[0].name} is unused, although {short[0].name} lacks a replica. The next start "
+        "makes it one: run `sentrio down`, and then `sentrio up`."
+    )
 
 
 def check_in_sync(topology: Topology) -> str:

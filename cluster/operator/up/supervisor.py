@@ -53,7 +53,7 @@ from sentrio.cluster.operator.model.local.plan import (
 )
 from sentrio.cluster.operator.model.node_pool import NodePool, pause_polling
 from sentrio.cluster.operator.up.concealment import conceal_secrets
-from sentrio.cluster.operator.up.formation import form, reconcile
+from sentrio.cluster.operator.up.formation import form, gather_nodes, reconcile
 from sentrio.cluster.operator.up.ports import claim_ports
 from sentrio.cluster.operator.up.processes import (
     LOG_NAME,
@@ -331,7 +331,7 @@ class ClusterSupervisor:
                 words = f"sentrio up{describe_folder(self.folder.name)} --shards {self.plan.shards}"
                 return f"The resize to {self.plan} is unfinished. To continue it: {words}"
             began = trio.current_time()
-            problem, is_final = await find_readiness_problem(self.pool, self.sentinels)
+            problem, is_final = await find_readiness_problem(self.pool, self.plan, self.sentinels)
             if ended := [process for process in self.processes if process.ended]:
                 problem, is_final = self._describe_end(ended[0]), False
             if is_final:
@@ -375,6 +375,7 @@ class ClusterSupervisor:
         self.plan = plan
         self._is_resize_unfinished = True
         await self._start_nodes(plan.nodes)
+        await gather_nodes(self.pool, [node.address for node in self.nodes], self.log)
         await reconcile(self.pool, plan, self.folder.path, self.log, prune=True)
         removed = self.nodes[plan.nodes :]
         del self.nodes[plan.nodes :]
@@ -384,6 +385,13 @@ class ClusterSupervisor:
             self.log(f"{process.address} stopped, and its folder was deleted")
         write_size(self.folder.path, plan)
         self._is_resize_unfinished = False
+
+    def _save_size(self, resizing_nodes: int = 0) -> None:
+        """Save the size of ``plan``, with the nodes of an unfinished resize. Raises Failed."""
+        try:
+            write_size(self.folder.path, self.plan, resizing_nodes)
+        except OSError as error:
+            raise Failed(f"{self.folder.name}: {error.strerror}") from None
 
     def _claim_ports(self, nodes: int) -> None:
         """Claim the ports that are still missing for ``nodes`` nodes. Raises Refused."""
@@ -416,6 +424,9 @@ class ClusterSupervisor:
         await self._start_nodes(count_nodes(self.folder.path, plan))
         for listener in self.on_nodes_started:
             listener()
+        is_resized = size["shards"] != plan.shards or RESIZING in size
+        if is_resized:
+            self._save_size(len(self.nodes))  # like the other options, it outlasts an interruption
         # Start the sentinels only now that the nodes answer, or they would fail over masters that
         # are still starting.
         self._start_sentinels()
@@ -426,16 +437,18 @@ class ClusterSupervisor:
             router.is_router = True
             self.routers.append(router)
         await self._adjust_sentinels()  # a new cluster needs all of them for its catalog
-        is_resized = size["shards"] != plan.shards or RESIZING in size
         if not is_resized:
+            await gather_nodes(self.pool, plan.addresses, self.log)
             await form(self.pool, plan, self.folder.path, self.log)
-        if is_resized:
+        else:
             self.plan = replace(plan, shards=size["shards"])
             self._is_resize_unfinished = RESIZING in size
             try:
                 await self.resize(plan.shards)
             except EXPECTED_ERRORS as error:
                 self.log(f"Warning: {error}")
+                if not self._is_resize_unfinished:
+                    self._save_size()  # the resize was refused before it began
             plan = self.plan
         if plan.console:
             home, address = self.folder.path / CONSOLE_HOME, Address(LOOPBACK, plan.console)

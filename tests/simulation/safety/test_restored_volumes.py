@@ -11,7 +11,9 @@ import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
-from typing import Final
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Final, cast
 
 import pytest
 import trio
@@ -19,16 +21,20 @@ import trio
 from sentrio.cluster.operator.admin.membership import del_node
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.model.diagnosis import diagnose_guarantees
-from sentrio.cluster.operator.model.errors import EXPECTED_ERRORS
+from sentrio.cluster.operator.model.errors import EXPECTED_ERRORS, Failed, Refused
+from sentrio.cluster.operator.model.local.plan import ClusterPlan
 from sentrio.cluster.operator.model.node_pool import NodePool
 from sentrio.cluster.operator.model.remedies import format_request
 from sentrio.cluster.operator.resharding.fixing import fix
 from sentrio.cluster.operator.resharding.move_options import MoveOptions
+from sentrio.cluster.operator.up.formation import reconcile
+from sentrio.cluster.protocol.state import slot_bits
 from sentrio.node.client.address import Address
 from sentrio.node.client.errors import ErrorReply
-from sentrio.node.protocol.slots import SLOTS
+from sentrio.node.protocol.slots import SLOTS, find_ranges
 from tests.simulation.everything import Node
 from tests.simulation.move_steps import ATOMIC_STEPS, fail_over, has_keys, open_slot
+from tests.simulation.routed import Scene
 from tests.simulation.safety.faults import HeldTraffic, attempt, cut_power, get_host
 from tests.simulation.two_shards import (
     SLOT,
@@ -318,7 +324,7 @@ def test_a_restored_target_serves_no_slot_whose_keys_an_absent_shard_may_have(so
         assert not await attempt(target, ("SET", NEW_KEY, 1))
         assert not await attempt(target, ("CLUSTER", "ADDSLOTS", SLOT))
         problems = await read_problems(cluster, target)
-        assert re.search(f"does not serve 1 of.*{cluster.first[0].host}.*cluster fix", problems)
+        assert re.search(f"the slots {SLOT},.*{cluster.first[0].host}.*cluster fix", problems)
         if source == "returns":
             start(*cluster.first)
             await follow_advice(cluster, cluster.first)
@@ -497,23 +503,35 @@ def test_a_shard_that_had_no_slots_in_the_snapshot_gives_its_slots_back() -> Non
     run_scenario(scenario, *LINES, split=SLOTS)
 
 
+async def begin_move(cluster: TwoShards, first: int, last: int) -> None:
+    """Have the first shard move a range of slots to the second."""
+    source, target = find_master(cluster.first), find_master(cluster.second)
+    words = ("SLOTSRANGE", first, last, "NODE", await cluster.identify(target))
+    get_host(source).snapshot_failure_rate = 0
+    await cluster.call(source, "CLUSTER", "MIGRATESLOTS", *words)
+
+
+async def dissolve_first_shard(cluster: TwoShards, *, removes_nodes: bool) -> None:
+    """Move all slots to the second shard, which the first one's nodes then join or leave."""
+    source, target = find_master(cluster.first), find_master(cluster.second)
+    names = [await cluster.identify(node) for node in cluster.first]
+    await begin_move(cluster, *find_ranges(slot_bits(get_machine(source).myself.slots))[0])
+    await cluster.wait_until(lambda: len(get_machine(target).myself.replicas) == 3)
+    await cluster.settle()
+    if removes_nodes:
+        for name in names:
+            with open_pool(cluster, target) as pool:
+                await del_node(pool, name, False, MoveOptions(), Display(yes=True))
+        await cluster.wait_until(lambda: len(get_record(target).members) == 2)
+
+
 @pytest.mark.long_except("late")
 @pytest.mark.parametrize("fate", ["replicas", "removed", "late"])
 def test_a_shard_that_was_dissolved_gets_its_slots_back(fate: str) -> None:
     async def scenario(cluster: TwoShards) -> None:
         snapshot = await take_cold_snapshot(cluster)
-        source, target = find_master(cluster.first), find_master(cluster.second)
-        names = [await cluster.identify(node) for node in cluster.first]
-        words = ("SLOTSRANGE", 0, SLOTS // 2 - 1, "NODE", await cluster.identify(target))
-        get_host(source).snapshot_failure_rate = 0
-        await cluster.call(source, "CLUSTER", "MIGRATESLOTS", *words)
-        await cluster.wait_until(lambda: len(get_machine(target).myself.replicas) == 3)
-        await cluster.settle()
-        for name in names if fate == "removed" else []:
-            with open_pool(cluster, target) as pool:
-                await del_node(pool, name, False, MoveOptions(), Display(yes=True))
-        if fate == "removed":
-            await cluster.wait_until(lambda: len(get_record(target).members) == 2)
+        source = find_master(cluster.first)
+        await dissolve_first_shard(cluster, removes_nodes=fate == "removed")
         snapshot.restore(*cluster.nodes)
         if fate == "late":
             # The catalog still calls the source a replica of the target, whose keys are others.
@@ -526,6 +544,117 @@ def test_a_shard_that_was_dissolved_gets_its_slots_back(fate: str) -> None:
         for node in cluster.first if fate == "removed" else []:
             await cluster.meet(find_master(cluster.second), node)
         await follow_advice(cluster, cluster.first)
+        await verify(cluster, cluster.first)
+
+    run_scenario(scenario, *LINES)
+
+
+async def strand_first_shard(
+    cluster: TwoShards, snapshot: Snapshot, *, removes_nodes: bool = True
+) -> Process:
+    """Dissolve the first shard, restore all nodes, and start the second. Return its master."""
+    await dissolve_first_shard(cluster, removes_nodes=removes_nodes)
+    cut_power(*cluster.first)
+    await trio.sleep(5)  # the shard drops them from its in-sync set, in virtual time
+    snapshot.restore(*cluster.nodes)
+    start(*cluster.second)
+    await follow_advice(cluster, cluster.second)
+    await trio.sleep(5)
+    return find_master(cluster.second)
+
+
+@pytest.mark.parametrize("fate", ["removed", "replicas"])
+def test_slots_are_down_until_the_node_with_their_restored_folder_returns(fate: str) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        snapshot = await take_cold_snapshot(cluster)
+        await strand_first_shard(cluster, snapshot, removes_nodes=fate == "removed")
+        cut_power(*cluster.second)
+        start(*cluster.second)
+        await follow_advice(cluster, cluster.second)
+        await trio.sleep(5)
+        master = find_master(cluster.second)
+        assert str(await cluster.route(master, "GET", STILL_KEYS[0])).startswith("CLUSTERDOWN")
+        assert await attempt(master, ("SET", "a", 1)), "the other slots are down"
+        assert re.search("slots 0-8191.*--accept-loss 0-8191", await read_problems(cluster, master))
+        start(*cluster.first)
+        for node in cluster.first:
+            await cluster.meet(master, node)
+        await follow_advice(cluster, cluster.first)
+        await verify(cluster, cluster.first)
+
+    run_scenario(scenario, *LINES)
+
+
+def test_a_slot_is_down_if_the_source_of_its_unfinished_import_has_left() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        await cluster.call(cluster.first[0], *await open_slot(cluster), STILL_KEYS[0])
+        snapshot = Snapshot(cluster.nodes)
+        await cluster.move(cluster.second, key_by_key=True)
+        await cluster.move(cluster.first, key_by_key=False)
+        await cluster.settle()
+        master = await strand_first_shard(cluster, snapshot)
+        assert str(await cluster.route(master, "GET", STILL_KEYS[1])).startswith("CLUSTERDOWN")
+
+    run_scenario(scenario, *LINES)
+
+
+def test_a_router_counts_no_keys_while_slots_are_stranded() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        await strand_first_shard(cluster, await take_cold_snapshot(cluster))
+        scene = Scene(cluster, "router-timeout 1000")
+        scene.router.start()
+        await cluster.order(scene.router, "SET", "a", 1)
+        with scene.connect() as client:
+            for request in (["GET", STILL_KEYS[0]], ["DBSIZE"], ["KEYS", "*"]):
+                assert str((await client.pipeline([request]))[0]).startswith("CLUSTERDOWN")
+
+    run_scenario(scenario, *LINES)
+
+
+def test_the_loss_of_stranded_slots_is_accepted_only_by_name() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        await begin_move(cluster, 0, SLOT - 2)  # `fix` counts the keys of each slot that is left
+        await cluster.settle()
+        master = await strand_first_shard(cluster, await take_cold_snapshot(cluster))
+        with open_pool(cluster, master) as pool:
+            for named in ([], [SLOT]):
+                with pytest.raises(Refused, match=f"--accept-loss {SLOT - 1}-{SLOT}"):
+                    await fix(pool, MoveOptions(), True, Display(yes=True), named)
+            await fix(pool, MoveOptions(), False, Display(yes=True), [SLOT - 1, SLOT])
+        assert await cluster.call(master, "GET", STILL_KEYS[0]) is None
+        # Should the node turn up after all, its keys are still wanted.
+        start(*cluster.first)
+        for node in cluster.first:
+            await cluster.meet(master, node)
+        await follow_advice(cluster, cluster.first)
+        await verify(cluster, cluster.first)
+
+    run_scenario(scenario, *LINES, split=SLOT + 1)
+
+
+def test_a_resize_keeps_the_folders_that_stranded_slots_need_and_brings_them_back(
+    tmp_path: Path,
+) -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        master = await strand_first_shard(cluster, await take_cold_snapshot(cluster))
+        start(*cluster.first)
+
+        async def resize(*nodes: Process) -> None:
+            addresses = [Address(node.host, cluster.platform.port) for node in nodes]
+            plan = SimpleNamespace(addresses=addresses, replicas=1)
+            with open_pool(cluster, master) as pool:
+                await reconcile(pool, cast("ClusterPlan", plan), tmp_path, print, prune=True)
+
+        with pytest.raises(Refused, match="slots 0-8191"):
+            await resize(*cluster.second)
+        await trio.sleep(3)
+        with pytest.raises(Failed, match="returned with restored files"):
+            await resize(*cluster.nodes)
+        for nodes in (cluster.nodes, cluster.second):
+            with pytest.raises(Refused, match="FAILOVER ACCEPT-LOSS"):
+                await resize(*nodes)
+        await follow_advice(cluster, cluster.first)
+        await resize(*cluster.nodes)
         await verify(cluster, cluster.first)
 
     run_scenario(scenario, *LINES)
