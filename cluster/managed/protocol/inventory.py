@@ -40,12 +40,14 @@ class Inventories:
 
     @property
     def traceable_imports(self) -> int:
-        """The part of :attr:`importing` whose source cannot have left with the remaining keys."""
+        """The part of :attr:`importing` whose source is still in another shard of the cluster."""
         topology = self._view.topology
         if not topology.has_departures:
             return self.importing
-        sources = self._state.importing.items()
-        return sum(1 << slot for slot, node in sources if node.shard in topology.shards)
+        others = topology.shards.keys() - {self._shard.driver.shard_id()}
+        return sum(
+            1 << slot for slot, node in self._state.importing.items() if node.shard in others
+        )
 
     @property
     def must_ask(self) -> bool:

@@ -592,7 +592,7 @@ def test_a_slot_is_down_if_the_source_of_its_unfinished_import_has_left() -> Non
         await cluster.move(cluster.second, key_by_key=True)
         await cluster.move(cluster.first, key_by_key=False)
         await cluster.settle()
-        master = await strand_first_shard(cluster, snapshot)
+        master = await strand_first_shard(cluster, snapshot, removes_nodes=False)
         assert str(await cluster.route(master, "GET", STILL_KEYS[1])).startswith("CLUSTERDOWN")
 
     run_scenario(scenario, *LINES)
