@@ -187,8 +187,10 @@ def test_a_backup_that_sentrio_could_not_restore_fails(
 ) -> None:
     with disguise(node, snapshot) as address:
         outcome = expect(run_tool("backup", address, str(tmp_path), "--json"), 1)
-    assert words in outcome.document["error"]
-    assert (tmp_path / "manifest.json").exists() == any(tmp_path.iterdir()) == is_kept
+        assert words in outcome.document["error"]
+        assert (tmp_path / "manifest.json").exists() == any(tmp_path.iterdir()) == is_kept
+        lenient = run_tool("backup", address, str(tmp_path / "2"), "--json", "--allow-unsupported")
+        expect(lenient, 0 if is_kept else 1)
 
 
 def test_valkey_is_asked_for_a_format_that_sentrio_reads() -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from sentrio.testing import ServerProcess
+from sentrio.testing import Cluster, ServerProcess
 from tests.conftest import StartServer
 from tests.support.operator.backups import back_up, expect, restore
 
@@ -46,3 +46,22 @@ def test_another_server_gets_the_users_only_if_it_is_new(
     target.call("ACL", "DELUSER", "contractor")
     expect(restore(target, tmp_path / "backup", "--flush", "--yes"), text="contractor")
     assert target.call("ACL", "USERS") == ["default", "shop"]
+
+
+def test_a_user_comes_back_by_name(source: ServerProcess, tmp_path: Path) -> None:
+    source.call("ACL", "DELUSER", "contractor", "shop")
+    options = "--replace", "--yes", "--restore-user"
+    expect(restore(source, tmp_path / "backup", *options, "shopp"), 4, "lacks the users shopp")
+    document = expect(restore(source, tmp_path / "backup", *options, "shop")).document
+    assert (document["new_users"], document["skipped_users"]) == (1, ["contractor"])
+    assert source.call("ACL", "USERS") == ["default", "shop"]
+
+
+def test_a_managed_cluster_remembers_whom_it_has_deleted(
+    source: ServerProcess, tmp_path: Path
+) -> None:
+    with Cluster(shards=1, replicas=0, password="sesame") as target:
+        add_users(target.router, "contractor")
+        target.router.call("ACL", "DELUSER", "contractor")
+        expect(restore(target.nodes[0], tmp_path / "backup"), text="skipped users: contractor")
+        assert target.router.call("ACL", "USERS") == ["default", "shop"]

@@ -61,10 +61,13 @@ class ClusterUserCommands(ManagedFamily):
         complexity="O(N) for N users",
         summary="Compares the cluster's users with this node's configuration. Only Sentrio has "
         "this command.",
-        syntax="[DIGEST]",
+        syntax="[report=<DIGEST | DELETED>]",
     )
     def describe(self, ctx: Session, argv: list[bytes]) -> Reply:
-        """With DIGEST, return a hash of the ACL file's bytes. Otherwise return this map.
+        """With DIGEST, return a hash of the ACL file's bytes.
+
+        With DELETED, return 1 if the catalog is seeded, and the deleted users that it remembers.
+        Otherwise return this map.
 
         state         `seeded` if the catalog has the only users, `unseeded` if nodes add their own,
                       `local` if this node takes none from it, or `loading`
@@ -80,10 +83,13 @@ class ClusterUserCommands(ManagedFamily):
         passwords     the number of the default user's passwords
         """
         shared, _ = self._get_parts()
-        if argv[2:]:
-            if b" ".join(argv[2:]).lower() != b"digest":
-                raise ReplyError(SYNTAX_ERROR)
+        option = b" ".join(argv[2:]).lower()
+        if option == b"digest":
             return shared.hash_file().encode()
+        if option == b"deleted":
+            return [int(self._describe_state() == b"seeded"), [*shared.users.list_deleted()]]
+        if argv[2:]:
+            raise ReplyError(SYNTAX_ERROR)
         users, error = shared.users, b""
         try:
             declaration = shared.read_declaration()

@@ -829,6 +829,11 @@ def call(
     f"backup tries again. The default is {DEFAULT_MAX_PAUSE_SECONDS:g}, or "
     f"{DEFAULT_FOLLOW_PAUSE_SECONDS:g} with --follow.",
 )
+@click.option(
+    "--allow-unsupported",
+    is_flag=True,
+    help="Succeed even if the source has data that Sentrio could not restore.",
+)
 @backup_options
 @click.option("--dry-run", is_flag=True, help="Show the files without writing them.")
 @common_options
@@ -838,6 +843,7 @@ def backup_(
     follow: bool,
     retention: str,
     max_pause: float | None,
+    allow_unsupported: bool,
     users: bool,
     stall_timeout: float,
     **options: Any,
@@ -856,7 +862,9 @@ def backup_(
     if "://" in destination or source is ParameterSource.COMMANDLINE:
         raise click.UsageError("A URL and --retention need --follow.")
     pause = max_pause or DEFAULT_MAX_PAUSE_SECONDS
-    request = saving.BackupRequest(Path(destination), users, pause, stall_timeout)
+    request = saving.BackupRequest(
+        Path(destination), users, pause, stall_timeout, allow_unsupported
+    )
     runner = start_run(options, entry)
     runner(lambda: saving.back_up(runner.pool, request, runner.display))
 
@@ -925,6 +933,13 @@ def _follow(
     metavar="NUMBER",
     help="With --to, and --match or --only, restore the keys of this database only.",
 )
+@click.option(
+    "--restore-user",
+    "revived_users",
+    multiple=True,
+    metavar="NAME",
+    help="Create this user even if it may have been deleted since the backup. Can be repeated.",
+)
 @archive_options
 @skip_option
 @backup_options
@@ -940,6 +955,7 @@ def restore(
     match: str | None,
     only_key: str | None,
     database: int | None,
+    revived_users: tuple[str, ...],
     quoted_input: bool,
     modules: tuple[str, ...],
     skip_unsupported: bool,
@@ -972,6 +988,9 @@ def restore(
         raise click.UsageError("--flush would also delete the keys that --match or --only omits.")
     if database is not None and (to is None or pattern is None):
         raise click.UsageError("--db needs --to, and --match or --only.")
+    if revived_users and (to is not None or pattern is not None or not users):
+        raise click.UsageError("--to, --match, --only and --no-users restore no users.")
+    revived = frozenset(parse_key(name, quoted_input) for name in revived_users)
     # A number is always ENTRY, even if such a path exists, because a node's folder is often named
     # after its port.
     has_entry = len(words) > 1 and (words[0].isdecimal() or not Path(words[0]).exists())
@@ -992,7 +1011,7 @@ def restore(
             return await restoring.verify_only(paths, display, pattern)
         state = folder or journal.default_folder()
         request = restoring.RestoreRequest(
-            paths, replace, flush, users, stall_timeout, state, pattern, skip_unsupported
+            paths, replace, flush, users, stall_timeout, state, pattern, skip_unsupported, revived
         )
         return await restoring.restore(runner.pool, request, display)
 
