@@ -29,7 +29,7 @@ from sentrio.node.persistence.damage import DamagedFile, has_zero_tail, measure_
 from sentrio.node.persistence.dataset import DatasetError
 from sentrio.node.persistence.loading import READ_CHUNK_BYTES, Loading
 from sentrio.node.persistence.unsupported import UnsupportedData
-from sentrio.node.rdb.format import MAGIC, VALKEY_MAGIC, RdbError
+from sentrio.node.rdb.format import SIGNATURES, RdbError
 from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.server.server import LoadFailed
 from sentrio.node.system.log import Log
@@ -213,7 +213,7 @@ class AofLoader:
         with source:
             data = await source.read(READ_CHUNK_BYTES)
             skipped = offset  # bytes that `self.position` already accounts for
-            if data.startswith((MAGIC, VALKEY_MAGIC)):
+            if data.startswith(SIGNATURES):
                 data, offset = await self._load_snapshot(name, source, data)
             parser = AofParser(source.size, offset, verify=True)
             try:

@@ -95,7 +95,7 @@ def test_a_payload_is_restored_and_logged_in_an_older_version(version: int) -> N
 
 
 @pytest.mark.parametrize("codec", ["lz4", "zstd"])
-@pytest.mark.parametrize("place", PLACES[:1])
+@pytest.mark.parametrize("place", PLACES)
 def test_a_compressed_file_loads(folder: Path, place: str, codec: str) -> None:
     made = LoggedNode(*put_snapshot(folder, place, compress(make_snapshot(version=VALKEY), codec)))
     assert (made.client("GET", "key"), made.client("HGET", "user", "name")) == (b"value", b"Ada")
