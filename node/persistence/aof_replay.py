@@ -21,7 +21,12 @@ from sentrio.node.engine.undo import keep_written_keys
 from sentrio.node.keyspace.key_table import PREFETCH_BATCH
 from sentrio.node.persistence.dataset import advise_databases
 from sentrio.node.persistence.dump import BAD_DATA
-from sentrio.node.persistence.unsupported import UNSUPPORTED, describe_omission
+from sentrio.node.persistence.unsupported import (
+    UNSUPPORTED,
+    describe_foreign_write,
+    describe_omission,
+    explain_foreign_write,
+)
 from sentrio.node.protocol import refusals, traits
 from sentrio.node.protocol.resp import Error, ReplyError
 from sentrio.node.rdb.array import ARRAY_NAME
@@ -118,7 +123,8 @@ class AofReplay:
                         self.valid_up_to = end
                     continue
                 name = argv[0].decode(errors="backslashreplace")
-                raise ReplayError(f"Unknown command '{name}'", end, LOAD_MODULE)
+                remedy = explain_foreign_write(argv) or LOAD_MODULE
+                raise ReplayError(f"Unknown command '{name}'", end, remedy)
             assert isinstance(command, Command)
             command_name = command.name
             if transaction is not None:
@@ -150,7 +156,7 @@ class AofReplay:
                 return True
         description = describe_omission(argv[0], error)
         if description:
-            omissions.add(description)
+            omissions.add(describe_foreign_write(argv) or description)
         return description != ""
 
     def _handle_error(self, command: Command, error: bytes, end: int) -> None:
@@ -158,7 +164,7 @@ class AofReplay:
         engine = self._engine
         text = error.decode(errors="replace")
         reason = f"The command '{command.name.decode()}' has failed ({text})"
-        is_unsupported = error.startswith((UNSUPPORTED, refusals.HASH_TEMPLATE))
+        is_unsupported = error.startswith((UNSUPPORTED, refusals.UNSUPPORTED_PAYLOAD))
         if is_unsupported or error == BAD_DATA or command.flags & MODULE:
             # A module is probably missing or has changed. If the command were skipped, the next
             # rewrite would drop the module's data for good.

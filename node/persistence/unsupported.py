@@ -61,14 +61,19 @@ def describe_omission(name: bytes, error: bytes) -> str:
     return ""
 
 
-def explain_foreign_write(argv: list[bytes]) -> str:
-    """Return a sentence with the key and the remedy if a command is in FOREIGN_WRITES, or else "".
+def describe_foreign_write(argv: list[bytes]) -> str:
+    """Return the feature, the key and the remedy for one of FOREIGN_WRITES, or else "".
 
-    >>> explain_foreign_write([b"phset", b"routes", b"/"])[:56]
-    'Sentrio does not support the path hash at the key "route'
+    >>> describe_foreign_write([b"phset", b"routes", b"/"])
+    'the path hash at the key "routes" (on the source, store each path as an ordinary hash)'
     """
     name, at = FOREIGN_WRITES.get(argv[0].upper(), ("", len(argv)))
     if at >= len(argv):
         return ""
-    key = quote(argv[at][:MAX_NAME_BYTES]).decode()
-    return add_remedy(f"Sentrio does not support the {name} at the key {key}", name) + "."
+    return add_remedy(f"the {name} at the key {quote(argv[at][:MAX_NAME_BYTES]).decode()}", name)
+
+
+def explain_foreign_write(argv: list[bytes]) -> str:
+    """Like :func:`describe_foreign_write`, but return a sentence."""
+    description = describe_foreign_write(argv)
+    return description and f"Sentrio does not support {description}."

@@ -46,11 +46,8 @@ REPLY_TOO_LARGE_FOR_SCRIPT: Final = (
 )
 SERVER_EXITS: Final = b"NOREPLY The server exits."
 NO_SCRIPT_DEBUGGER: Final = b"REFUSED SCRIPT DEBUG is not supported: use redis.log() in the script"
-UNSUPPORTED_VALUE: Final = b"REFUSED The payload for the key %b has %b, which is not supported."
-HASH_TEMPLATE: Final = (
-    b"REFUSED The payload uses a hash template of Redis 8.10, which is not supported. Copy the "
-    b"hash with HGETALL and HSET instead."
-)
+UNSUPPORTED_PAYLOAD: Final = b"REFUSED The payload for the key "
+UNSUPPORTED_VALUE: Final = UNSUPPORTED_PAYLOAD + b"%b has %b, which is not supported."
 SLOW_READ_CANCELLED: Final = (
     b"REFUSED The slow read was cancelled, because the client has closed its side of the "
     b"connection. Keep that open until the reply has arrived."

@@ -27,7 +27,11 @@ from sentrio.node.engine.transaction import QueuedCommand
 from sentrio.node.keyspace.database import APPLYING_MASTER_STREAM
 from sentrio.node.keyspace.key_table import PREFETCH_BATCH
 from sentrio.node.persistence.dataset import advise_databases
-from sentrio.node.persistence.unsupported import SKIP_DIRECTIVE, describe_omission
+from sentrio.node.persistence.unsupported import (
+    SKIP_DIRECTIVE,
+    describe_omission,
+    explain_foreign_write,
+)
 from sentrio.node.protocol import traits
 from sentrio.node.protocol.number import parse_integer
 from sentrio.node.protocol.resp import Error
@@ -211,7 +215,7 @@ class StreamExecutor:
         command = engine.table.prefer_foreign(argv, engine.table.find(argv))
         if type(command) is not Command:
             assert type(command) is Error
-            self._handle_error(command, argv[0])
+            self._handle_error(command, argv[0], explain_foreign_write(argv))
             return True
         if not command.accepts(len(argv)):
             self._handle_error(wrong_arity(command), argv[0])
@@ -270,7 +274,7 @@ class StreamExecutor:
                 "Replica is applying a command even though it is unable to write to disk."
             )
 
-    def _handle_error(self, error: Error, name: bytes) -> None:
+    def _handle_error(self, error: Error, name: bytes, remedy: str = "") -> None:
         """Log that a command failed, which means that the data probably differ from the master's.
 
         Stop executing the stream, or exit the process, if ``propagation-error-behavior`` says so.
@@ -289,6 +293,8 @@ class StreamExecutor:
             f"'-{error.text.decode(errors='backslashreplace')}' after processing the command "
             f"'{name.decode(errors='backslashreplace')}'"
         )
+        if remedy:
+            self._engine.log.warning(remedy)
         behavior = propagation_error_behavior(self._engine.config)
         if behavior == RESYNC:
             self.halted = True

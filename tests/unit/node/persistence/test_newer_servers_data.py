@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from sentrio.node.protocol.resp import encode_request
 from sentrio.node.rdb.format import RdbError, UnsupportedValue
 from sentrio.node.rdb.omissions import Omissions
 from sentrio.node.rdb.reader import RdbReader
@@ -220,3 +221,23 @@ def test_a_payload_of_a_lacking_type_replaces_nothing(
     assert isinstance(reply, Error)
     assert reply.text.startswith(b'REFUSED The payload for the key "odd" has')
     assert (remedy.encode() in reply.text, client("GET", "odd")) == (True, b"old")
+
+
+@pytest.mark.parametrize(
+    ("request_", "remedy"),
+    [
+        (("SPEXPIREAT", "odd", "1", "MEMBERS", "1", "a"), "SPERSIST"),
+        (("BITCONVERT", "odd"), "bitmap-default-roaring"),
+        (("BLESS", "SET", "odd", "NO-EVICT"), "BLESS CLEAR"),
+        (("PHSET", "odd", "/", "FIELDS", "1", "f", "v"), "each path"),
+        (("RESTORE", "odd", "0", make_payload(LACKING["large set"].value)), "SPERSIST"),
+    ],
+    ids=["set", "bitmap", "bless", "path hash", "payload"],
+)
+def test_a_log_that_creates_what_we_lack_is_refused_by_name(
+    folder: Path, request_: tuple[str | bytes, ...], remedy: str
+) -> None:
+    words = [word.encode() if isinstance(word, str) else word for word in request_]
+    put_log(folder, ("b", make_snapshot()), ("i", encode_request(words)))
+    log = expect_refusal(folder, "--appendonly", "yes")
+    assert ('key "odd"' in log, remedy in log) == (True, True)

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import trio.testing
 
+from sentrio.node.protocol.resp import encode_request
 from tests.support.engine.virtual_time import until
 from tests.support.samples.newer_servers import BLESSED_KEY, make_key, make_snapshot
 from tests.support.samples.search_records import TEMPORARY, make_stack_snapshot, module_key
@@ -84,3 +85,15 @@ async def test_a_snapshot_of_a_newer_redis_loads_unless_it_has_what_we_lack(
         await master.say(offer(make_snapshot()))
         await until(lambda: replica.link.connected)
         assert (replica.client("DBSIZE"), replica.client("GET", "key")) == (2, b"value")
+
+
+async def test_a_stream_that_creates_what_we_lack_is_refused_by_name(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    network = Network()
+    async with running(network) as replica:
+        master = await come_back(network, replica, 7, 0)
+        await master.say(offer(make_snapshot()))
+        await until(lambda: replica.link.connected)
+        await master.say(encode_request(b"SADDEX tags PXAT 1 MEMBERS 1 a".split()))
+        await until(lambda: 'at the key "tags" (on the source, remove the TTLs' in replica.log)
