@@ -42,7 +42,7 @@ _NUMBER: Final = re.compile(rb"[ \t\n\v\f\r]*([+-]?[0-9]+)")
 _COVERAGE: Final = re.compile(rb"# covers ([0-9a-f]+) ?([0-9a-f]*)")
 
 
-class Coverage(NamedTuple):
+class CoveredSnapshots(NamedTuple):
     """The snapshots that a log supersedes: those of one run, and the one that this run found.
 
     The run ID is recorded before that run saves, so the manifest also covers the snapshot in a copy
@@ -113,7 +113,8 @@ class AofManifest:
         # The last sequence numbers in use. They only grow, so that no file name is used twice.
         self.base_sequence = 0
         self.incremental_sequence = 0
-        self.coverage: Coverage | None = None  # other programs drop it when they write a manifest
+        # Other programs drop this when they write a manifest.
+        self.coverage: CoveredSnapshots | None = None
 
     @property
     def is_empty(self) -> bool:
@@ -230,7 +231,7 @@ def parse_manifest(content: bytes, name: str) -> AofManifest:
         lines.append(unfinished)
     for number, raw in enumerate(lines, 1):
         if covered := _COVERAGE.fullmatch(raw):
-            manifest.coverage = Coverage(covered[1].decode(), covered[2].decode())
+            manifest.coverage = CoveredSnapshots(covered[1].decode(), covered[2].decode())
         if raw.startswith(b"#"):
             continue
         line = raw.strip(b" \t\r\n")

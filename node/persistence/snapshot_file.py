@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from sentrio.node.disk.queue import Procedure, ProcedureQueue, in_thread
 from sentrio.node.disk.set_aside import rename_aside
-from sentrio.node.persistence.aof_manifest import Coverage
+from sentrio.node.persistence.aof_manifest import CoveredSnapshots
 from sentrio.node.persistence.cache_snapshot import CacheSnapshot
 from sentrio.node.rdb.format import RdbError
 from sentrio.node.rdb.omissions import Omissions
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from sentrio.node.server.server import Server
 
 RUN_FIELD: Final = b"aof-run-id"
-"""The auxiliary field with which a snapshot names the log that it belongs to (`Coverage`)."""
+"""The auxiliary field with which a snapshot names the log that it belongs to."""
 FINGERPRINTED_BYTES: Final = 4096  # at each end of the file
 HEADER_CHUNK_BYTES: Final = 64 << 10
 UNREADABLE: Final = "unreadable"
@@ -61,9 +61,9 @@ class SnapshotFile:
         return self._server.config.path("dbfilename")
 
     @property
-    def coverage(self) -> Coverage:
+    def coverage(self) -> CoveredSnapshots:
         """The snapshots whose writes are in a log that has the present data."""
-        return Coverage(self.run_id, self.adopted)
+        return CoveredSnapshots(self.run_id, self.adopted)
 
     def describe(self) -> dict[bytes, bytes]:
         """Return the auxiliary fields for a snapshot of the present data."""
