@@ -3,7 +3,7 @@
 A restart changes a server's run ID and often its replication ID, so neither tells a former master
 from an unrelated server at the same address. The group ID does. A server begins with a new one,
 and a replica adopts its master's with the data. It has a file of its own, so that it also survives
-in a server without persistence. A server that neither replicates nor is monitored writes no file.
+in a server without persistence. A server that is not replicated, monitored or archived writes none.
 """
 
 from __future__ import annotations
@@ -94,6 +94,7 @@ class ReplicationGroup(Component):
         )
         self.saved = replace(saved, configured=configured)
         self._is_member = self._written is not None  # whether the file is needed
+        self._is_archived = False
         self._replica_seen_ns = server.clock.monotonic_ns()
         server.loaded_hooks.append(self._begin)
         server.shutdown_hooks.append(self._shut_down)
@@ -120,7 +121,8 @@ class ReplicationGroup(Component):
         has_no_use = self.is_cache or (
             self._server.config.gives_up_durability() and not saved.expects_replicas
         )
-        is_needless = has_no_use and self._written is None and not self._supervision.is_active
+        is_known = self._supervision.is_active or self._is_archived
+        is_needless = has_no_use and self._written is None and not is_known
         if self._is_clustered or is_needless or saved == self._written:
             return
         self._written = saved
@@ -151,6 +153,9 @@ class ReplicationGroup(Component):
             self._replica_seen_ns = self._server.clock.monotonic_ns()
             history = self._history.id.decode()
             self.store(replace(self.saved, expects_replicas=True, history=history))
+        elif replica.is_archiver:
+            self._is_archived = True  # the archive belongs to the server with this ID
+            self.store(self.saved)
         self.saver.call_after_attempt(serve_if_connected)
 
     def has_lost(self, position: Position) -> bool:

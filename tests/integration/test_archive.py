@@ -337,6 +337,47 @@ def test_a_deposed_master_gets_no_restore_point(sentrio_sentinels: Sentinels) ->
     trio.run(read_positions)
 
 
+@pytest.mark.long_except("intact")
+@pytest.mark.parametrize("end", ["intact", "damaged"])
+def test_another_server_is_refused_but_a_restarted_one_is_not(
+    server: ServerProcess, archive: Archive, node: ServerProcess, end: str
+) -> None:
+    with archive.following(server) as archiver:
+        server.call("SET", "key", "kept")
+        archive.wait_for_restore_point()
+        stop(archiver)
+    names = archive.list_names("log"), archive.snapshots
+    if end == "damaged":
+        Path(archive.location, names[0][-1]).write_bytes(b"damaged")
+    with ServerProcess(node_command()) as other, archive.following(other, "--retention", "1s"):
+        archive.wait_for_message("is the archive of other servers")
+    assert (archive.list_names("log"), archive.snapshots) == names
+    for _ in range(2):  # so that its replication IDs no longer show who it is
+        server.kill()
+        server.start()
+    server.call("SET", "key", "new")
+    with archive.following(server):
+        time = archive.wait_for_restore_point()
+    expect(archive.restore(node, time))
+    assert node.call("GET", "key") == "new"
+
+
+@pytest.mark.long
+def test_a_server_that_replaces_a_lost_one_does_not_get_its_running_archiver(
+    server: ServerProcess, archive: Archive, node: ServerProcess
+) -> None:
+    with archive.following(server):
+        server.call("SET", "key", "kept")
+        archive.wait_for_restore_point()
+        server.kill()
+        shutil.rmtree(server.folder)
+        server.folder.mkdir()
+        server.start()
+        archive.wait_for_message("is the archive of other servers")
+    expect(archive.restore(node, "latest"))
+    assert node.call("GET", "key") == "kept"
+
+
 @pytest.mark.long
 def test_another_cluster_is_refused_and_recovers_from_the_archive(
     archive: Archive, tmp_path: Path

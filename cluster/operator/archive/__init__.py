@@ -62,8 +62,9 @@ Streams and restore points are uploaded in checksummed *segments*, and read back
 has all that a restarted archiver needs. A segment's name has its times and the oldest segment that
 it depends on, so a listing shows what can be restored or deleted.
 
-Segments also name the cluster's nodes, and an archiver leaves another cluster's archive untouched.
-Standalone servers have no lasting ID, so it cannot tell two of them apart.
+Segments also name the deployment, and an archiver leaves the archive of another one untouched. A
+cluster is named by its nodes' IDs, and a single server by the group ID that it shares with its
+replicas (`node/replication/group.py`). It saves that ID before it serves an archiver.
 
 A restarted archiver reads its chains back. Only a missing object or a wrong checksum counts as
 damage. An object that the store does not deliver is asked for again, while the archive grows and

@@ -16,7 +16,7 @@ from typing import IO, Any, Final, NamedTuple
 import trio
 
 from sentrio.cluster.operator.archive.clock import MajorityClock
-from sentrio.cluster.operator.archive.following import Follower
+from sentrio.cluster.operator.archive.following import Follower, get_group_id
 from sentrio.cluster.operator.archive.inventory import SegmentInventory, is_expired
 from sentrio.cluster.operator.archive.location import open_store
 from sentrio.cluster.operator.archive.positions import PositionReader, ShardPosition
@@ -27,6 +27,9 @@ from sentrio.cluster.operator.archive.segments import (
     SNAPSHOT_FOLDER,
     BackupChain,
     RestorePoint,
+    SegmentIndex,
+    SegmentListing,
+    SegmentName,
     ShardPoint,
     decode_index,
 )
@@ -158,7 +161,7 @@ class Archiver:
         self._request = request
         self._display = display
         self._masters: list[ShardMaster] = []
-        self._nodes: list[str] = []  # the node IDs of the cluster that ``_masters`` belong to
+        self._nodes: list[str] = []  # the IDs of the deployment that ``_masters`` belong to
         self._followers: list[Follower] = []  # oldest first
         self._turn = trio.Lock()
         # The backoff after failed snapshots, by master and by the `may_resume` argument of
@@ -231,11 +234,8 @@ class Archiver:
         newest = max(inventory.ends.values(), default=None)
         if newest is None:
             return Spool(1, [], [])
-        content = io.BytesIO()
-        await self._store.get(str(newest), content)
         try:
-            index = decode_index(content.getvalue(), self._store.location)
-            self._check_identity(index.nodes)
+            index = await self._read_own_index(newest)
             lineage = [*index.ancestors, (newest.run, newest.sequence)]
             if missing := inventory.find_missing(newest.base, lineage):
                 raise ValueError(f"{missing} is missing")
@@ -248,6 +248,33 @@ class Archiver:
             return Spool(newest.sequence + 1, [], [])
         chains = [chain for chain in index.chains if chain.sha256 and chain.name in snapshots]
         return Spool(newest.sequence + 1, lineage, chains)
+
+    async def _read_own_index(self, newest: SegmentName) -> SegmentIndex:
+        """Return the index of the last segment, once it is clear whose archive this is.
+
+        Raises CannotContinue for the archive of other servers, NewerFormat, and ValueError if the
+        segment is damaged.
+        """
+        try:
+            return await self._read_index(newest)
+        except ValueError:
+            # Damage must not hand the archive to whoever comes next.
+            listing = await self._store.scan(LOG_FOLDER, SegmentListing)
+            for segment in reversed(listing.segments):
+                with suppress(ValueError, DamagedObject):
+                    await self._read_index(segment)
+                    break
+            raise
+
+    async def _read_index(self, segment: SegmentName) -> SegmentIndex:
+        content = io.BytesIO()
+        await self._store.get(str(segment), content)
+        index = decode_index(content.getvalue(), self._store.location)
+        # If a segment names no servers, only the histories of its chains show whose it is.
+        histories = {chain.history for chain in index.chains}
+        if index.nodes or histories.isdisjoint(self._servers.ids):
+            self._check_identity(index.nodes)
+        return index
 
     async def _verify_inherited(self, spool: Spool, chains: list[BackupChain]) -> None:
         """Read back what earlier runs have stored of ``chains``. Raises CannotContinue.
@@ -268,8 +295,8 @@ class Archiver:
         self._is_verified = True
 
     def _check_identity(self, nodes: list[str]) -> None:
-        """Raise CannotContinue if the archive's node IDs, ``nodes``, belong to other servers."""
-        if nodes != self._nodes and set(nodes).isdisjoint(self._nodes):
+        """Raise CannotContinue if the archive's IDs, ``nodes``, belong to other servers."""
+        if set(nodes).isdisjoint(self._nodes):
             raise CannotContinue(
                 f"Not archiving: {self._store.location} is the archive of other servers. It can "
                 "still be restored. Give these servers another destination, or move it away."
@@ -398,7 +425,10 @@ class Archiver:
                 # A node that has lost its files is briefly a cluster of its own, without slots.
                 if any(master.slots for master in masters):
                     self._masters = masters
-                    self._nodes = sorted(self._servers.ids) if self._servers.is_cluster else []
+                    is_cluster = self._servers.is_cluster
+                    self._nodes = (
+                        sorted(self._servers.ids) if is_cluster else [get_group_id(masters[0].info)]
+                    )
                 elif not self._masters:
                     raise Unavailable(f"The cluster of {self._pool.entry} has no slots yet")
             with trio.move_on_after(REPORT_TIMEOUT_SECONDS):
@@ -408,9 +438,9 @@ class Archiver:
                 await self._needs_survey.wait()
 
     def _adopt_masters(self, spool: Spool) -> list[ShardMaster]:
-        """Return the masters, and record their cluster's node IDs in the spool.
+        """Return the masters, and record their deployment's IDs in the spool.
 
-        Raises CannotContinue if the archive belongs to another cluster.
+        Raises CannotContinue if the archive belongs to another deployment.
         """
         self._check_identity(spool.nodes)
         spool.nodes = self._nodes

@@ -29,6 +29,11 @@ PULL_INTERVAL_SECONDS: Final = 0.1
 CAPABILITIES: Final = ("REPLCONF", "archiver", 1, "capa", "eof", "capa", "psync2")
 
 
+def get_group_id(info: Mapping[str, str]) -> str:
+    """Return the ID that a server outside a cluster shares with its replicas, or "" for a node."""
+    return info.get("repl_group_id", "")
+
+
 def find_resumption(history: str, first: int, last: int, info: Mapping[str, str]) -> int | None:
     """Return the offset at which a partial resync of the replication ID ``history`` can resume.
 
@@ -161,6 +166,8 @@ class Follower:
         info = parse_info(await connection.call("INFO", "replication"))
         if info["role"] != "master":
             raise Unavailable(f"{self.master.name} is no longer a master")
+        if get_group_id(info) != get_group_id(self.master.info):
+            raise Unavailable(f"Another server has taken the place of {self.master.name}")
         check_version(connection.address, (await connection.pipeline([GREETING]))[0])
         await connection.call(*CAPABILITIES)
         history, offset = "?", -2

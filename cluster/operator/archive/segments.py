@@ -97,7 +97,7 @@ class SegmentIndex(msgspec.Struct, rename=STORED_NAMES):
     ``ancestors`` lists the earlier runs of the archiver that this run continues, oldest first, each
     with its last valid sequence number. That number is needed because a killed archiver's upload
     may still arrive after the next run has written a segment with the same number. ``nodes`` has
-    the IDs of the cluster's nodes, and is empty for a single server.
+    the IDs of the cluster's nodes, or the group ID of a single server.
     """
 
     format: int

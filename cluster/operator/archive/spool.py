@@ -64,7 +64,7 @@ class Spool:
 
     One segment is open for writing. ``waiting`` has the sealed segments, oldest first. ``chains``
     has each replication stream (:class:`BackupChain`) that is being copied or may be resumed.
-    ``nodes`` are the node IDs to record in each segment. The methods raise OSError and SpoolFull,
+    ``nodes`` are the deployment's IDs, for each segment. The methods raise OSError and SpoolFull,
     after which the spool must be closed.
     """
 
