@@ -167,16 +167,13 @@ def test_a_standalone_node_returns_a_job_durably(is_killed):
 def test_a_router_stops_only_when_the_job_is_back():
     async def scenario(scene, client, workers):
         await workers.add("BLPOP {b}q 0")
-        scene.replica.freeze(True)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(scene.cluster.call, scene.master, "RPUSH", "{b}q", "job")
-            await trio.sleep(STEP_SECONDS)
-            await workers.disconnect(0)
-            client.close()
-            scene.router.terminate()
-            await trio.sleep(SETTLE_SECONDS)
-            scene.replica.freeze(False)
-        await trio.sleep(SETTLE_SECONDS)
+        # The reply has left the master, so only the router knows that no worker has got it.
+        scene.simulation.delay(scene.master.host, scene.router.host, 2 * SETTLE_SECONDS)
+        await scene.cluster.call(scene.master, "RPUSH", "{b}q", "job")
+        await workers.disconnect(0)
+        client.close()
+        scene.router.terminate()
+        await trio.sleep(8 * SETTLE_SECONDS)
         assert not scene.router.is_running
         assert await scene.cluster.call(scene.master, *READ_LIST.split()) == [b"job"]
 

@@ -230,6 +230,11 @@ def _check_owners(topology: Topology) -> None:
             raise Unavailable(f"Two masters claim the slots {format_slots(twice)}")
         if master.me.slots and master.sync.state in UNAVAILABLE_STATES:
             raise Unavailable(f"{master.name} does not serve: sync_state is {master.sync.state}")
+        if missing := master.sync.missing_slots:
+            raise Unavailable(
+                f"{master.name} lacks the keys of the slots {format_slots(missing)}. "
+                "`sentrio status` names the remedy"
+            )
         claimed |= master.me.slots
     if orphaned := assigned & ~claimed:
         raise Unavailable(f"The slots {format_slots(orphaned)} have no reachable master")

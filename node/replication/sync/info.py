@@ -39,6 +39,9 @@ Field                                Meaning
 `sync_missing_slots_waiting_for`     keys, and the nodes of the shards that have yet to say whether
                                      they have them
 
+`sync_missing_slot_ranges`,          Those slots, and the ones whose keys a node that has left the
+`sync_stranded_slot_ranges`          cluster may have
+
 `sync_sentinels_lost`,               Whether most sentinels have lost their state
 `sync_catalog_lost`
 

@@ -19,6 +19,8 @@ import pytest
 import trio
 
 from sentrio.cluster.operator.admin.membership import del_node
+from sentrio.cluster.operator.backup.attempts import Unavailable
+from sentrio.cluster.operator.backup.servers import Servers
 from sentrio.cluster.operator.cli.display import Display
 from sentrio.cluster.operator.model.diagnosis import diagnose_guarantees
 from sentrio.cluster.operator.model.errors import EXPECTED_ERRORS, Failed, Refused
@@ -594,6 +596,17 @@ def test_a_slot_is_down_if_the_source_of_its_unfinished_import_has_left() -> Non
         await cluster.settle()
         master = await strand_first_shard(cluster, snapshot, removes_nodes=False)
         assert str(await cluster.route(master, "GET", STILL_KEYS[1])).startswith("CLUSTERDOWN")
+
+    run_scenario(scenario, *LINES)
+
+
+def test_no_backup_is_taken_while_slots_are_stranded() -> None:
+    async def scenario(cluster: TwoShards) -> None:
+        master = await strand_first_shard(cluster, await take_cold_snapshot(cluster))
+        with open_pool(cluster, master) as pool:
+            servers = await Servers.connect(pool)
+            with pytest.raises(Unavailable, match="lacks the keys of the slots 0-8191"):
+                await servers.find_masters()
 
     run_scenario(scenario, *LINES)
 
