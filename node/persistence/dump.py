@@ -150,8 +150,8 @@ def restore(ctx: Session, argv: list[bytes]) -> Reply:
         )
     except DumpError:
         raise ReplyError(BAD_PAYLOAD) from None
-    except UnsupportedValue as error:
-        words = quote(name[:MAX_NAME_BYTES]), error.feature.encode()
+    except UnsupportedValue as unsupported:  # mypyc gives each name of a function only one type.
+        words = quote(name[:MAX_NAME_BYTES]), unsupported.feature.encode()
         raise ReplyError(refusals.UNSUPPORTED_VALUE % words) from None
     except RdbError as error:
         ctx.engine.log.warning(f"RESTORE refused: {error}")
