@@ -6,8 +6,12 @@ drives servers works with it, too.
 
 from __future__ import annotations
 
+import atexit
 import os
+import shutil
+import tempfile
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
 import hiredis
@@ -27,7 +31,11 @@ from sentrio.node.system.log import Log
 from sentrio.node.system.network import SystemNetwork
 from sentrio.node.types.hash.expiry import ExpiringHashes
 from sentrio.node.types.hash.value import Hash
+from tests.support.checkout.installation import ROOT
 from tests.support.clients.wire import OK, QUEUED, Argument, Client, Closed, Reply, info, to_bytes
+
+SCRATCH: Final = tempfile.mkdtemp(prefix="sentrio-local-")
+atexit.register(shutil.rmtree, SCRATCH, ignore_errors=True)
 
 SLOT_MEMORY: Final = 9 if USE_C else 0
 """The bytes that each slot of a key table takes, but the first one."""
@@ -150,7 +158,8 @@ class LocalServer:
         file: bytes = b"",
         exit_process: Callable[[int], object] = os._exit,
     ) -> None:
-        self.config = make_config()
+        # FLUSHALL saves a snapshot, which must not land in the checkout.
+        self.config = make_config(SCRATCH if Path.cwd() == ROOT else "")
         self.config.change_defaults(REDIS_DEFAULTS)  # no files, unless a test asks for them
         self.config.read_text(file, "file")
         self.config.read_options([os.fsencode(word) for word in directives])

@@ -179,6 +179,7 @@ NO_DIRECTIVES = {
     *("redis-cli", "redis-server", "redis-check-rdb", "redis-check-aof", "docker-compose"),
     *("sentrio-container", "add-node", "redis-sentinel", "sentrio-cluster"),
     *(f"sentrio-{name}" for name in ("router", "server", "master", "console", "cluster-backup")),
+    "bitmap-default-roaring",  # a directive of Redis 8.12
     "down-after-milliseconds",  # a statement of sentinels
     "read-only",  # a value of sync_state
     "no-writes",  # a flag of scripts

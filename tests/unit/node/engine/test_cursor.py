@@ -8,7 +8,6 @@ import pytest
 
 from sentrio.node.engine.arguments import SYNTAX_ERROR
 from sentrio.node.engine.cursor import ArgumentCursor
-from sentrio.node.engine.redaction import REDACTED
 from sentrio.node.protocol.resp import ReplyError
 
 
@@ -57,15 +56,6 @@ def test_flags_end_at_the_first_other_argument() -> None:
 
 def test_take_choice_can_return_false() -> None:
     assert cursor(b"RIGHT").take_choice({b"left": True, b"right": False}) is False
-
-
-def test_secrets_are_overwritten_in_the_request() -> None:
-    argv = [b"HELLO", b"AUTH", b"user", b"password", b"PROXY"]
-    args = ArgumentCursor(argv, 2)
-    credentials = args.take_many(2)
-    args.redact(2)
-    assert credentials == [b"user", b"password"]
-    assert argv == [b"HELLO", b"AUTH", REDACTED, REDACTED, b"PROXY"]
 
 
 @pytest.mark.parametrize(

@@ -97,7 +97,8 @@ def test_clients_cannot_call_the_logged_forms() -> None:
 @pytest.mark.parametrize("skip", ["no", "yes"])
 def test_a_replica_fails_unless_it_may_skip(line: str, is_skippable: bool, skip: str) -> None:
     failures = []
-    with LocalServer("--skip-unsupported-data", skip) as server:
+    options = ("--skip-unsupported-data", skip, "--propagation-error-behavior", "ignore")
+    with LocalServer(*options) as server:
         session = server.engine.open_session()
         session.from_master = True
         StreamExecutor(
