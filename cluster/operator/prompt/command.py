@@ -170,6 +170,8 @@ async def _connect(clients: Sequence[PromptClient]) -> PromptClient:
             errors.append(error)
         else:
             return client
+    if str(errors[0]).endswith("."):  # It has a remedy of its own.
+        raise errors[0]
     raise Unreachable(f"{errors[0]}. Start a cluster with `sentrio up`, or name a server with -u.")
 
 

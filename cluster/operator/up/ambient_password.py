@@ -31,8 +31,8 @@ def check_ambient_password(
     secret = read_directive(folder / SECRET_NAME, b"cluster-secret")
     if password not in (*_list_passwords(saved), secret):
         raise Refused(
-            f"{VARIABLE} is not the saved password of the cluster in {folder}, and may be meant "
-            "for another server. To make it the cluster's password, put it in SENTRIO_AUTH. "
+            f"{VARIABLE} may be meant for another server, since the cluster in {folder} has no "
+            "such password. To make it the cluster's password, put it in SENTRIO_AUTH. "
             f"Otherwise, unset {VARIABLE}."
         )
 
