@@ -201,6 +201,7 @@ def _make_components(
     schedule = AofSchedule(server, aof, rewrites)
     opening = AofOpening(server, aof, loading, rewrites, retention, snapshot_file)
     snapshots.aux_sources.append(aof.marker.describe)
+    snapshots.file_aux_sources.append(opening.startup.describe_log)
     snapshots.redundancy_checks.append(aof.is_complete)
     server.shutdown_hooks += [
         snapshots.stop_background_save,

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from sentrio.node.disk.errors import explain
 from sentrio.node.persistence.aof_directory import AofDirectory
+from sentrio.node.persistence.aof_end import END_FIELD, format_end, may_have_later_writes
 from sentrio.node.persistence.aof_outdated import CONTINUES, IGNORES, STATE_FIELD, OutdatedMarker
 from sentrio.node.persistence.damage import DamagedFile, OutdatedLog
 from sentrio.node.persistence.format_file import FORMAT_NAME
@@ -103,17 +104,33 @@ class AofStartup:
 
     # With `appendonly no`.
 
+    def describe_log(self) -> dict[bytes, bytes]:
+        """Return the auxiliary fields that tell such a start how far the log had come."""
+        has_log = self._config.boolean("appendonly") and not self._directory.manifest.is_empty
+        return {END_FIELD: format_end(self._directory)} if has_log else {}
+
     def must_start_empty(self) -> bool:
         """Return whether the node is a cache whose snapshot later writes have outdated."""
         snapshot = self._snapshot
-        if not snapshot.cache.is_cache or not self._fingerprint:
+        if not self._fingerprint:
+            return False
+        end = b"" if self._is_snapshot_unknown else self._header.aux.get(END_FIELD, b"")
+        with self._reporting("compare the append-only file with"):
+            predates_log = may_have_later_writes(self._directory, self._server.disk.files, end)
+        if not snapshot.cache.is_cache:
+            if predates_log:
+                self._log.warning(
+                    f"{snapshot.path} is loaded because of `appendonly no`, although "
+                    f"{self._directory.path} may have later writes. To get them, start with "
+                    "`appendonly yes`, and then send CONFIG SET appendonly no."
+                )
             return False
         # A node that was not yet a cache has marked only its log.
         token = b"" if self._is_snapshot_unknown else self._marker.read_token()
         predates_marker = token != b"" and self._state not in (CONTINUES + token, IGNORES + token)
         with self._reporting("look for the marker of"):
             is_marked = snapshot.cache.is_outdated(snapshot.path, self._fingerprint)
-        if not is_marked and not predates_marker:
+        if not (is_marked or predates_marker or predates_log):
             return False
         snapshot.adopt(self._fingerprint)
         self._log.warning(
@@ -152,9 +169,12 @@ class AofStartup:
                 self._fingerprint = ""
         return self._fingerprint != ""
 
+    def _had_log(self) -> bool:
+        return any(check() for check in self.had_log_checks)
+
     def _is_log_lost(self) -> bool:
         """Return whether a log that is missing now has existed. Raises DamagedFile."""
-        if any(check() for check in self.had_log_checks):
+        if self._had_log():
             return True  # synchronous replication reports the loss, and repairs it
         if self._directory.synced:
             reason = f"The log is missing. To start from {self._snapshot.path}, remove this folder"
@@ -167,7 +187,7 @@ class AofStartup:
         if not token:
             return False
         if self._state == IGNORES + token:
-            self._refuse("has writes that", f"remove {self._snapshot.path} and {self._marker.path}")
+            self._refuse("has writes that", f"{self._snapshot.path} and {self._marker.path}")
         return self._state == CONTINUES + token
 
     def _is_log_dispensable(self) -> bool:
@@ -204,7 +224,7 @@ class AofStartup:
         if self._marker.read_token():
             raise OutdatedLog(self._directory.path, path)
         if end is not None and self._is_snapshot_beyond(end):
-            self._refuse("has writes that", f"remove {path}")
+            self._refuse("has writes that", path)
         if not self._is_snapshot_unknown:
             return
         may_be_own = self._is_from_earlier_release()
@@ -216,7 +236,7 @@ class AofStartup:
         elif content is SnapshotContent.DAMAGED:
             self._log.warning(f"{path} is damaged, so the node starts from its append-only file.")
         elif not may_be_own:
-            self._refuse("may have writes that", f"remove {path}")
+            self._refuse("may have writes that", path)
 
     def _is_snapshot_beyond(self, end: Position) -> bool:
         """Return whether a snapshot without STATE_FIELD has a later position than the log."""
@@ -239,8 +259,8 @@ class AofStartup:
 
         An unknown snapshot is renamed now, or else the next start would ask about it.
         """
-        path, folder = self._snapshot.path, self._directory.path
-        remedy = f"To start from the snapshot instead, stop the node and remove {folder}."
+        path = self._snapshot.path
+        remedy = self._advise_snapshot() if self._fingerprint else ""
         if not self._is_snapshot_unknown:
             if self._fingerprint:
                 self._log.notice(f"The append-only file supersedes {path}. {remedy}")
@@ -255,11 +275,19 @@ class AofStartup:
                 self._server.disk.files.sync_folder(self._directory.parent)
             self._fingerprint = ""
 
-    def _refuse(self, relation: str, keeping_log: str) -> NoReturn:
-        folder = self._directory.path
+    def _advise_snapshot(self) -> str:
+        if self._had_log():
+            # Without its log, this node would count as damaged, and would not load the snapshot.
+            return (
+                "To get the snapshot's keys, move it away, and give it to "
+                "`sentrio cluster restore` once the node runs."
+            )
+        return f"To start from the snapshot, move {self._directory.path} away before the start."
+
+    def _refuse(self, relation: str, snapshot_files: str) -> NoReturn:
         self._log.warning(
-            f"{self._snapshot.path} {relation} the append-only file in {folder} lacks. To "
-            f"start from the snapshot, remove {folder}. To start from the append-only file and "
-            f"lose those writes, {keeping_log}."
+            f"{self._snapshot.path} {relation} the append-only file in {self._directory.path} "
+            f"lacks. {self._advise_snapshot()} To start from the append-only file and lose those "
+            f"writes, move {snapshot_files} away."
         )
         raise LoadFailed

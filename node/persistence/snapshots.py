@@ -89,7 +89,10 @@ class Snapshots(Component):
         # BGSAVE SCHEDULE: a save starts as soon as no other snapshot is running.
         self.scheduled = False
         # Callbacks that return further auxiliary fields of every snapshot.
-        self.aux_sources: list[Callable[[], dict[bytes, bytes]]] = [file.describe]
+        self.aux_sources: list[Callable[[], dict[bytes, bytes]]] = []
+        # Callbacks that return those of `dbfilename` alone. A backup that came back with them would
+        # pass for the node's own file, and be overwritten.
+        self.file_aux_sources: list[Callable[[], dict[bytes, bytes]]] = [file.describe]
         # Callbacks that return the auxiliary fields with the replication ID and offset.
         self.replication_aux_sources: list[Callable[[], dict[bytes, bytes]]] = []
         # Callbacks that return whether another file has all data, and is loaded at startup.
@@ -224,7 +227,7 @@ class Snapshots(Component):
             self._queue.drain()  # a cancelled save may still be removing its temporary file
             dirty = self.engine.keyspace.dirty
             job = self._scheduler.start_blocking(
-                self.make_encoder(between_commands=between_commands)
+                self.make_encoder(is_file=True, between_commands=between_commands)
             )
             if not run_blocking(self._write(job, dirty)):
                 return False
@@ -236,7 +239,8 @@ class Snapshots(Component):
         self.saves += 1
         self.last_try = int(self._clock.wall())
         dirty = self.engine.keyspace.dirty  # the cut may undo uncommitted changes
-        job = self._background_job = self._scheduler.start(KIND_SNAPSHOT, self.make_encoder())
+        encoder = self.make_encoder(is_file=True)
+        job = self._background_job = self._scheduler.start(KIND_SNAPSHOT, encoder)
         self._log.notice("Background saving started")
         self._queue.start(self._save_in_background(job, dirty))
 
@@ -293,6 +297,7 @@ class Snapshots(Component):
     def make_encoder(
         self,
         *,
+        is_file: bool = False,
         data: bool = True,
         functions: bool = True,
         between_commands: bool = True,
@@ -303,7 +308,7 @@ class Snapshots(Component):
         For ``between_commands``, see :meth:`save`, and for the other arguments :class:`RdbEncoder`.
         """
         keyspace = self.engine.keyspace
-        sources = self.aux_sources
+        sources = self.aux_sources + self.file_aux_sources if is_file else self.aux_sources
         # A snapshot omits keys whose slots are still being imported from another shard. If there
         # are such keys, the snapshot does not match the replication offset, so no offset is
         # recorded.

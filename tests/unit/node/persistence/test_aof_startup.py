@@ -152,7 +152,7 @@ def test_the_operator_chooses_if_each_file_has_writes_of_its_own(
 ) -> None:
     run("SET order new")
     run("SET order paid", "SAVE", options=WITHOUT_LOG)
-    assert f"remove {' and '.join(str(folder / name) for name in removed)}." in read_refusal()
+    assert f"move {' and '.join(str(folder / name) for name in removed)} away" in read_refusal()
     for name in removed:
         (folder / name).rename(folder / f"removed-{Path(name).name}")
     assert read_order() == order

@@ -50,6 +50,20 @@ def test_a_node_that_has_become_a_cache_skips_its_earlier_snapshot():
     assert read_order(*CACHE) is None
 
 
+@pytest.mark.parametrize("later", [[], ["BGREWRITEAOF"]])
+def test_a_write_in_the_log_of_an_earlier_run_outdates_the_snapshot(later):
+    run("SET order paid", "SAVE", "DEL order", *later, options=("--appendfsync", "always"))
+    assert [read_order(*CACHE), read_order(*CACHE)] == [None, None]
+    with start(*CACHE, "--save", "3600 1") as node:
+        assert "may have later writes" in node.log
+
+
+def test_a_log_without_later_writes_outdates_nothing():
+    run("SET order paid", "SAVE", options=("--appendfsync", "always"))
+    run("GET order")
+    assert read_order(*CACHE) == b"paid"
+
+
 def test_a_node_with_save_points_is_no_cache():
     options = (*CACHE, "--save", "3600 1")
     run("SET order paid", "SAVE", "DEL order", options=options)

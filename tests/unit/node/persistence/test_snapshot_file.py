@@ -2,14 +2,18 @@
 
 import shutil
 import tarfile
-from contextlib import chdir
+from contextlib import chdir, closing
 from pathlib import Path
 
 import pytest
 
+from sentrio.node.disk.queue import run_blocking
+from sentrio.node.engine.component import find_component
+from sentrio.node.persistence.snapshots import Snapshots, write_file
+from sentrio.node.server.server import LoadFailed
 from tests.support.clients.wire import NULL_BULK, OK, Error
 from tests.support.samples.releases import ARCHIVES
-from tests.unit.node.persistence.logged import snapshot_of, wire
+from tests.unit.node.persistence.logged import LoggedNode, snapshot_of, wire
 from tests.unit.node.persistence.starts import read_order, read_refusal, run, start
 
 WITHOUT_LOG = ("--appendonly", "no", "--save", "3600 1")
@@ -41,8 +45,8 @@ def ask(*options):
     """Check that a start with the defaults offers both remedies, and changes no file."""
     before = snapshot_of(Path.cwd())
     refusal = read_refusal(*options, is_explicit=False)
-    assert f"To start from the snapshot, remove {Path.cwd()}/appendonlydir." in refusal
-    assert f"lose those writes, remove {Path.cwd()}/dump.rdb." in refusal
+    assert f"To start from the snapshot, move {Path.cwd()}/appendonlydir away" in refusal
+    assert f"lose those writes, move {Path.cwd()}/dump.rdb away." in refusal
     assert snapshot_of(Path.cwd()) == before
 
 
@@ -101,6 +105,30 @@ def test_the_snapshot_of_a_clone_is_unknown(folder):
     shutil.copytree("appendonlydir", "other/appendonlydir")
     bring_snapshot("SET order paid", options=())
     ask()
+
+
+def test_a_backup_of_the_node_itself_is_unknown():
+    with start() as node:
+        node.batch("SET order paid")
+        snapshots = find_component(node.node.engine.components, Snapshots)
+        job = node.scheduler.start_blocking(snapshots.make_encoder())
+        with node.server.disk.blocking():
+            run_blocking(write_file(node.server.disk, job, "backup.rdb", syncs_often=False))
+        job.close()
+        node.batch("FLUSHALL")
+    Path("backup.rdb").rename("dump.rdb")
+    ask()
+
+
+def test_a_member_of_a_shard_is_not_told_to_give_up_its_log():
+    run("SET order new")
+    bring_snapshot("SET order paid")
+    with closing(LoggedNode(load=False, is_explicit=False)) as node:
+        node.opening.startup.had_log_checks.append(lambda: True)
+        with pytest.raises(LoadFailed):
+            node.load()
+        assert "`sentrio cluster restore`" in node.log
+        assert "appendonlydir away" not in node.log
 
 
 def test_a_snapshot_stays_unknown_if_a_node_without_a_log_saves_it_again():
