@@ -170,10 +170,11 @@ def test_a_router_stops_only_when_the_job_is_back():
         # The reply has left the master, so only the router knows that no worker has got it.
         scene.simulation.delay(scene.master.host, scene.router.host, 2 * SETTLE_SECONDS)
         await scene.cluster.call(scene.master, "RPUSH", "{b}q", "job")
+        await scene.cluster.call(scene.master, "CLIENT", "PAUSE", 1500, "WRITE")
         await workers.disconnect(0)
         client.close()
         scene.router.terminate()
-        await trio.sleep(8 * SETTLE_SECONDS)
+        await trio.sleep(5)
         assert not scene.router.is_running
         assert await scene.cluster.call(scene.master, *READ_LIST.split()) == [b"job"]
 
