@@ -65,3 +65,14 @@ def test_a_managed_cluster_remembers_whom_it_has_deleted(
         target.router.call("ACL", "DELUSER", "contractor")
         expect(restore(target.nodes[0], tmp_path / "backup"), text="skipped users: contractor")
         assert target.router.call("ACL", "USERS") == ["default", "shop"]
+        result = restore(
+            target.nodes[0],
+            tmp_path / "backup",
+            "--restore-user",
+            "contractor",
+            "--replace",
+            "--yes",
+        )
+        expect(result, text="new users: 1")
+        assert "in memory only" not in result.stdout + result.stderr
+        assert target.router.call("ACL", "USERS") == ["contractor", "default", "shop"]

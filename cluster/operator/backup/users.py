@@ -13,7 +13,6 @@ on one that has keys but no seeded catalog.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from contextlib import closing, suppress
 from typing import NamedTuple, TypeAlias
 
 from sentrio.cluster.operator.backup.attempts import gather, is_transient
@@ -133,9 +132,6 @@ async def restore_users(
     skipped = withheld - present.keys()
     users = {name: rules for name, rules in users.items() if name not in withheld}
     missing = {name: rules for name, rules in users.items() if name not in present}
-    is_shared = False
-    if missing and master.is_managed:
-        is_shared = await _share(pool, master.address, missing)
     # Include the users that this master already has with the same rules, because an earlier attempt
     # may have created them here but not on the other servers.
     wanted = {name: rules for name, rules in users.items() if name not in kept}
@@ -143,7 +139,8 @@ async def restore_users(
     for address in servers.reachable if wanted.keys() - {b"default"} else []:
         try:
             await _create(pool, address, wanted)
-            if (fault := await _save(pool, address)) and not is_shared:
+            # A managed cluster stores its users in the catalog.
+            if (fault := await _save(pool, address)) and not master.is_managed:
                 display.warn(f"{address} has the users in memory only: {fault}")
         except Unreachable:
             if address == master.address:
@@ -156,21 +153,6 @@ async def restore_users(
 
 def _make_request(name: bytes, rules: list[bytes]) -> Request:
     return ["ACL", "SETUSER", name, *rules]
-
-
-async def _share(pool: NodePool, address: Address, users: Users) -> bool:
-    """Add users to the cluster-wide settings, as a router does. Return whether all were stored.
-
-    An error reply only makes this return False, because :func:`_create` runs next and reports any
-    user that is refused.
-    """
-    with closing(pool.open(address, pool.timeout)) as connection, suppress(ErrorReply):
-        await connection.call("HELLO", 2, "PROXY")
-        for name, rules in users.items():
-            await connection.call(*_make_request(name, rules))
-        rows = await connection.call("CLUSTER", "SETTINGS")
-        return users.keys() <= {name for kind, name, _ in rows if kind == b"user"}
-    return False
 
 
 async def _create(pool: NodePool, address: Address, users: Users) -> None:
