@@ -65,6 +65,10 @@ def test_a_managed_cluster_remembers_whom_it_has_deleted(
         target.router.call("ACL", "DELUSER", "contractor")
         expect(restore(target.nodes[0], tmp_path / "backup"), text="skipped users: contractor")
         assert target.router.call("ACL", "USERS") == ["default", "shop"]
+        # CONFIG REWRITE now fails, as it does on the nodes of `sentrio up`.
+        config = Path(target.nodes[0].info("server")["config_file"])
+        config.unlink()
+        config.mkdir()
         result = restore(
             target.nodes[0],
             tmp_path / "backup",
