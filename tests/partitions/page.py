@@ -61,7 +61,8 @@ def format_page(results: Sequence[TrialResult], command: str, build: str) -> str
             "Does a cluster keep the writes that it has acknowledged, and how long does a fault "
             "interrupt it? This test runs three shards with one replica each on three hosts, which "
             "are network namespaces. It injects one fault after another, and checks every reply "
-            "with the checker of `sentrio chaos`."
+            "with the checker of `sentrio chaos`. Redis and Valkey run with `appendfsync everysec` "
+            "and without WAIT."
         ),
         format_totals(results),
         "## Outages",

@@ -72,9 +72,9 @@ MAX_PRUNE_INTERVAL_SECONDS: Final = 3600
 WARNING_INTERVAL_SECONDS: Final = 60  # the minimum time between two warnings of the same kind
 RESTART_DELAYS: Final = (10, 600)
 """The first and the longest delay before the archiver starts over, in seconds. Even the first is
-long, because starting over may make all masters fork for new snapshots.
+long, because starting over may cost every master a new snapshot.
 """
-COSTLY_DELAYS: Final = (1, 600)  # for work that forks a master, or transfers a whole snapshot
+COSTLY_DELAYS: Final = (1, 600)  # for work that takes or transfers a whole snapshot
 STORE_DELAYS: Final = (1, 1)
 REPORTED_KINDS: Final = ("store", "readback", "inherited", "retention", "archive", "spool")
 """The kinds of warning that the nodes show as `archive_error`. The others are about the servers."""
@@ -482,7 +482,7 @@ class Archiver:
         """Keep one :class:`Follower` running for each master, and renew old chains one at a time.
 
         To renew a chain, a second follower takes a new snapshot of the master. Masters without
-        slots are followed too, because a master cannot fork for a snapshot once it is importing
+        slots are followed too, because a master cannot begin a snapshot once it is importing
         slots.
         """
         usable: list[Follower] = []
@@ -531,7 +531,7 @@ class Archiver:
                 with self._tolerate(f"stream of {master.name}"):
                     await follower.run(lambda: self._list_unfollowed(spool) if may_resume else [])
                 if follower.lacks_snapshot:
-                    # Back off, because each attempt forks the master.
+                    # Back off, because each attempt costs the master a snapshot.
                     backoff.note_failure(trio.current_time())
                     if follower.chain is not None:
                         spool.end_chain(follower.chain)
