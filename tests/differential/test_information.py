@@ -27,6 +27,7 @@ OWN: Final = {
     *("slave_failed_commands", "min_slaves_missing_slaves", "host_id"),
     *("slow_read_children", "slow_read_waiting", "slow_read_memory", "total_slow_reads"),
     *("slow_read_fork_failures", "slow_read_memory_failures", "total_snapshot_paused_time"),
+    *("returned_pops", "abandoned_pops", "pop_journal_size"),
     *("aof_history_size", "aof_history_files"),
     *("aof_fsync_stalls", "scrub_in_progress", "scrub_passes", "scrub_compared_parts"),
     *("scrub_damaged_files", "scrub_divergences"),

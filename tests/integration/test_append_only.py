@@ -477,6 +477,8 @@ def test_startup_prefers_the_aof_to_the_snapshot(start_node: StartServer) -> Non
         assert client("GET", "key") == b"log"
     node.kill()
     node.directives[node.directives.index("--appendonly") + 1] = "no"
+    # Without save points it would be a cache, which skips an outdated snapshot.
+    node.directives[node.directives.index("--save") + 1] = "3600 1"
     node.restart()
     with Client(node) as client:
         assert client("GET", "key") == b"snapshot"

@@ -238,17 +238,24 @@ def test_a_move_that_still_runs_is_awaited(
 
 
 @pytest.mark.long_except("ours", "valkey")
-def test_a_failed_move_changes_nothing(kind: str, movers: list[ClusterNode]) -> None:
+def test_a_failed_move_changes_nothing(
+    kind: str, movers: list[ClusterNode], tmp_path: Path
+) -> None:
     if kind == "redis":
         pytest.skip("Redis imports slots even if memory is short")
     source, target, _ = movers
     slots = sorted(source.view().own.slot_set)[:20]
-    data = fill(kind, source, slots)
-    call(target, "CONFIG", "SET", "maxmemory", 1)
-    outcome = run_tool(*reshard(source, target, slots))
-    assert outcome.code == 1, outcome
-    assert "20 slots are still on" in outcome.stdout
-    assert "OOM" in outcome.stdout
+    data = fill(kind, source, slots, 50)
+    call(source, "CONFIG", "SET", "rdb-key-save-delay", DELAY)
+    with started(reshard(source, target, slots), tmp_path) as process:
+        # The tool would refuse a target that is full from the start.
+        wait_until(lambda: is_moving(kind, source), "the move", 30)
+        call(target, "CONFIG", "SET", "maxmemory", 1)
+        call(source, "CONFIG", "SET", "rdb-key-save-delay", 0)
+        text, _ = process.communicate(timeout=scale_timeout(60))
+    assert process.returncode == 1, text
+    assert "20 slots are still on" in text
+    assert "OOM" in text
     assert set(slots) <= source.view().own.slot_set
     assert contents(kind, movers) == data
 

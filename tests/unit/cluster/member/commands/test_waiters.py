@@ -51,6 +51,12 @@ def test_a_departure_from_another_stream_leaves_a_wait_alone(node: LocalNode) ->
     assert read_reports(router) == [[1, 0]]
 
 
+def test_an_element_that_was_never_popped_is_not_returned(node: LocalNode) -> None:
+    router = node.connect()
+    assert router("CLUSTER", "AWAIT_RETURN", MINE, 1, "a") == 0
+    assert router("EXISTS", MINE) == 0
+
+
 @pytest.mark.parametrize("end", ["removed", "disconnected", "overdue"])
 def test_an_element_that_is_not_taken_wakes_the_next_client(node: LocalNode, end: str) -> None:
     first, second = node.connect(), node.connect()
