@@ -210,8 +210,10 @@ def test_a_replica_of_a_dissolved_shard_does_not_pass_its_record_on() -> None:
             await trio.sleep(0.5)
         replica.crash(power=False)
         name = await cluster.identify(master)
-        await cluster.call(other, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", last, last, "NODE", name)
-        await cluster.wait_until(lambda: not get_machine(other).myself.slot_count)
+        move = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", last, last, "NODE", name
+        while get_machine(other).myself.slot_count:  # The simulation lets some snapshots fail.
+            await attempt(other, move)
+            await trio.sleep(0.5)
         await cluster.order(other, "CLUSTER", "REPLICATE", name)
         await trio.sleep(1)
         separate([replica], [cluster.sentinel])
