@@ -198,21 +198,22 @@ def test_redis_cli_fetches_a_snapshot(start_node: StartServer) -> None:
         assert client("DBSIZE") == 0
 
 
-def test_a_cancelled_snapshot_is_followed_by_another(
-    start_node: StartServer, start_oracle: StartServer
+@pytest.mark.parametrize(("request_", "cancels"), [("BGSAVE CANCEL", True), ("FLUSHALL", False)])
+def test_a_replica_gets_the_data_after_a_cancelled_or_flushed_snapshot(
+    start_node: StartServer, start_oracle: StartServer, request_: str, cancels: bool
 ) -> None:
-    """FLUSHALL cancels the snapshot; the replica then requests another one."""
     node = start_node(*DEBUG, *AT_ONCE, "--rdb-key-save-delay", "300000")
     with Client(node) as master:
         fill(master)
         replica = start_oracle(*DEBUG, "--replicaof", f"127.0.0.1 {node.port}")
         wait_until(lambda: info(master, "persistence")["rdb_bgsave_in_progress"] == "1")
-        master("FLUSHALL")
+        master(*request_.split())
+        master("CONFIG", "SET", "rdb-key-save-delay", 0)
         master("SET", "new", "1")
         with Client(replica) as other:
             wait_for_link(other)
             await_same(master, other)
-        assert "for SYNC failed: the snapshot was cancelled" in node.log
+        assert ("for SYNC failed: the snapshot was cancelled" in node.log) is cancels
 
 
 # --- the stream -----------------------------------------------------------------------------------

@@ -16,8 +16,8 @@ JOURNAL = b"{a}journal"
 OF_THE_OPERATOR = {b"migrate", b"restore-asking"}
 # This command needs an index, so `SearchClient` sends it instead.
 OF_SEARCH = {b"ft.del"}
-# Routers send this for the rules across slots that `SeriesClient` creates.
-OF_ROUTERS = {b"ts._relink"}
+# Routers send these for the rules across slots of `SeriesClient`, and for workers that leave.
+OF_ROUTERS = {b"ts._relink", b"cluster|await_return"}
 
 
 def test_every_command_that_writes_keys_takes_part() -> None:
