@@ -24,15 +24,19 @@ def format_end(directory: AofDirectory) -> bytes:
 
 
 def may_have_later_writes(directory: AofDirectory, files: Files, end: bytes) -> bool:
-    """Return whether the log goes beyond ``end``, if that is known. This blocks. Raises OSError."""
+    """Return whether the log goes beyond ``end``, or cannot be read there. This blocks."""
     length, _, name = end.partition(b" ")
     if directory.manifest.is_empty or not length.isdigit():
         return False
     last = directory.manifest.files[-1].name
     if last.encode() != name:
         return True
-    descriptor = files.open(directory.path_of(last))
     try:
-        return not ANNOTATIONS.fullmatch(files.read_at(descriptor, INSPECTED_BYTES, int(length)))
-    finally:
-        files.close(descriptor)
+        descriptor = files.open(directory.path_of(last))
+        try:
+            rest = files.read_at(descriptor, INSPECTED_BYTES, int(length))
+        finally:
+            files.close(descriptor)
+    except OSError:
+        return True  # A start without the log must work when that log is broken.
+    return not ANNOTATIONS.fullmatch(rest)

@@ -115,8 +115,7 @@ class AofStartup:
         if not self._fingerprint:
             return False
         end = b"" if self._is_snapshot_unknown else self._header.aux.get(END_FIELD, b"")
-        with self._reporting("compare the append-only file with"):
-            predates_log = may_have_later_writes(self._directory, self._server.disk.files, end)
+        predates_log = may_have_later_writes(self._directory, self._server.disk.files, end)
         if not snapshot.cache.is_cache:
             if predates_log:
                 self._log.warning(

@@ -1,8 +1,8 @@
 """Snapshots (RDB files): SAVE, BGSAVE, save points, and the final one at shutdown.
 
 A snapshot is written to a temporary file, synced, and renamed to ``dbfilename``
-(:mod:`.snapshot_file`). Until the rename, the previous snapshot stays
-untouched. A background save has the data as of its start (:mod:`sentrio.node.snapshot`).
+(:mod:`.snapshot_file`). Until the rename, the previous snapshot stays untouched. A background save
+has the data as of its start (:mod:`sentrio.node.snapshot`).
 
 With synchronous replication, the default save points are suspended while the append-only file is
 complete, because a restart would not read their snapshots.

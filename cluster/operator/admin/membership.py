@@ -503,7 +503,7 @@ async def add_node(
 
 
 def is_restored_member(topology: Topology, node: Member) -> bool:
-    """Return whether a node that is no member has keys or slots from a time when it was one."""
+    """Return whether a former member of the cluster still has keys or slots from that time."""
     is_needed = node.keys or (node.standing == "removed" and topology.stranded())
     return bool(is_needed and node.catalog == topology.members[topology.entry].catalog != "")
 

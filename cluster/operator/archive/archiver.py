@@ -258,7 +258,7 @@ class Archiver:
         try:
             return await self._read_index(newest)
         except ValueError:
-            # Damage must not hand the archive to whoever comes next.
+            # The newest intact segment still says which deployment the archive belongs to.
             listing = await self._store.scan(LOG_FOLDER, SegmentListing)
             for segment in reversed(listing.segments):
                 with suppress(ValueError, DamagedObject):

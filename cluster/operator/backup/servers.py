@@ -95,7 +95,7 @@ class ShardMaster:
 
     @property
     def identities(self) -> set[str]:
-        """The IDs of the node, its process and its histories, none of which a stranger has."""
+        """The node ID, run ID and replication IDs, which no unrelated server has."""
         names = "run_id", "master_replid", "master_replid2"
         return {self.node_id, *(self.info.get(name, "") for name in names)} - {"", NO_HISTORY}
 

@@ -571,7 +571,7 @@ class Stream(Collection):
         return self.producers is not None or self.ambiguous_id >= 0
 
     def may_have_ambiguous_lengths(self) -> bool:
-        """Return whether servers may disagree about the listpack of one of the blocks."""
+        """Return whether an entry may have a size that Redis versions encode differently."""
         if self.ambiguous_id < 0 or not self.blocks:
             return False
         return self.blocks[0].first_id <= self.ambiguous_id

@@ -58,6 +58,12 @@ def test_a_write_in_the_log_of_an_earlier_run_outdates_the_snapshot(later):
         assert "may have later writes" in node.log
 
 
+def test_a_lost_log_does_not_stop_a_start_without_it():
+    run("SET order paid", "SAVE")
+    Path("appendonlydir/appendonly.aof.1.incr.aof").unlink()
+    assert read_order(*CACHE, "--save", "3600 1") == b"paid"
+
+
 def test_a_log_without_later_writes_outdates_nothing():
     run("SET order paid", "SAVE", options=("--appendfsync", "always"))
     run("GET order")
